@@ -1,4 +1,4 @@
-"""Builds the compiled twins of compiled/ into the wheel, or a pure Python wheel where it cannot.
+"""Builds ledgermq/compiled/ into the wheel, or a pure Python wheel where it cannot.
 
 pip install .                              for this machine, with the twins
 HATCH_BUILD_NO_HOOKS=true pip install .    pure Python
@@ -36,12 +36,12 @@ def build(into: Path) -> list[Path]:
         CompileError: no compiler, no headers, or the compilation failed.
     """
     with tempfile.TemporaryDirectory() as temporary:
-        # As a package of its own: Cython does not look through the links in ledgermq/.
+        # In a copy, so that the C files stay out of the source tree.
         package = Path(temporary) / "ledgermq" / "compiled"
         package.mkdir(parents=True)
         (package.parent / "__init__.py").touch()
         (package / "__init__.py").touch()
-        for source in sorted((ROOT / "compiled").glob("*.p[xy][dx]")):
+        for source in sorted((ROOT / "ledgermq" / "compiled").glob("*.p[xy][dx]")):
             shutil.copy(source, package)
         # A failure of any kind, in Cython, setuptools or the compiler, leaves the pure functions.
         try:
@@ -96,7 +96,7 @@ class CustomBuildHook(BuildHookInterface[Any]):
 
 if __name__ == "__main__":
     try:
-        for compiled in build(ROOT / "compiled"):
+        for compiled in build(ROOT / "ledgermq" / "compiled"):
             sys.stdout.write(f"{compiled}\n")
     except CompileError as error:
         sys.exit(str(error))

@@ -242,9 +242,9 @@ rest() {
 # The tests import the checkout, so they need the compiled modules beside their sources. The
 # installation has built them from the same sources, unless it is a pure one or its build failed.
 place_compiled() {
-    rm -f compiled/*.so
+    rm -f ledgermq/compiled/*.so
     if has_compiled_functions; then
-        cp "$venv"/lib/python*/site-packages/ledgermq/compiled/*.so compiled/
+        cp "$venv"/lib/python*/site-packages/ledgermq/compiled/*.so ledgermq/compiled/
     elif has_compiler; then
         ours hatch_build
     fi

@@ -23,7 +23,6 @@ use_venv() {
 }
 
 use_venv "${LEDGERMQ_VENV:-$root/.venv}"
-packages="remoting dledger broker namesrv proxy client celery_transport admin dashboard local examples compiled"
 # The versions of the test tools, so that a new release of one cannot fail the tests.
 constraints=tests/constraints.txt
 
@@ -141,8 +140,7 @@ fail_no_python() {
 # files older than the stamp.
 fingerprint() (
     cd "$root" || exit 1
-    # shellcheck disable=SC2086  # a list of folder names
-    find pyproject.toml "$constraints" hatch_build.py ledgermq/*.py $packages \
+    find -L pyproject.toml "$constraints" hatch_build.py ledgermq \
         -name __pycache__ -prune -o -type f ! -name '*.so' -exec cksum {} + | LC_ALL=C sort | cksum
 )
 
@@ -166,9 +164,10 @@ is_installed() {
 }
 
 check_links() {
-    for package in $packages; do
-        [ -d "$root/ledgermq/$package" ] || fail "$EXIT_FAILED" \
-            "$root/ledgermq/$package is not a link to ../$package: this copy lost its symbolic links" \
+    for package in "$root"/ledgermq/*; do
+        case ${package##*/} in *.*) continue ;; esac
+        [ -d "$package" ] || fail "$EXIT_FAILED" \
+            "$package is not a link to ../${package##*/}: this copy lost its symbolic links" \
             "(a Windows drive, or git with core.symlinks=false). Clone or unpack it again on a" \
             "file system that has them; in WSL2 that is the Linux home folder, not /mnt/c."
     done

@@ -268,7 +268,7 @@ class MasterMode(Mode):
         """Open the store; `sign` signs what a slave asks its master."""
         # Imported here: they would cost each node of a group a megabyte.
         from .ha.replication import Replication  # noqa: PLC0415
-        from .plain.engine import Master  # noqa: PLC0415
+        from .standalone.engine import Master  # noqa: PLC0415
 
         self._config = config
         engine = Master(

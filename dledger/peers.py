@@ -10,7 +10,7 @@ from .clocks import Clocks
 from .host import Host
 from .ids import NodeId
 from .membership import Member, MemberList, Members, decode_list
-from .raft.messages import HeartbeatReply, Message, SeedReply, VoteReply
+from .raft.messages import HeartbeatReply, InstallSnapshotReply, Message, VoteReply
 from .rpc import codec
 from .rpc.codec import Channel, Frame, Hello, Kind, Refusal
 from .rpc.link import OutgoingLink
@@ -216,9 +216,9 @@ class Peers:
     def send(self, peer: NodeId, message: Message) -> None:
         """Send on the control connection. The message is lost if there is none, or too much waits.
 
-        A SeedReply is not dropped for overload: the leader waits for it before the next piece.
+        Overload does not drop an InstallSnapshotReply: the leader waits for it.
         """
-        droppable = not isinstance(message, SeedReply)
+        droppable = not isinstance(message, InstallSnapshotReply)
         clock = self.clocks.encode() if isinstance(message, _MESSAGES_WITH_CLOCK) else b""
         if peer in self._control:
             self._control[peer].send(codec.encode_message(message, clock), droppable=droppable)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from ledgermq.remoting.errors import FrameError
 
 from .ids import NodeId
-from .raft.messages import Seed, SeedReply
+from .raft.messages import InstallSnapshot, InstallSnapshotReply
 from .store.begin import Begin
 from .store.snapshots import Snapshot
 
@@ -19,7 +19,7 @@ MAX_SEED_BYTES = 512 << 20
 
 
 @dataclass(slots=True)
-class SeedSender:
+class SnapshotSender:
     """The leader's end, for one follower in one session."""
 
     self_id: NodeId
@@ -28,10 +28,10 @@ class SeedSender:
     begin: Begin
     snapshot: Snapshot
 
-    def piece(self, offset: int) -> tuple[Seed, bytes]:
+    def piece(self, offset: int) -> tuple[InstallSnapshot, bytes]:
         """Return the message for the piece that starts at `offset`, and the piece."""
         payload = self.snapshot.payload
-        message = Seed(
+        message = InstallSnapshot(
             sender=self.self_id,
             term=self.term,
             session=self.session,
@@ -46,20 +46,20 @@ class SeedSender:
         )
         return message, payload[offset : offset + PIECE_BYTES]
 
-    def follows(self, reply: SeedReply) -> bool:
+    def follows(self, reply: InstallSnapshotReply) -> bool:
         """Return whether `reply` requests another piece of this snapshot."""
         same = (reply.term, reply.session) == (self.term, self.session)
         return same and 0 < reply.received_bytes < len(self.snapshot.payload)
 
 
-class SeedReceiver:
+class SnapshotReceiver:
     """The follower's end. A piece of another snapshot replaces the one received so far."""
 
     def __init__(self) -> None:
         self._key: tuple[object, ...] = ()
         self._data = bytearray()
 
-    def take(self, message: Seed, payload: bytes) -> int:
+    def take(self, message: InstallSnapshot, payload: bytes) -> int:
         """Add a piece; return how many bytes have been received.
 
         Raises:
@@ -77,7 +77,7 @@ class SeedReceiver:
             self._data += payload
         return len(self._data)
 
-    def whole(self, message: Seed) -> Snapshot | None:
+    def whole(self, message: InstallSnapshot) -> Snapshot | None:
         """Return and release the snapshot if all of it has been received, else None."""
         if len(self._data) < message.total_bytes:
             return None

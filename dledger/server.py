@@ -30,12 +30,12 @@ from .raft import events as ev
 from .raft.core import RaftCore
 from .raft.effects import Effect, Role
 from .raft.log_view import LogView
-from .raft.messages import Push, Seed, SeedReply, TimeoutNow
+from .raft.messages import InstallSnapshot, InstallSnapshotReply, Push, TimeoutNow
 from .rpc import codec
 from .rpc.codec import Frame, Kind
 from .rpc.plausible import checked_message
 from .scrubber import Scrubber
-from .seeding import SeedReceiver, SeedSender
+from .seeding import SnapshotReceiver, SnapshotSender
 from .store import entry
 from .store.begin import Begin
 from .store.entry_batch import EntryBatch
@@ -120,8 +120,8 @@ class LogServer:
         self._flush_scheduled = False
         # The last snapshot that was given to a thread.
         self._saving: Future[None] | None = None
-        self._seed_senders: dict[NodeId, SeedSender] = {}
-        self._seed_receiver = SeedReceiver()
+        self._seed_senders: dict[NodeId, SnapshotSender] = {}
+        self._seed_receiver = SnapshotReceiver()
         # Effects that are not carried out yet.
         self._queue: deque[Effect] = deque()
         self._running_effects = False
@@ -579,9 +579,9 @@ class LogServer:
         if peer == self.core.leader:
             self.leader_heard_ms = self.host.mono_ms()
             self.is_successor = isinstance(message, TimeoutNow)
-        if isinstance(message, (Push, Seed)):
+        if isinstance(message, (Push, InstallSnapshot)):
             self._payload, self._entries = frame.payload, entries
-        elif isinstance(message, SeedReply):
+        elif isinstance(message, InstallSnapshotReply):
             self._on_seed_reply(message)
         self._step(ev.Received(message))
 
@@ -654,18 +654,18 @@ class LogServer:
 
     # --- snapshots for followers that lack the log's beginning --------------------------------
 
-    def _send_seed(self, e: fx.SendSeed) -> None:
+    def _send_seed(self, e: fx.SendSnapshot) -> None:
         """Leader: send the first piece of the newest snapshot."""
         snapshot, begin = self._store.snapshots.newest, self.begin
         if snapshot is None or snapshot.index < begin.index - 1:
             raise InvariantError(f"the log begins at {begin.index} without a snapshot")
         log.info("peer=%s is given the snapshot of index=%d", e.peer, snapshot.index)
         self_id = self.config.raft.self_id
-        sender = SeedSender(self_id, self.core.term, e.session, begin, snapshot)
+        sender = SnapshotSender(self_id, self.core.term, e.session, begin, snapshot)
         self._seed_senders[e.peer] = sender
         self._peers.send_push(e.peer, *sender.piece(0))
 
-    def _on_seed_reply(self, reply: SeedReply) -> None:
+    def _on_seed_reply(self, reply: InstallSnapshotReply) -> None:
         """Leader: send the piece that a follower asks for with its reply."""
         sender = self._seed_senders.get(reply.sender)
         if sender is None:
@@ -675,7 +675,7 @@ class LogServer:
         elif sender.follows(reply):
             self._peers.send_push(reply.sender, *sender.piece(reply.received_bytes))
 
-    def _take_seed(self, e: fx.TakeSeed) -> None:
+    def _take_seed(self, e: fx.ReceiveSnapshot) -> None:
         """Follower: store a piece of a snapshot; after the last one, replace the log by it."""
         m = e.message
         received = self._seed_receiver.take(m, self._payload)
@@ -688,10 +688,10 @@ class LogServer:
                 # The leader sends it again in its next session.
                 self._timers.after("seed", _DISK_FULL_RETRY_S, self._peers.hang_up, m.sender)
                 return
-        reply = SeedReply(self.config.raft.self_id, self.core.term, m.session, received)
+        reply = InstallSnapshotReply(self.config.raft.self_id, self.core.term, m.session, received)
         self._peers.send(m.sender, reply)
 
-    def _install_seed(self, m: Seed, snapshot: Snapshot) -> None:
+    def _install_seed(self, m: InstallSnapshot, snapshot: Snapshot) -> None:
         """Replace the log by a snapshot, which is on disk before the log is emptied."""
         self._flusher.settle()
         if self._saving is not None and not self._saving.done():
@@ -703,7 +703,7 @@ class LogServer:
         self.ledger.reset(Begin(m.base_index + 1, m.base_pos, m.base_term, m.base_chain))
         self._flusher.cut(m.base_index)
         log.warning("filled from leader %s: the log begins at index=%d", m.sender, m.base_index + 1)
-        self._step(ev.Seeded(m.session, m.base_index, m.base_term))
+        self._step(ev.SnapshotInstalled(m.session, m.base_index, m.base_term))
         self._callbacks.on_seeded(snapshot)
 
 
@@ -716,8 +716,8 @@ _EFFECTS: dict[type, Callable[[LogServer, Any], None]] = {
     fx.Fetch: LogServer._fetch,
     fx.SendPush: LogServer._send_push,
     fx.AcceptEntries: LogServer._accept,
-    fx.SendSeed: LogServer._send_seed,
-    fx.TakeSeed: LogServer._take_seed,
+    fx.SendSnapshot: LogServer._send_seed,
+    fx.ReceiveSnapshot: LogServer._take_seed,
     fx.AppendNoop: LogServer._append_noop,
     fx.Commit: lambda s, e: s._on_commit(e.index, may_apply=False),
     fx.RoleChanged: LogServer._role_changed,

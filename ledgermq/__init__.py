@@ -24,8 +24,13 @@ __version__ = "0.1.0"
 # Imported on first use: brokers and command line tools do not need the client.
 if TYPE_CHECKING:
     from ledgermq import errors, sync
-    from ledgermq.client.admin import Admin, GroupMember, QueueLag, TopicSettings
-    from ledgermq.client.dead_letters import DeadLetter
+    from ledgermq.client.admin.admin import Admin, GroupMember, QueueLag, TopicSettings
+    from ledgermq.client.admin.dead_letters import DeadLetter
+    from ledgermq.client.consumer.pull_consumer import PullConsumer
+    from ledgermq.client.consumer.push_consumer import Consumer
+    from ledgermq.client.consumer.queue_calls import Pulled
+    from ledgermq.client.consumer.reader import Reader
+    from ledgermq.client.consumer.simple_consumer import SimpleConsumer
     from ledgermq.client.decisions import Reject, Retry
     from ledgermq.client.errors import (
         AdminError,
@@ -46,15 +51,10 @@ if TYPE_CHECKING:
         WrongType,
     )
     from ledgermq.client.hooks import Hooks
-    from ledgermq.client.producer import Producer
-    from ledgermq.client.pull_consumer import PullConsumer
-    from ledgermq.client.push_consumer import Consumer
-    from ledgermq.client.queue_calls import Pulled
-    from ledgermq.client.reader import Reader
+    from ledgermq.client.producer.producer import Producer
+    from ledgermq.client.producer.transaction_producer import TransactionProducer
     from ledgermq.client.result import MessageQueue, SendResult, SendStatus, Transaction
-    from ledgermq.client.simple_consumer import SimpleConsumer
     from ledgermq.client.stats import ConsumerStats, ProducerStats
-    from ledgermq.client.transaction_producer import TransactionProducer
     from ledgermq.remoting.errors import LedgerMQError
     from ledgermq.remoting.message import Message, MessageExt
 
@@ -105,30 +105,30 @@ __all__ = [
 ]
 
 _MODULES = {
-    "Admin": "client.admin",
-    "Consumer": "client.push_consumer",
+    "Admin": "client.admin.admin",
+    "Consumer": "client.consumer.push_consumer",
     "ConsumerStats": "client.stats",
-    "DeadLetter": "client.dead_letters",
-    "GroupMember": "client.admin",
+    "DeadLetter": "client.admin.dead_letters",
+    "GroupMember": "client.admin.admin",
     "Hooks": "client.hooks",
     "LedgerMQError": "remoting.errors",
     "Message": "remoting.message",
     "MessageExt": "remoting.message",
     "MessageQueue": "client.result",
-    "Producer": "client.producer",
+    "Producer": "client.producer.producer",
     "ProducerStats": "client.stats",
-    "PullConsumer": "client.pull_consumer",
-    "Pulled": "client.queue_calls",
-    "QueueLag": "client.admin",
-    "Reader": "client.reader",
+    "PullConsumer": "client.consumer.pull_consumer",
+    "Pulled": "client.consumer.queue_calls",
+    "QueueLag": "client.admin.admin",
+    "Reader": "client.consumer.reader",
     "Reject": "client.decisions",
     "Retry": "client.decisions",
     "SendResult": "client.result",
     "SendStatus": "client.result",
-    "SimpleConsumer": "client.simple_consumer",
-    "TopicSettings": "client.admin",
+    "SimpleConsumer": "client.consumer.simple_consumer",
+    "TopicSettings": "client.admin.admin",
     "Transaction": "client.result",
-    "TransactionProducer": "client.transaction_producer",
+    "TransactionProducer": "client.producer.transaction_producer",
 }
 
 

@@ -5,9 +5,10 @@ import itertools
 import re
 from pathlib import Path
 
-from tests.mutants.tree import PACKAGES
+from tests.mutants.tree import LINKED
 
 ROOT = Path(__file__).resolve().parent.parent
+PACKAGES = sorted(p.parent.name for p in ROOT.glob("ledgermq/*/__init__.py"))
 # Folders that exist on the machine of the author, and nowhere else; home/rocketmq is in the image.
 FOREIGN_PATHS = re.compile(r"(?<![\w.$}])/(work|root|home/(?!rocketmq/)\w+|Users/\w+)/")
 # In a worktree `.git` is a file with the path of the checkout.
@@ -16,7 +17,7 @@ TEXT_SUFFIXES = {"", ".py", ".sh", ".md", ".toml", ".conf", ".properties", ".xml
 
 
 def source_files() -> list[Path]:
-    folders = [ROOT / name for name in PACKAGES]
+    folders = [(ROOT / "ledgermq" / name).resolve() for name in PACKAGES]
     return sorted(itertools.chain(*(f.rglob("*.py") for f in folders)))
 
 
@@ -38,27 +39,26 @@ def test_relative_imports_stay_in_their_top_level_folder() -> None:
         f"{shown(path)}:{node.lineno}"
         for path in source_files()
         for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.ImportFrom) and node.level > len(path.relative_to(ROOT).parts) - 1
+        if isinstance(node, ast.ImportFrom)
+        and node.level > shown(path).removeprefix("ledgermq/").count("/")
     ]
     assert not wrong
 
 
-def test_each_package_has_its_link_and_is_typed() -> None:
-    for name in PACKAGES:
-        link = ROOT / "ledgermq" / name
-        assert link.is_symlink(), f"ledgermq/{name} must be a link"
-        assert str(link.readlink()) == f"../{name}"
-        assert (ROOT / name / "py.typed").is_file()
+def test_links_are_relative_and_the_package_is_typed() -> None:
+    assert {"broker", "client", "conf", "dledger", "namesrv"} <= set(LINKED)
+    for name in LINKED:
+        assert str((ROOT / "ledgermq" / name).readlink()) == f"../{name}"
     assert (ROOT / "ledgermq" / "py.typed").is_file()
 
 
 def test_every_folder_of_modules_is_a_package() -> None:
-    folders = {p.parent for name in PACKAGES for p in (ROOT / name).rglob("*.py")}
+    folders = {p.parent for p in source_files()}
     assert not [shown(f) for f in folders if not (f / "__init__.py").is_file()]
 
 
 def test_no_file_names_a_folder_of_its_authors_machine() -> None:
-    tops = (*PACKAGES, "bench", "bin", "conf", "docs", "examples", "tests", ".ci")
+    tops = ("ledgermq", *LINKED, "bench", "bin", "docs", "tests", ".ci")
     below = itertools.chain(*((ROOT / top).rglob("*") for top in tops))
     found = [
         f"{shown(path)}:{number}"

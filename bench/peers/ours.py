@@ -81,7 +81,10 @@ def _twins() -> Path:
     """Return a folder with the compiled twins; builds them after a change of their sources."""
     from hatch_build import build  # noqa: PLC0415 - it needs Cython
 
-    sources = [ROOT / "hatch_build.py", *sorted((ROOT / "compiled").glob("*.p[xy][dx]"))]
+    sources = [
+        ROOT / "hatch_build.py",
+        *sorted((ROOT / "ledgermq" / "compiled").glob("*.p[xy][dx]")),
+    ]
     return go.built(f"twins-{_digest('', sources)}", "", build)
 
 

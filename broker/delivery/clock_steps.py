@@ -3,7 +3,7 @@
 A delay is stored as the time of its end, by the wall clock, because the next leader or process must
 know it. When that clock is corrected by an hour, the delay must neither end an hour later nor
 earlier. A new leader does not know which messages were stored before the steps of the past;
-`delay_rules.py`, `invisible.py` and `turns.py` have bounds for that case.
+`delay_rules.py`, `invisible.py` and `ordered_leases.py` have bounds for that case.
 """
 
 from collections.abc import Callable

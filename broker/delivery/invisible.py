@@ -13,7 +13,7 @@ from sortedcontainers import SortedKeyList
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 
-from .turns import Turn
+from .ordered_leases import OrderedLease
 
 # Source: maxInvisibleTimeMills of RocketMQ's proxy.
 _MAX_INVISIBLE_MS: Final = 12 * 3_600_000
@@ -60,7 +60,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
     offsets: list[int]
     pos: int
     following: int | None = None
-    turn: Turn | None = None
+    turn: OrderedLease | None = None
     failed: bool = True
 
     def visible_ms(self, now_ms: int) -> int:
@@ -88,7 +88,7 @@ def turn_key(queue: GroupQueue) -> Handle:
     return Handle(queue, -1, 0)
 
 
-def turn_note(queue: GroupQueue, turn: Turn) -> Popped:
+def turn_note(queue: GroupQueue, turn: OrderedLease) -> Popped:
     """The note of a pop in order and of each change to it; it replaces the queue's last one."""
     return Popped(turn_key(queue), turn.visible_ms, [], _NO_POSITION, turn=turn)
 

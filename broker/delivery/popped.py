@@ -8,7 +8,7 @@ A message whose time is over is appended again, with its count: to the group's r
 too many deliveries to its dead-letter topic. If the leader is killed between the copy and its note,
 the message is delivered twice. Source: PopReviveService of RocketMQ.
 
-Messages that are popped in order have notes, too, but stay in their queue: see `turns.py`.
+Messages that are popped in order have notes, too, but stay in their queue: see `ordered_leases.py`.
 """
 
 import asyncio
@@ -38,9 +38,9 @@ from .invisible import (
     turn_note,
 )
 from .leader_service import LeaderService
+from .ordered_leases import OrderedLease, next_turn
 from .pop_notes import OnWritten, PopNotes
 from .retries import to_retry
-from .turns import Turn, next_turn
 
 log = logging.getLogger(__name__)
 
@@ -98,7 +98,7 @@ class PoppedMessages(LeaderService):
         # See `moving`.
         self._moving: set[GroupQueue] = set()
         # The last turn of each queue, with what is not committed yet.
-        self._turns: dict[GroupQueue, Turn] = {}
+        self._turns: dict[GroupQueue, OrderedLease] = {}
         # Queues with pops whose notes are not committed yet: offset of the next pop, and the stored
         # offset of the group at that time.
         self._ahead: dict[GroupQueue, tuple[int, int | None]] = {}
@@ -282,7 +282,7 @@ class PoppedMessages(LeaderService):
 
         Args:
             queue: the queue, as the group reads it.
-            attempt: see `Turn`.
+            attempt: see `OrderedLease`.
         """
         return queue in self._moving or self._is_in_turn(queue, attempt)
 
@@ -296,8 +296,10 @@ class PoppedMessages(LeaderService):
             return False
         return turn.excludes(attempt, self.now_ms())
 
-    def pop_in_order(self, note: Popped, attempt: str) -> "tuple[Turn, asyncio.Future[None]]":
-        """Like `pop`, but the messages keep their place: see `turns.py`."""
+    def pop_in_order(
+        self, note: Popped, attempt: str
+    ) -> "tuple[OrderedLease, asyncio.Future[None]]":
+        """Like `pop`, but the messages keep their place: see `ordered_leases.py`."""
         queue, offsets = note.handle.queue, note.offsets
         last = self._turns.get(queue)
         turn = next_turn(last, note.handle.pop_ms, offsets, note.visible_ms(self.now_ms()), attempt)
@@ -353,12 +355,12 @@ class PoppedMessages(LeaderService):
         await self._notes.written([ended, note])
         return restarted.pop_ms, invisible_ms
 
-    def _turn_of(self, handle: Handle) -> Turn | None:
+    def _turn_of(self, handle: Handle) -> OrderedLease | None:
         """The turn that a handle belongs to; None: it is of a pop without order, or too old."""
         turn = self._turns.get(handle.queue)
         return turn if turn is not None and turn.pop_ms == handle.pop_ms else None
 
-    def _changed_turn(self, queue: GroupQueue, turn: Turn) -> Popped:
+    def _changed_turn(self, queue: GroupQueue, turn: OrderedLease) -> Popped:
         """Apply a change to a queue's turn; returns the note about it."""
         if turn.waiting:
             self._turns[queue] = turn

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ledgermq.broker.log.record_head import START, size_of
-from ledgermq.broker.plain import scan
+from ledgermq.broker.standalone import scan
 from ledgermq.remoting.message.record import RecordError
 
 from .protocol import DifferentLogError, ReplicationError

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from ledgermq.broker.plain.engine import Master
+from ledgermq.broker.standalone.engine import Master
 from ledgermq.dledger.rpc.security import (
     NO_SECRET,
     OTHER_SECRET,

@@ -6,8 +6,8 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all
-from ledgermq.broker.plain.engine import Master
-from ledgermq.broker.plain.slave_node import SlaveNode
+from ledgermq.broker.standalone.engine import Master
+from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.offset_keys import from_table, nested
 from ledgermq.remoting.bodies.replication import (
     MasterConnection,

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from ledgermq.broker.log.record_head import START
-from ledgermq.broker.plain.engine import Master
+from ledgermq.broker.standalone.engine import Master
 from ledgermq.dledger.rpc.security import NO_SECRET, OTHER_SECRET, PeerSecurity
 from ledgermq.remoting.addresses import split_address
 from ledgermq.remoting.bodies.route import PEER_SECRET, KVTable

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
-from ledgermq.broker.plain.slave_node import SlaveNode
+from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.metadata import (
     GroupDelete,
     GroupPut,

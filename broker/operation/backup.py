@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.plain.checkpoint import Checkpoint, Mark, StoreTimes
-from ledgermq.broker.plain.recovery import open_commit_log
+from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
+from ledgermq.broker.standalone.recovery import open_commit_log
 from ledgermq.dledger.disk import OsDisk, ensure_folder
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import Standing

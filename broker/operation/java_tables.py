@@ -58,7 +58,7 @@ class JavaTables:
         known = [pos for pos in first if pos is not None]
         if not known or len(known) < len(first) or min(known) < self._java.log.first.pos:
             return _BEFORE_THE_LOG
-        return self._java.log.header_of(min(known)).log_index + 1  # see `take_over.py`
+        return self._java.log.header_of(min(known)).log_index + 1  # see `import_store.py`
 
     def offsets(self, rows: Iterable[QueueRow]) -> Offsets:
         """Return the offsets of all groups, and the progress of what waits to be delivered.

@@ -42,8 +42,8 @@ from . import (
     transactions,
 )
 from .broker import Broker
+from .send_batcher import IS_COMPILED, SendBatcher
 from .send_fast_path import SendFastPath
-from .send_runs import IS_COMPILED, SendRuns
 
 
 class Where(Enum):
@@ -172,7 +172,7 @@ def _make_fast_path(broker: Broker, gate: Gate) -> FastPath:
     )
     if not IS_COMPILED:
         return fast_path
-    return SendRuns(
+    return SendBatcher(
         broker.node, config, answers, recent, fast_path, is_open=gate.is_open, admits=admits
     )
 

@@ -138,7 +138,7 @@ class RecentSends:
         return now_ms
 
     def window(self) -> tuple[dict[str, Sent | None], dict[str, Sent | None], int]:
-        """Return both halves, to which `SendRuns` adds sends with new keys, and the time."""
+        """Return both halves, to which `SendBatcher` adds sends with new keys, and the time."""
         now_ms = self._rotate()
         return self._young, self._old, now_ms
 

@@ -28,7 +28,7 @@ from .events import (
     LinkUp,
     PeerDied,
     Received,
-    Seeded,
+    SnapshotInstalled,
     Tick,
     TransferRequested,
 )
@@ -37,10 +37,10 @@ from .messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -207,8 +207,8 @@ class RaftCore:
         """Candidate that has all votes and cannot lead: too many stores are empty or damaged."""
         return candidate.needs_operator(self._s)
 
-    def wants_seed(self, seed: Seed) -> bool:
-        """Return whether the log may be emptied now for this snapshot. `Seeded` must be next.
+    def wants_seed(self, seed: InstallSnapshot) -> bool:
+        """Return whether the log may be emptied for this snapshot; `SnapshotInstalled` follows.
 
         Raises:
             InvariantError: the snapshot contradicts an entry that is committed here.
@@ -255,7 +255,7 @@ class RaftCore:
             steady.end(self._state, run)
         return self._state
 
-    def leader_run(self) -> steady.LeaderRun | None:
+    def leader_run(self) -> steady.SteadyState | None:
         """Return what a leader's run begins with; None: something else must be done first."""
         return steady.leader_run(self._s)
 
@@ -348,11 +348,11 @@ _MESSAGES: dict[type, Callable[[RaftState, Any], None]] = {
     Push: follower.on_push,
     TimeoutNow: follower.on_timeout_now,
     Admit: follower.on_admit,
-    Seed: follower.on_seed,
+    InstallSnapshot: follower.on_seed,
     VoteReply: candidate.on_vote_reply,
     HeartbeatReply: leader.on_heartbeat_reply,
     PushReply: replication.on_push_reply,
-    SeedReply: replication.on_seed_reply,
+    InstallSnapshotReply: replication.on_seed_reply,
 }
 
 _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
@@ -371,6 +371,6 @@ _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     CannotServe: lambda s, _: transfer.on_cannot_serve(s),
     DiskMeasured: _on_disk_measured,
     BeginMoved: _on_begin_moved,
-    Seeded: follower.on_seeded,
+    SnapshotInstalled: follower.on_seeded,
     GroupChanged: group_change.on_group_changed,
 }

@@ -9,7 +9,7 @@ from enum import Enum
 
 from ledgermq.dledger.ids import NodeId, Standing
 
-from .messages import Message, Push, Seed
+from .messages import InstallSnapshot, Message, Push
 
 
 class Role(Enum):
@@ -112,11 +112,11 @@ class TransferEnded:
 
 
 @dataclass(frozen=True, slots=True)
-class SendSeed:
+class SendSnapshot:
     """Leader: send the newest snapshot to `peer`, which needs entries that were removed.
 
-    Send it in `Seed` messages on the data connection, with the log's present begin as base. A
-    second effect in a session replaces the first, because the log's begin has moved.
+    Send it in `InstallSnapshot` messages on the data connection, with the log's present begin as
+    base. A second effect in a session replaces the first, because the log's begin has moved.
     """
 
     peer: NodeId
@@ -124,10 +124,10 @@ class SendSeed:
 
 
 @dataclass(frozen=True, slots=True)
-class TakeSeed:
-    """Follower: store this part of a snapshot. After the last part, see `events.Seeded`."""
+class ReceiveSnapshot:
+    """Follower: store this part of a snapshot. `events.SnapshotInstalled` follows the last one."""
 
-    message: Seed
+    message: InstallSnapshot
 
 
 Effect = (
@@ -141,6 +141,6 @@ Effect = (
     | RoleChanged
     | TransferWanted
     | TransferEnded
-    | SendSeed
-    | TakeSeed
+    | SendSnapshot
+    | ReceiveSnapshot
 )

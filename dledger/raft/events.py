@@ -150,7 +150,7 @@ class BeginMoved:
 
 
 @dataclass(frozen=True, slots=True)
-class Seeded:
+class SnapshotInstalled:
     """Follower: the log was emptied and begins behind `base_index`; the snapshot is on disk.
 
     Call `RaftCore.wants_seed` immediately before emptying the log, because another leader may have
@@ -192,6 +192,6 @@ Event = (
     | CannotServe
     | DiskMeasured
     | BeginMoved
-    | Seeded
+    | SnapshotInstalled
     | GroupChanged
 )

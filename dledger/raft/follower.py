@@ -9,10 +9,10 @@ from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import MAX_INDEX, NONE, NodeId, Standing
 
 from . import admission, candidate
-from .effects import AcceptEntries, Role, TakeSeed
-from .events import Continued, Seeded
+from .effects import AcceptEntries, ReceiveSnapshot, Role
+from .events import Continued, SnapshotInstalled
 from .log_view import LogView
-from .messages import Admit, Heartbeat, HeartbeatReply, Push, PushReply, Seed, TimeoutNow
+from .messages import Admit, Heartbeat, HeartbeatReply, InstallSnapshot, Push, PushReply, TimeoutNow
 from .state import RaftState
 
 
@@ -82,7 +82,7 @@ def on_continued(s: RaftState, e: Continued) -> None:
     _follow_commit(s, e.commit)
 
 
-def _opens(s: RaftState, m: Push | Seed) -> bool:
+def _opens(s: RaftState, m: Push | InstallSnapshot) -> bool:
     """Return whether the message is from the leader, in its newest session."""
     if m.term < s.term:
         s.send(
@@ -205,19 +205,19 @@ def on_admit(s: RaftState, m: Admit) -> None:
 # --- snapshots ----------------------------------------------------------------------------------
 
 
-def on_seed(s: RaftState, m: Seed) -> None:
+def on_seed(s: RaftState, m: InstallSnapshot) -> None:
     """Take a part of a snapshot: the leader no longer has the entries that this log lacks."""
     if not _opens(s, m):
         return
     if wants_seed(s, m):
-        s.emit(TakeSeed(m))
+        s.emit(ReceiveSnapshot(m))
         return
     # This log has the base entry, so pushes can continue behind it.
     s.verified = max(s.verified, m.base_index)
     acknowledge(s)
 
 
-def wants_seed(s: RaftState, m: Seed) -> bool:
+def wants_seed(s: RaftState, m: InstallSnapshot) -> bool:
     """Return whether this snapshot belongs to the session and the log must be emptied for it."""
     current = m.term == s.term and m.session == s.push_session and m.session > s.failed_session
     if not current or m.base_index < s.log.base_index or s.log.holds(m.base_index, m.base_term):
@@ -230,7 +230,7 @@ def wants_seed(s: RaftState, m: Seed) -> bool:
     return True
 
 
-def on_seeded(s: RaftState, e: Seeded) -> None:
+def on_seeded(s: RaftState, e: SnapshotInstalled) -> None:
     """Continue with an empty log behind the snapshot's base, which is committed."""
     if e.session != s.push_session or e.base_index <= max(s.verified, s.commit):
         raise InvariantError(

@@ -136,7 +136,7 @@ class Admit:
 
 
 @dataclass(frozen=True, slots=True)
-class Seed:
+class InstallSnapshot:
     """A part of a snapshot, for a follower whose log ends before the leader's begins.
 
     The snapshot replaces the follower's log, which then begins behind `base_index`. Pushes bring
@@ -168,7 +168,7 @@ class Seed:
 
 
 @dataclass(frozen=True, slots=True)
-class SeedReply:
+class InstallSnapshotReply:
     """The follower has the first `received_bytes` of the snapshot."""
 
     sender: NodeId
@@ -186,6 +186,6 @@ Message = (
     | PushReply
     | TimeoutNow
     | Admit
-    | Seed
-    | SeedReply
+    | InstallSnapshot
+    | InstallSnapshotReply
 )

@@ -9,9 +9,9 @@ from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 
 from . import admission, transfer
-from .effects import Fetch, Role, SendPush, SendSeed
+from .effects import Fetch, Role, SendPush, SendSnapshot
 from .events import Acknowledged, Appended, Fetched
-from .messages import Push, PushReply, SeedReply
+from .messages import InstallSnapshotReply, Push, PushReply
 from .progress import Phase, Progress
 from .quorum import group_value
 from .state import RaftState
@@ -119,7 +119,7 @@ def _seed(s: RaftState, peer: NodeId, p: Progress) -> None:
     p.seed_base = s.log.base_index
     p.next = s.log.base_index + 1
     p.probe_sent_ms = s.now_ms
-    s.emit(SendSeed(peer, p.session))
+    s.emit(SendSnapshot(peer, p.session))
 
 
 def on_begin_moved(s: RaftState) -> None:
@@ -134,7 +134,7 @@ def on_begin_moved(s: RaftState) -> None:
             replicate(s, peer)
 
 
-def on_seed_reply(s: RaftState, m: SeedReply) -> None:
+def on_seed_reply(s: RaftState, m: InstallSnapshotReply) -> None:
     """Record the reply as a sign of life. The shell sends the next part."""
     record_reply(s, m.sender, m.term)
 

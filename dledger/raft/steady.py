@@ -35,7 +35,7 @@ class FollowerProgress(NamedTuple):
     counts: bool
 
 
-class LeaderRun(NamedTuple):
+class SteadyState(NamedTuple):
     """What a leader's run begins with."""
 
     term: int
@@ -98,7 +98,7 @@ class Following(Run, Protocol):
         """Time of the last push; 0: there was none."""
 
 
-def leader_run(s: RaftState) -> LeaderRun | None:
+def leader_run(s: RaftState) -> SteadyState | None:
     """Return the begin of a leader's run; None: something else must be done first."""
     is_settled = s.commit >= s.term_first_index and s.log.last_term == s.term
     if s.role is not Role.LEADER or not is_settled or s.transfer_target is not None:
@@ -120,7 +120,7 @@ def leader_run(s: RaftState) -> LeaderRun | None:
         followers.append(FollowerProgress(peer, session, p.match, p.in_flight_bytes, counts))
     if sum(f.counts for f in followers) + 1 < s.config.quorum or held_by_quorum(s) > s.commit:
         return None
-    return LeaderRun(
+    return SteadyState(
         s.term,
         s.log.last_index,
         s.durable,

@@ -18,11 +18,11 @@ from ledgermq.dledger.raft.messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Message,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -136,8 +136,8 @@ _KIND_OF: dict[type, Kind] = {
     PushReply: Kind.PUSH_REPLY,
     TimeoutNow: Kind.TIMEOUT_NOW,
     Admit: Kind.ADMIT,
-    Seed: Kind.SEED,
-    SeedReply: Kind.SEED_REPLY,
+    InstallSnapshot: Kind.SEED,
+    InstallSnapshotReply: Kind.SEED_REPLY,
 }
 _CLASS_OF: dict[Kind, type] = {kind: cls for cls, kind in _KIND_OF.items()}
 _KINDS = {int(kind): kind for kind in Kind}
@@ -311,7 +311,7 @@ def check_push(push: Push, payload: bytes) -> EntryBatch:
     return found
 
 
-def check_seed(seed: Seed, payload: bytes) -> None:
+def check_seed(seed: InstallSnapshot, payload: bytes) -> None:
     """Check that the payload can be a part of the snapshot that the message describes.
 
     Raises:

@@ -12,11 +12,11 @@ from ledgermq.dledger.raft.messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Message,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -32,9 +32,9 @@ from .codec import Frame
 MAX_TERM_STEP = 1 << 32
 MAX_TERM = 1 << 62
 _VOTES = VoteRequest, VoteReply
-_WITH_SESSION = Push, PushReply, Admit, Seed, SeedReply
+_WITH_SESSION = Push, PushReply, Admit, InstallSnapshot, InstallSnapshotReply
 _HEARTBEATS = Heartbeat, HeartbeatReply
-_FROM_LEADERS = Heartbeat, Push, TimeoutNow, Admit, Seed
+_FROM_LEADERS = Heartbeat, Push, TimeoutNow, Admit, InstallSnapshot
 
 
 def checked_message(
@@ -51,7 +51,7 @@ def checked_message(
     check_plausible(core, message)
     if isinstance(message, Push):
         return message, codec.check_push(message, frame.payload)
-    if isinstance(message, Seed):
+    if isinstance(message, InstallSnapshot):
         codec.check_seed(message, frame.payload)
     return message, None
 

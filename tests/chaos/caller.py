@@ -6,7 +6,7 @@ them, this client gets the leader's address from the name servers.
 
 import asyncio
 
-from ledgermq.client.failure import classify_outcome
+from ledgermq.client.routing.failure import classify_outcome
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.clock import wall_ms

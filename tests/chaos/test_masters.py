@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq import MessageExt, SendResult, sync
-from ledgermq.client import instance
-from ledgermq.client.transport import Transport
+from ledgermq.client.connection.transport import Transport
+from ledgermq.client.routing import instance
 from ledgermq.remoting.connection import Connection
 from tests.chaos.reading import read_queue
 from tests.chaos.traffic import Place, collecting, consuming, place_of, sending

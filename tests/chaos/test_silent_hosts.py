@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Consumer, Producer
-from ledgermq.client.session import Session
+from ledgermq.client.admin.session import Session
 from tests.support import until, wait_until
 from tests.support.cluster import Cluster, Node
 from tests.support.hosts import Hosts, spread

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import sync
-from ledgermq.client import instance
+from ledgermq.client.routing import instance
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.chaos.reading import read_queue

@@ -155,7 +155,9 @@ def test_demo_loses_nothing(python: Path, tmp_path: Path) -> None:
     ).stdout  # fmt: skip
     assert re.search(r"^Killed the leader, n\d, with kill -9\.$", shown, re.MULTILINE), shown
     assert "Nothing is lost" in shown
-    assert ("runs in pure Python" in shown) != any(python.parents[1].rglob("compiled/_sends*.so"))
+    assert ("runs in pure Python" in shown) != any(
+        python.parents[1].rglob("ledgermq/compiled/_sends*.so")
+    )
     assert list(tmp_path.iterdir()) == []
 
 

@@ -15,7 +15,7 @@ from ledgermq.remoting.message import decode_records
 from tests.golden.captured import DATA
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request
 
 NAME = "broker-a"
@@ -28,7 +28,7 @@ async def opened(kind: str, folder: Path) -> AsyncIterator[BrokerApp]:
     with tarfile.open(DATA / "store-format-1" / f"{kind}.tar.xz") as packed:
         packed.extractall(folder, filter="data")
     if kind == "master":
-        async with PlainBroker(folder) as broker:
+        async with StandaloneBroker(folder) as broker:
             yield broker.app
         return
     (folder / "store").rename(folder / "n0")

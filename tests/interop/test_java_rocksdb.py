@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.plain.java_features import unreadable_parts
+from ledgermq.broker.standalone.java_features import unreadable_parts
 from ledgermq.sync import Admin, Producer, SimpleConsumer
 from tests.interop.java_client import mqadmin
 from tests.interop.java_peer import RELAXED, JavaLauncher

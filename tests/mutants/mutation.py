@@ -24,7 +24,6 @@ from pathlib import Path
 from random import Random
 
 from .catalogue import FOLDER, ROOT
-from .tree import PACKAGES
 
 TARGET = "dledger/raft"
 MIN_KILLED_PERCENT = 95.0
@@ -89,12 +88,7 @@ def main(arguments: list[str]) -> int:
 
 def _prepare(folder: Path) -> None:
     ignored = shutil.ignore_patterns("__pycache__", "data", "java", "target")
-    (folder / "ledgermq").mkdir()
-    for path in (ROOT / "ledgermq").iterdir():
-        if path.is_file():
-            shutil.copy2(path, folder / "ledgermq")
-    for package in PACKAGES:
-        shutil.copytree(ROOT / package, folder / "ledgermq" / package, ignore=ignored)
+    shutil.copytree(ROOT / "ledgermq", folder / "ledgermq", ignore=ignored)
     shutil.copytree(ROOT / "tests", folder / "tests", ignore=ignored)
     shutil.copy2(ROOT / "pyproject.toml", folder)
     (folder / "setup.cfg").write_text(_CONFIGURATION)

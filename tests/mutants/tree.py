@@ -13,22 +13,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-PACKAGES = (
-    "remoting",
-    "dledger",
-    "broker",
-    "namesrv",
-    "proxy",
-    "client",
-    "admin",
-    "local",
-    "compiled",
-    "dashboard",
-    "celery_transport",
-)
-_COPIED = (
-    "ledgermq", *PACKAGES, "tests", "conf", "deploy", "docs", "pyproject.toml", "README.md",
-)  # fmt: skip
+# The folders at the top that ledgermq/ links to.
+LINKED = sorted(p.name for p in Path(__file__).parents[2].glob("ledgermq/*") if p.is_symlink())
+_COPIED = ("ledgermq", *LINKED, "tests", "deploy", "docs", "pyproject.toml", "README.md")
 _MEMORY_BYTES = 4 << 30
 # Fixed, so that a run can be repeated; whatever one mutant made hypothesis remember is forgotten.
 _OPTIONS = ("-q", "-x", "--tb=short", "--hypothesis-seed=0")

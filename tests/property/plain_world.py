@@ -11,7 +11,7 @@ from typing import Any
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.engine import EngineEvents
-from ledgermq.broker.plain.engine import Master
+from ledgermq.broker.standalone.engine import Master
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import PeerError
@@ -27,7 +27,7 @@ _CALLS = (None, None, "pwrite", "fdatasync", "fdatasync", "rename", "sync_folder
 _BORN = pack_host("1.2.3.4:5")
 
 
-class PlainWorld:
+class StandaloneWorld:
     """Several runs of one broker with one seed; each ends with a stop, a kill or a power loss.
 
     Attributes:

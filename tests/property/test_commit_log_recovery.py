@@ -12,12 +12,12 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from ledgermq.broker.plain.commit_log import CommitLog
+from ledgermq.broker.standalone.commit_log import CommitLog
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DamagedError
 from tests.sim.world import Loss, World
 from tests.support.disks import FaultyDisk, PowerCut, fresh_folder
-from tests.unit.broker.plain.plain_logs import (
+from tests.unit.broker.standalone.plain_logs import (
     Records,
     file_of,
     mark,

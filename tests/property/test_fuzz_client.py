@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from ledgermq.client import assignment, instance, member
+from ledgermq.client.consumer import assignment, member
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure, ClientError
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
+from ledgermq.client.routing import instance
 from ledgermq.remoting import client as remoting_client
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.consumer import ConsumerIdList

@@ -24,11 +24,11 @@ from ledgermq.dledger.raft.messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Message,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -41,8 +41,8 @@ from tests.support.fuzz import fuzzing, profiles
 SELF, LIAR, HONEST = NodeId("n0"), NodeId("n1"), NodeId("n2")
 CONFIG = RaftConfig(SELF, (SELF, LIAR, HONEST))
 KINDS: list[type] = [
-    VoteRequest, VoteReply, Heartbeat, HeartbeatReply, Push, PushReply, TimeoutNow, Admit, Seed,
-    SeedReply,
+    VoteRequest, VoteReply, Heartbeat, HeartbeatReply, Push, PushReply, TimeoutNow, Admit,
+    InstallSnapshot, InstallSnapshotReply,
 ]  # fmt: skip
 # To continue would discard committed entries, or expose uncommitted ones.
 MAY_STOP = re.compile("committed")
@@ -267,7 +267,7 @@ def test_leader_rejects_a_second_leader_of_its_term() -> None:
     for message in (
         Heartbeat(LIAR, m.core.term, 0, 1),
         Push(LIAR, m.core.term, 1, -1, -1, (), -1),
-        Seed(LIAR, m.core.term, 1, 5, 1, 0, 0, 5, 1, 1, 0),
+        InstallSnapshot(LIAR, m.core.term, 1, 5, 1, 0, 0, 5, 1, 1, 0),
     ):
         with pytest.raises(FrameError, match="as this node does"):
             m.hear(message)

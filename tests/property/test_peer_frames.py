@@ -12,11 +12,11 @@ from ledgermq.dledger.raft.messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Message,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -52,8 +52,8 @@ messages: st.SearchStrategy[Message] = st.one_of(
     ),
     st.builds(TimeoutNow, ids, numbers),
     st.builds(Admit, ids, numbers, numbers),
-    st.builds(Seed, ids, *[numbers] * 10),
-    st.builds(SeedReply, ids, numbers, numbers, numbers),
+    st.builds(InstallSnapshot, ids, *[numbers] * 10),
+    st.builds(InstallSnapshotReply, ids, numbers, numbers, numbers),
 )
 
 
@@ -144,7 +144,7 @@ def test_decodes_a_standing_as_an_enum() -> None:
     assert message.standing is Standing.LOST
 
 
-def seed(**changes: int) -> Seed:
+def seed(**changes: int) -> InstallSnapshot:
     known = {
         "term": 5,
         "session": 1,
@@ -157,7 +157,7 @@ def seed(**changes: int) -> Seed:
         "total_bytes": 100,
         "offset": 60,
     }
-    return Seed(NodeId("n0"), **(known | changes))
+    return InstallSnapshot(NodeId("n0"), **(known | changes))
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def seed(**changes: int) -> Seed:
         pytest.param(seed(snapshot_index=9, snapshot_term=3), id="a snapshot of the base itself"),
     ],
 )
-def test_snapshot_part_round_trip(message: Seed) -> None:
+def test_snapshot_part_round_trip(message: InstallSnapshot) -> None:
     codec.check_seed(message, bytes(40))
 
 
@@ -184,7 +184,7 @@ def test_snapshot_part_round_trip(message: Seed) -> None:
         pytest.param(seed(term=3), "up to 9@3 in term 3", id="of a term to come"),
     ],
 )
-def test_refuses_an_impossible_snapshot_part(message: Seed, text: str) -> None:
+def test_refuses_an_impossible_snapshot_part(message: InstallSnapshot, text: str) -> None:
     with pytest.raises(FrameError, match=text):
         codec.check_seed(message, bytes(40))
 

@@ -12,7 +12,7 @@ from collections import Counter
 
 import pytest
 
-from .plain_world import PlainWorld
+from .plain_world import StandaloneWorld
 
 pytestmark = pytest.mark.thorough
 
@@ -33,7 +33,7 @@ def run(seeds: range, *, sync_flush: bool) -> tuple[Counter[str], Counter[str]]:
     phases: Counter[str] = Counter()
     counts: Counter[str] = Counter()
     for seed in seeds:
-        world = PlainWorld(seed, sync_flush=sync_flush)
+        world = StandaloneWorld(seed, sync_flush=sync_flush)
         try:
             world.run(LIVES)
         except Exception as e:
@@ -59,7 +59,7 @@ def test_acknowledged_messages_survive_a_power_loss(
 def test_same_seed_gives_the_same_run() -> None:
     found = []
     for _ in range(2):
-        world = PlainWorld(3, sync_flush=True)
+        world = StandaloneWorld(3, sync_flush=True)
         world.run(2)
         found.append((world.world.fingerprint, world.phases, world.counts))
     assert found[0] == found[1]

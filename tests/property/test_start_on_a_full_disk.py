@@ -13,7 +13,7 @@ import pytest
 
 from ledgermq.dledger.disk import OsDisk
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import SMALL, PlainBroker
+from tests.support.plain import SMALL, StandaloneBroker
 from tests.support.requests import send_request
 
 _BLOCK = 4096
@@ -54,7 +54,7 @@ async def test_a_disk_that_fills_up_stops_no_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, blocks: int
 ) -> None:
     room = Room(monkeypatch)
-    broker: Any = PlainBroker(tmp_path) if kind == "master" else Brokers(tmp_path, **SMALL)
+    broker: Any = StandaloneBroker(tmp_path) if kind == "master" else Brokers(tmp_path, **SMALL)
     async with broker:
         await broker.create_topic("T")
         sent = 0

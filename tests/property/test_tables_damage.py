@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ledgermq.broker.plain.tables import Tables
+from ledgermq.broker.standalone.tables import Tables
 from ledgermq.broker.state.metadata import GroupPut, Metadata, OffsetsPut, Op, TopicPut, encode_op
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError

@@ -55,7 +55,7 @@ from ledgermq.dledger.raft.events import (
     Tick,
     TransferRequested,
 )
-from ledgermq.dledger.raft.messages import Heartbeat, HeartbeatReply, SeedReply
+from ledgermq.dledger.raft.messages import Heartbeat, HeartbeatReply, InstallSnapshotReply
 from tests.sim.describe import Lost, describe, status_text
 from tests.sim.harness import Cluster, Record
 from tests.sim.store import ENTRY_SIZE_BYTES, Entry, Group, SimStore
@@ -339,7 +339,7 @@ class Script:
         if self._level == "roles":
             return isinstance(thing, Commit | TransferEnded)
         if isinstance(thing, Received | Lost):
-            return not isinstance(thing.message, Heartbeat | HeartbeatReply | SeedReply)
+            return not isinstance(thing.message, Heartbeat | HeartbeatReply | InstallSnapshotReply)
         return not isinstance(thing, LinkUp | LinkDown)
 
 

@@ -10,10 +10,10 @@ from ledgermq.dledger.raft.effects import (
     Commit,
     Effect,
     PersistHardState,
+    ReceiveSnapshot,
     Role,
     RoleChanged,
-    SendSeed,
-    TakeSeed,
+    SendSnapshot,
     TransferEnded,
     TransferWanted,
 )
@@ -32,7 +32,7 @@ from ledgermq.dledger.raft.events import (
     LinkUp,
     PeerDied,
     Received,
-    Seeded,
+    SnapshotInstalled,
     Tick,
     TransferRequested,
 )
@@ -40,11 +40,11 @@ from ledgermq.dledger.raft.messages import (
     Admit,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
     Message,
     Push,
     PushReply,
-    Seed,
-    SeedReply,
     TimeoutNow,
     VoteReply,
     VoteRequest,
@@ -93,15 +93,15 @@ def message_text(m: Message) -> str:
     return _joining_text(m)
 
 
-def _joining_text(m: Admit | Seed | SeedReply) -> str:
+def _joining_text(m: Admit | InstallSnapshot | InstallSnapshotReply) -> str:
     match m:
         case Admit():
             return f"ADMIT (term {m.term} s{m.session})"
-        case Seed():
+        case InstallSnapshot():
             where = f"(term {m.term} s{m.session})"
             base = _at(m.base_index, m.base_term)
             return f"SEED {m.offset + 1}/{m.total_bytes} behind {base} {where}"
-        case SeedReply():
+        case InstallSnapshotReply():
             return f"SEEDED {m.received_bytes} (term {m.term} s{m.session})"
 
 
@@ -169,7 +169,7 @@ def _disk_event(thing: "Event | Effect") -> str | None:
         case GroupChanged():
             members = [*thing.voters, *(f"+{learner}" for learner in thing.learners)]
             return f"counts with {' '.join(members)}"
-        case Seeded():
+        case SnapshotInstalled():
             return f"begins anew behind {_at(thing.base_index, thing.base_term)}"
     return None
 
@@ -192,9 +192,9 @@ def _effect(thing: "Event | Effect") -> str | None:
             return f"wants to hand over to {thing.target}"
         case TransferEnded():
             return f"hand-over ended: {thing.reason}"
-        case SendSeed():
+        case SendSnapshot():
             return f"snapshot for {thing.peer}"
-        case TakeSeed():
+        case ReceiveSnapshot():
             return "keep the part"
     return None
 

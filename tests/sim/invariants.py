@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.raft.effects import Role, RoleChanged
-from ledgermq.dledger.raft.messages import Message, PushReply, Seed, VoteReply
+from ledgermq.dledger.raft.messages import InstallSnapshot, Message, PushReply, VoteReply
 
 if TYPE_CHECKING:
     from .harness import Cluster
@@ -107,7 +107,7 @@ class Invariants:
         self._hard_state.pop(node.name, None)
         self._checked.pop(node.name, None)
 
-    def on_seeded(self, node: "SimNode", seed: Seed, state: int) -> None:
+    def on_seeded(self, node: "SimNode", seed: InstallSnapshot, state: int) -> None:
         """Check a snapshot before it replaces the log of a member."""
         for index, chain in ((seed.base_index, seed.base_chain), (seed.snapshot_index, state)):
             require(

@@ -12,7 +12,7 @@ from random import Random
 from typing import Protocol
 
 from ledgermq.dledger.ids import NodeId
-from ledgermq.dledger.raft.messages import Message, Push, Seed
+from ledgermq.dledger.raft.messages import InstallSnapshot, Message, Push
 
 from .store import Entry
 
@@ -119,7 +119,7 @@ class Network:
         self,
         source: NodeId,
         target: NodeId,
-        message: Push | Seed,
+        message: Push | InstallSnapshot,
         entries: tuple[Entry, ...],
         now_ms: int,
     ) -> None:

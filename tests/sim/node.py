@@ -15,12 +15,12 @@ from ledgermq.dledger.raft.effects import (
     Effect,
     Fetch,
     PersistHardState,
+    ReceiveSnapshot,
     Role,
     RoleChanged,
     Send,
     SendPush,
-    SendSeed,
-    TakeSeed,
+    SendSnapshot,
     TransferEnded,
     TransferWanted,
 )
@@ -36,12 +36,12 @@ from ledgermq.dledger.raft.events import (
     Fetched,
     GroupChanged,
     Received,
-    Seeded,
+    SnapshotInstalled,
     Tick,
     TransferRequested,
 )
 from ledgermq.dledger.raft.log_view import LogView
-from ledgermq.dledger.raft.messages import Push, PushReply, Seed, SeedReply
+from ledgermq.dledger.raft.messages import InstallSnapshot, InstallSnapshotReply, Push, PushReply
 
 from .store import ENTRY_SIZE_BYTES, Entry, Group, Store, Sync, log_runs, runs_of
 
@@ -90,7 +90,7 @@ class SimNode:
         self._in_memory = False
         # Received parts of a snapshot.
         self._seed_parts: dict[int, Entry] = {}
-        self._seed: Seed | None = None
+        self._seed: InstallSnapshot | None = None
 
     # --- process --------------------------------------------------------------------------------
 
@@ -325,7 +325,7 @@ class SimNode:
                 cluster.invariants.on_commit(self, effect.index)
             case RoleChanged():
                 cluster.invariants.on_role(self, effect)
-            case SendSeed() | TakeSeed():
+            case SendSnapshot() | ReceiveSnapshot():
                 self._run_seed(effect, entries)
             case _:
                 self._transfer(effect)
@@ -386,13 +386,13 @@ class SimNode:
 
     # --- snapshots ------------------------------------------------------------------------------
 
-    def _run_seed(self, effect: SendSeed | TakeSeed, entries: tuple[Entry, ...]) -> None:
-        if isinstance(effect, SendSeed):
+    def _run_seed(self, effect: SendSnapshot | ReceiveSnapshot, entries: tuple[Entry, ...]) -> None:
+        if isinstance(effect, SendSnapshot):
             self._send_seed(effect)
         else:
             self._take_seed(effect.message, entries)
 
-    def _send_seed(self, effect: SendSeed) -> None:
+    def _send_seed(self, effect: SendSnapshot) -> None:
         """Send a snapshot; it consists of the digest of the log, sent as an entry."""
         core, store, network = self.core, self.store, self._cluster.network
         assert core is not None
@@ -403,23 +403,23 @@ class SimNode:
         base = (store.base_index, store.base_term, 0, store.base_chain)
         for part in range(SEED_PARTS):
             place = (index, body[0].term, SEED_PARTS, part)
-            message = Seed(self.name, core.term, effect.session, *base, *place)
+            message = InstallSnapshot(self.name, core.term, effect.session, *base, *place)
             network.push(self.name, effect.peer, message, body, self._cluster.now_ms)
 
-    def _take_seed(self, m: Seed, body: tuple[Entry, ...]) -> None:
+    def _take_seed(self, m: InstallSnapshot, body: tuple[Entry, ...]) -> None:
         key = (m.term, m.session, m.base_index, m.snapshot_index)
         seed = self._seed
         if seed is None or key != (seed.term, seed.session, seed.base_index, seed.snapshot_index):
             self._seed, self._seed_parts = m, {}
         self._seed_parts[m.offset] = body[0]
         received = len(self._seed_parts)
-        reply = SeedReply(self.name, m.term, m.session, received)
+        reply = InstallSnapshotReply(self.name, m.term, m.session, received)
         self._cluster.network.send(self.name, m.sender, reply, self._cluster.now_ms)
         if received == m.total_bytes:
             # The snapshot is synced in a thread.
             self._later(self._cluster.conditions.sync_ms, lambda: self._install(m, body[0]))
 
-    def _install(self, m: Seed, state: Entry) -> None:
+    def _install(self, m: InstallSnapshot, state: Entry) -> None:
         assert self.core is not None
         if not self.running or self.disk_held:
             self._later((1, 1), lambda: self._install(m, state))
@@ -431,7 +431,7 @@ class SimNode:
             self.lists = [(m.snapshot_index, state.group)]
             self._follow_lists()
             self.applied = m.base_index
-            self.handle(Seeded(m.session, m.base_index, m.base_term))
+            self.handle(SnapshotInstalled(m.session, m.base_index, m.base_term))
 
     # --- disk -----------------------------------------------------------------------------------
 

@@ -1,6 +1,6 @@
 """Runs a broker without a group inside this process: real store and sockets, one event loop.
 
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         assert await broker.send("T", b"x") == 0
 
@@ -19,7 +19,7 @@ from typing import Any, Self
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.modes import MasterMode
-from ledgermq.broker.plain.engine import Master
+from ledgermq.broker.standalone.engine import Master
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.client import RemotingClient
@@ -55,7 +55,7 @@ def plain_config(folder: Path, **more: Any) -> BrokerConfig:
     return BrokerConfig(**values)
 
 
-class PlainApp(BrokerApp):
+class StandaloneApp(BrokerApp):
     """A broker that uses the disk of a test.
 
     Attributes:
@@ -68,7 +68,7 @@ class PlainApp(BrokerApp):
         self.master = self.engine
 
 
-class PlainBroker:
+class StandaloneBroker:
     """One broker; `more` are BrokerConfig fields.
 
     Attributes:
@@ -80,10 +80,10 @@ class PlainBroker:
         self.folder = folder / "store"
         self.disk = FaultyDisk()
         self.client = RemotingClient()
-        self.app: PlainApp
+        self.app: StandaloneApp
         self._more = {"listen_port": reserve_port(-2, 1), **more}
-        self._running: list[PlainApp] = []
-        self._copies: list[PlainBroker] = []
+        self._running: list[StandaloneApp] = []
+        self._copies: list[StandaloneBroker] = []
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -101,10 +101,10 @@ class PlainBroker:
         """The engine of the latest start."""
         return self.app.master
 
-    async def start(self, **more: Any) -> PlainApp:
+    async def start(self, **more: Any) -> StandaloneApp:
         """Start or restart the broker; `more` changes its configuration permanently."""
         self._more.update(more)
-        self.app = PlainApp(plain_config(self.folder, **self._more), self.disk)
+        self.app = StandaloneApp(plain_config(self.folder, **self._more), self.disk)
         await self.app.start()
         self._running.append(self.app)
         return self.app
@@ -119,15 +119,15 @@ class PlainBroker:
         self._running.remove(self.app)
         await crash(self.app)
 
-    async def restart(self, *, kill: bool = False, **more: Any) -> PlainApp:
+    async def restart(self, *, kill: bool = False, **more: Any) -> StandaloneApp:
         """Stop or kill the broker, then start it again."""
         await (self.crash() if kill else self.stop())
         return await self.start(**more)
 
-    async def copy(self, suffix: str = "copy", **more: Any) -> "PlainBroker":
+    async def copy(self, suffix: str = "copy", **more: Any) -> "StandaloneBroker":
         """Start a broker on a copy of the present files, as a kill would leave them."""
         values: dict[str, Any] = self._more | {"listen_port": reserve_port(-2, 1)} | more
-        other = PlainBroker(self.folder.parent / suffix, **values)
+        other = StandaloneBroker(self.folder.parent / suffix, **values)
         shutil.copytree(self.folder, other.folder)
         self._copies.append(other)
         await other.start()
@@ -217,7 +217,7 @@ class PlainBroker:
         return [m.body for m in await self.pull_all(topic, queue_id)]
 
 
-async def crash(app: PlainApp) -> None:
+async def crash(app: StandaloneApp) -> None:
     """End a broker as `kill -9` does; release only what the operating system would release."""
     master = app.master
     await app.delivery.close()

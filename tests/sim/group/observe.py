@@ -72,7 +72,7 @@ class Observer:
                 self._see_standing(name, effect.standing)  # type: ignore[union-attr]
             elif kind is fx.RoleChanged:
                 self._see_role(name, core, effect)  # type: ignore[arg-type]
-        if type(event) is ev.Seeded and group.world.now_us - self.last_ack_us < _NEAR_US:
+        if type(event) is ev.SnapshotInstalled and group.world.now_us - self.last_ack_us < _NEAR_US:
             group.marks[Mark.SEED_UNDER_WRITES] += 1
 
     def _see_standing(self, name: NodeId, standing: Standing) -> None:

@@ -169,7 +169,7 @@ class Watch:
                     rules.committed(w, effect.index, core)  # type: ignore[union-attr]
                 elif kind is fx.RoleChanged:
                     rules.led(w, effect)  # type: ignore[arg-type]
-            if type(event) is ev.Seeded:
+            if type(event) is ev.SnapshotInstalled:
                 w.commit = max(w.commit, core.commit)
             listener.after_step(w.name, core, event, effects)
             return effects

@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq.admin import output
 from ledgermq.admin.commands import cluster as cluster_commands
-from ledgermq.client import session
+from ledgermq.client.admin import session
 from ledgermq.remoting.command import response
 from tests.support import free_ports
 

@@ -1,7 +1,7 @@
 """Each subcommand once, with a real name server and a real broker: what it prints first."""
 
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
 from tests.support import until
 from tests.support.brokers import Brokers
 

@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from ledgermq.admin import output
-from ledgermq.client import session_sends
+from ledgermq.client.admin import session_sends
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import response

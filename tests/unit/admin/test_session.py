@@ -2,8 +2,8 @@
 
 import pytest
 
+from ledgermq.client.admin.session import Session, TopicMissingError, readable_address
 from ledgermq.client.errors import AdminError, BrokerRefused
-from ledgermq.client.session import Session, TopicMissingError, readable_address
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.bodies.route import BrokerData

@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ledgermq.client.admin import Admin
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import AdminError, ClientClosed, InvalidArgument, TopicNotFound
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.simple_consumer import SimpleConsumer
 from ledgermq.remoting.bodies.group import SubscriptionGroupTable
 from ledgermq.remoting.bodies.route import BrokerData
 from ledgermq.remoting.clock import wall_ms

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from ledgermq import BrokerRefused, InvalidArgument, Message, Producer, SendManyFailed
-from ledgermq.client.auto_batch import MAX_BATCH
+from ledgermq.client.producer.auto_batch import MAX_BATCH
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.message import decode_batch

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from ledgermq.client import settlement
+from ledgermq.client.consumer import settlement
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.consumer.settlement import Settlement
 from ledgermq.client.errors import ClientClosed, InvalidArgument
-from ledgermq.client.push_consumer import Consumer
-from ledgermq.client.settlement import Settlement
 from ledgermq.remoting import turn_limit
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until

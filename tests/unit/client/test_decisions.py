@@ -5,9 +5,9 @@ import copy
 
 import pytest
 
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.decisions import Reject, Retry
 from ledgermq.client.errors import InvalidArgument
-from ledgermq.client.push_consumer import Consumer
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.errors import CallerError
 from tests.support import until

@@ -4,8 +4,6 @@ import asyncio
 
 import pytest
 
-from ledgermq.client import delivery as delivery_module
-from ledgermq.client.delivery import Delivery, Sender, Stored, deliver
 from ledgermq.client.errors import (
     BackgroundFailure,
     ClientClosed,
@@ -13,8 +11,10 @@ from ledgermq.client.errors import (
     SendTimeout,
     TopicNotFound,
 )
-from ledgermq.client.instance import Instance
+from ledgermq.client.producer import delivery as delivery_module
+from ledgermq.client.producer.delivery import Delivery, Sender, Stored, deliver
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.frame import EncodedRequest, encode

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import ledgermq
-from ledgermq.client.encryption import Tls, encryption
+from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.remoting.tls.settings import FILE_VARIABLE
 from tests.support.certificates import Authority

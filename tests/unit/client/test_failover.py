@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from ledgermq.client import silence
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BrokerRefused, NoLeader, SendManyFailed, SendTimeout
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue, SendStatus
+from ledgermq.client.routing import silence
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.errors import ConnectError

@@ -3,7 +3,7 @@
 import pytest
 
 from ledgermq.client.errors import BrokerRefused
-from ledgermq.client.failure import Step, classify_outcome
+from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.command import response
 from ledgermq.remoting.errors import ConnectError, ConnectionLostError, RequestTimeoutError
 

@@ -5,7 +5,7 @@ from collections import defaultdict
 
 import pytest
 
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 

@@ -6,8 +6,9 @@ import re
 
 import pytest
 
-from ledgermq.client import instance as instance_module
-from ledgermq.client import silence
+from ledgermq.client.consumer.pull_consumer import PullConsumer
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import (
     BackgroundFailure,
     ClientClosed,
@@ -15,11 +16,10 @@ from ledgermq.client.errors import (
     ForkedClient,
     WrongLoop,
 )
-from ledgermq.client.instance import Instance
-from ledgermq.client.producer import Producer
-from ledgermq.client.pull_consumer import PullConsumer
-from ledgermq.client.push_consumer import Consumer
-from ledgermq.client.simple_consumer import SimpleConsumer
+from ledgermq.client.producer.producer import Producer
+from ledgermq.client.routing import instance as instance_module
+from ledgermq.client.routing import silence
+from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until

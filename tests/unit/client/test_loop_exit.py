@@ -9,7 +9,7 @@ from types import CodeType
 
 import pytest
 
-from ledgermq.client.loop_exit import exited_without_error
+from ledgermq.client.consumer.loop_exit import exited_without_error
 
 
 class Watched:

@@ -7,11 +7,11 @@ import threading
 
 import pytest
 
-from ledgermq.client import nameservers
 from ledgermq.client.arguments import name_servers
+from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import InvalidArgument, NameServerUnreachable, TopicNotFound
-from ledgermq.client.nameservers import NameServers, endpoint_url, fetch_text
-from ledgermq.client.transport import Transport
+from ledgermq.client.routing import nameservers
+from ledgermq.client.routing.nameservers import NameServers, endpoint_url, fetch_text
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import RequestCode
 from tests.support import free_ports

@@ -5,7 +5,8 @@ import zlib
 
 import pytest
 
-from ledgermq.client.admin import Admin
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.errors import (
     BrokerRefused,
     InvalidArgument,
@@ -14,8 +15,7 @@ from ledgermq.client.errors import (
     SendManyFailed,
     TopicNotFound,
 )
-from ledgermq.client.producer import Producer
-from ledgermq.client.pull_consumer import PullConsumer
+from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.codes import RequestCode

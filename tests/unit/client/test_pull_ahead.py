@@ -2,9 +2,9 @@
 
 import pytest
 
-from ledgermq.client import queue_calls
+from ledgermq.client.consumer import queue_calls
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
-from ledgermq.client.push_consumer import Consumer
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.connection import Connection
 from tests.support import until

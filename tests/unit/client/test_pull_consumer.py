@@ -5,7 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from ledgermq.client import member as member_module
+from ledgermq.client.consumer import member as member_module
+from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.errors import (
     BrokerRefused,
     InvalidArgument,
@@ -13,7 +14,6 @@ from ledgermq.client.errors import (
     RequestFailed,
     TopicNotFound,
 )
-from ledgermq.client.pull_consumer import PullConsumer
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from ledgermq.client import routes
+from ledgermq.client.consumer.queue_calls import QueueCalls
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed, TopicNotFound
-from ledgermq.client.instance import Instance
-from ledgermq.client.queue_calls import QueueCalls
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.simple_consumer import SimpleConsumer
+from ledgermq.client.routing import routes
+from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response

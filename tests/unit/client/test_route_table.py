@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from ledgermq.client.route_table import QueuePicker, TopicRoute
+from ledgermq.client.routing.route_table import QueuePicker, TopicRoute
 
 from .builders import queue, route_data
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from ledgermq.client import routes as routes_module
+from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import BrokerRefused, NameServerUnreachable, TopicNotFound
-from ledgermq.client.nameservers import NameServers
-from ledgermq.client.routes import Routes
-from ledgermq.client.transport import Transport
+from ledgermq.client.routing import routes as routes_module
+from ledgermq.client.routing.nameservers import NameServers
+from ledgermq.client.routing.routes import Routes
 from ledgermq.remoting.bodies.route import BrokerData, QueueData, TopicRouteData
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 
 import pytest
 
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import ClientError, NoLeader, SendManyFailed, SendTimeout, WrongType
 from ledgermq.client.hooks import Hooks
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import Message
 from tests.support import until

@@ -2,9 +2,9 @@
 
 import pytest
 
-from ledgermq.client import send_request as send_request_module
 from ledgermq.client.outgoing import Outgoing
-from ledgermq.client.send_request import send_request
+from ledgermq.client.producer import send_request as send_request_module
+from ledgermq.client.producer.send_request import send_request
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand

@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reader, SimpleConsumer, TransactionProducer
+from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import ClientError
-from ledgermq.client.shared_connections import SharedConnections
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response

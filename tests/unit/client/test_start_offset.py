@@ -2,10 +2,10 @@
 
 import pytest
 
-from ledgermq.client.instance import Instance
-from ledgermq.client.queue_calls import QueueCalls
+from ledgermq.client.consumer.queue_calls import QueueCalls
+from ledgermq.client.consumer.start_offset import StartOffsets
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.start_offset import StartOffsets
+from ledgermq.client.routing.instance import Instance
 
 Q = MessageQueue("T", "RaftNode00", 0)
 

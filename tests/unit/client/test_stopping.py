@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 

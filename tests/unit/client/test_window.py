@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from ledgermq.client.window import Window
+from ledgermq.client.producer.window import Window
 from tests.support import until
 
 

@@ -7,16 +7,16 @@ from datetime import timedelta
 
 import pytest
 
-from ledgermq.client import sync
+from ledgermq.client.consumer.pull_consumer import PullConsumer
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.decisions import Retry
 from ledgermq.client.errors import InvalidArgument, NameServerUnreachable, WrongType
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.outgoing import COMPRESS_FROM_BYTES, MAX_BODY_BYTES
-from ledgermq.client.producer import Producer
-from ledgermq.client.pull_consumer import PullConsumer
-from ledgermq.client.push_consumer import Consumer
-from ledgermq.client.simple_consumer import SimpleConsumer
-from ledgermq.client.transaction_producer import TransactionProducer
+from ledgermq.client.producer.producer import Producer
+from ledgermq.client.producer.transaction_producer import TransactionProducer
+from ledgermq.client.sync import clients as sync
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_record
 

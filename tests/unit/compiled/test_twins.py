@@ -14,11 +14,11 @@ from ledgermq.broker.group.record_check import usual_entry_records
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index import index_builder, record_keys
 from ledgermq.broker.log import record_builder
-from ledgermq.broker.plain.record_check import usual_records
 from ledgermq.broker.queues import queue_runs
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.pulls import group_for_reading
 from ledgermq.broker.queues.tags_codes import TagsCodes
+from ledgermq.broker.standalone.record_check import usual_records
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import PAIRS, Pair
 from ledgermq.dledger.store import entry, entry_batch

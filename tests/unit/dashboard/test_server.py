@@ -12,12 +12,12 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
-from ledgermq.client.admin import Admin
-from ledgermq.client.producer import Producer
-from ledgermq.client.pull_consumer import PullConsumer
-from ledgermq.client.push_consumer import Consumer
-from ledgermq.client.simple_consumer import SimpleConsumer
-from ledgermq.client.transaction_producer import TransactionProducer
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.consumer.pull_consumer import PullConsumer
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
+from ledgermq.client.producer.producer import Producer
+from ledgermq.client.producer.transaction_producer import TransactionProducer
 from ledgermq.dashboard.reading import ReadingSession
 from ledgermq.dashboard.routes import PAGES
 from ledgermq.dashboard.server import Dashboard, Settings

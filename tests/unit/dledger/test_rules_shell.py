@@ -17,10 +17,10 @@ from ledgermq.dledger.errors import DamagedError, InvariantError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.raft import events as ev
-from ledgermq.dledger.raft.effects import TakeSeed
-from ledgermq.dledger.raft.messages import Heartbeat, Seed, VoteReply
+from ledgermq.dledger.raft.effects import ReceiveSnapshot
+from ledgermq.dledger.raft.messages import Heartbeat, InstallSnapshot, VoteReply
 from ledgermq.dledger.rpc import codec
-from ledgermq.dledger.seeding import SeedReceiver
+from ledgermq.dledger.seeding import SnapshotReceiver
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
 from ledgermq.remoting.errors import FrameError
@@ -117,7 +117,7 @@ class Core:
         self.events.append(event)
         return ()
 
-    def wants_seed(self, _: Seed) -> bool:
+    def wants_seed(self, _: InstallSnapshot) -> bool:
         return True
 
 
@@ -188,12 +188,12 @@ async def test_begin_moves_only_over_committed_entries_in_a_snapshot(
 # --- re-seeding -----------------------------------------------------------------------------------
 
 
-def seed(offset: int, *, total: int = 6, session: int = 1, sender: NodeId = N1) -> Seed:
-    return Seed(sender, 5, session, 99, 4, 8 * SEGMENT_BYTES, 77, 120, 5, total, offset)
+def seed(offset: int, *, total: int = 6, session: int = 1, sender: NodeId = N1) -> InstallSnapshot:
+    return InstallSnapshot(sender, 5, session, 99, 4, 8 * SEGMENT_BYTES, 77, 120, 5, total, offset)
 
 
 def test_pieces_of_two_snapshots_are_not_mixed() -> None:
-    receiver = SeedReceiver()
+    receiver = SnapshotReceiver()
     assert receiver.take(seed(0), b"abc") == 3
     # The connection broke, and the leader has another snapshot of the same index by now.
     assert receiver.take(seed(0, session=2), b"xyz") == 3
@@ -203,14 +203,14 @@ def test_pieces_of_two_snapshots_are_not_mixed() -> None:
 
 
 def test_last_piece_does_not_complete_another_snapshot() -> None:
-    receiver = SeedReceiver()
+    receiver = SnapshotReceiver()
     receiver.take(seed(0), b"abc")
     assert receiver.take(seed(3, sender=N2), b"uvw") == 0
     assert receiver.whole(seed(3, sender=N2)) is None
 
 
 def test_repeated_or_early_piece_is_ignored() -> None:
-    receiver = SeedReceiver()
+    receiver = SnapshotReceiver()
     assert receiver.take(seed(3), b"def") == 0
     assert receiver.take(seed(0), b"abc") == 3
     assert receiver.take(seed(0), b"abc") == 3
@@ -247,7 +247,7 @@ async def test_crash_during_seeding_leaves_log_or_snapshot(tmp_path: Path) -> No
 def take_seed(log: Any) -> None:
     """Receive a snapshot of one piece."""
     log._payload = b"abcdef"
-    log._take_seed(TakeSeed(seed(0)))
+    log._take_seed(ReceiveSnapshot(seed(0)))
 
 
 async def interrupted(folder: Path, calls: int) -> bool:
@@ -260,7 +260,7 @@ async def interrupted(folder: Path, calls: int) -> bool:
         except PowerCut:
             assert (core.events, member.seeded) == ([], [])
             return True
-        assert core.events == [ev.Seeded(1, 99, 4)]
+        assert core.events == [ev.SnapshotInstalled(1, 99, 4)]
         assert member.seeded == [Snapshot(120, 5, b"abcdef", complete=False)]
         return False
 

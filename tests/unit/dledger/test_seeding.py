@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from ledgermq.dledger.ids import NodeId
-from ledgermq.dledger.raft.messages import Message, SeedReply
+from ledgermq.dledger.raft.messages import InstallSnapshotReply, Message
 from ledgermq.dledger.seeding import PIECE_BYTES
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
 from tests.unit.dledger.group import Group
@@ -32,7 +32,7 @@ async def test_lost_seed_reply_only_needs_a_new_session(
 
     def lose_the_second(peer: NodeId, message: Message) -> None:
         nonlocal replies
-        if isinstance(message, SeedReply):
+        if isinstance(message, InstallSnapshotReply):
             replies += 1
             if replies == 2:
                 peers._control[peer].hang_up()

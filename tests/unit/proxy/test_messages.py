@@ -5,7 +5,7 @@ import gzip
 import pytest
 
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.route_table import TopicRoute
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.calls.sends import TransactionId, queue_of
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.messages import delivered, outgoing

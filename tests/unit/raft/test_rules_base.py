@@ -10,10 +10,10 @@ import pytest
 
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import Standing
-from ledgermq.dledger.raft.effects import Fetch, Role, SendPush, SendSeed
+from ledgermq.dledger.raft.effects import Fetch, Role, SendPush, SendSnapshot
 from ledgermq.dledger.raft.events import Appended, BeginMoved, Durable, Fetched, LinkUp
 from ledgermq.dledger.raft.log_view import LogView
-from ledgermq.dledger.raft.messages import Push, Seed, VoteReply
+from ledgermq.dledger.raft.messages import InstallSnapshot, Push, VoteReply
 
 from .drive import N1, N2, candidate, hear_all, leader, member, synced
 
@@ -45,8 +45,8 @@ def test_runs_stay_strictly_increasing_after_move_base(index: int) -> None:
     assert firsts[:1] == ([index + 1] if index < 14 else [])
 
 
-def seed(base: tuple[int, int]) -> Seed:
-    return Seed(N1, 5, 1, *base, 4000, 77, base[0] + 2, 5, 300, 0)
+def seed(base: tuple[int, int]) -> InstallSnapshot:
+    return InstallSnapshot(N1, 5, 1, *base, 4000, 77, base[0] + 2, 5, 300, 0)
 
 
 def test_a_snapshot_may_not_contradict_the_last_committed_entry() -> None:
@@ -62,7 +62,7 @@ def test_a_snapshot_that_reaches_the_end_of_the_log_is_enough() -> None:
     m, sessions = leader(base=BASE, log=LOG)
     session = sessions[N1]
     m.refuse(N1, session, 14, (4, -1))
-    assert m.all(SendSeed)
+    assert m.all(SendSnapshot)
     end = m.core.log.last_index
     m.ack(N1, session, end)
     assert m.core.match_of(N1) == end
@@ -79,7 +79,7 @@ def test_moved_begin_switches_all_lagging_followers_to_a_snapshot() -> None:
     m.step(Durable(5))
     m.ack(N1, sessions[N1], 5)
     m.step(BeginMoved(5))
-    assert m.all(SendSeed) == [SendSeed(N2, sessions[N2])]
+    assert m.all(SendSnapshot) == [SendSnapshot(N2, sessions[N2])]
 
 
 def test_a_begin_that_moves_while_a_follower_was_never_connected() -> None:

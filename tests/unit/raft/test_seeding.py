@@ -9,10 +9,10 @@ from ledgermq.dledger.raft.effects import (
     Commit,
     Fetch,
     PersistHardState,
+    ReceiveSnapshot,
     Role,
     SendPush,
-    SendSeed,
-    TakeSeed,
+    SendSnapshot,
 )
 from ledgermq.dledger.raft.events import (
     AcceptFailed,
@@ -23,9 +23,15 @@ from ledgermq.dledger.raft.events import (
     LinkDown,
     LinkUp,
     PeerDied,
-    Seeded,
+    SnapshotInstalled,
 )
-from ledgermq.dledger.raft.messages import Push, PushReply, Seed, SeedReply, VoteReply
+from ledgermq.dledger.raft.messages import (
+    InstallSnapshot,
+    InstallSnapshotReply,
+    Push,
+    PushReply,
+    VoteReply,
+)
 
 from .drive import N0, N1, N2, echo, hear_all, heartbeat, leader, member, push, synced, vote
 
@@ -34,7 +40,7 @@ LOG = ((3, 2), (5, 3))  # 10..11 of term 3, 12..14 of term 5
 
 
 def seed(base=(9, 3), *, term=5, session=1, sender=N1, offset=0):
-    return Seed(sender, term, session, *base, 4000, 77, base[0] + 2, 5, 300, offset)
+    return InstallSnapshot(sender, term, session, *base, 4000, 77, base[0] + 2, 5, 300, offset)
 
 
 # --- the start ------------------------------------------------------------------------------------
@@ -152,7 +158,7 @@ def lagging(conflict=(4, -1)):
 )
 def test_follower_that_needs_removed_entries_gets_a_snapshot(conflict):
     m, session = lagging(conflict)
-    assert m.all(SendSeed) == [SendSeed(N1, session)]
+    assert m.all(SendSnapshot) == [SendSnapshot(N1, session)]
     assert not m.all(SendPush)
 
 
@@ -166,7 +172,7 @@ def test_follower_that_needs_removed_entries_gets_a_snapshot(conflict):
 )
 def test_follower_with_the_base_gets_no_snapshot(conflict, prev):
     m, _ = lagging(conflict)
-    assert not m.all(SendSeed)
+    assert not m.all(SendSnapshot)
     assert [(p.prev_index, p.prev_term) for p in m.sent(Push, N1)] == [prev]
 
 
@@ -175,12 +181,12 @@ def test_one_snapshot_a_session():
     m.step(Appended(1))
     m.refuse(N1, session, 14, (4, -1))
     m.refuse(N1, session, 9, (4, -1))
-    m.receive(SeedReply(N1, 6, session, 100))
+    m.receive(InstallSnapshotReply(N1, 6, session, 100))
     assert not [e for e in m.effects if getattr(e, "peer", None) == N1]
     m.step(LinkDown(N1))
     m.step(LinkUp(N1))
     m.refuse(N1, m.session(N1), 16, (4, -1))
-    assert [e.peer for e in m.all(SendSeed)] == [N1]
+    assert [e.peer for e in m.all(SendSnapshot)] == [N1]
 
 
 def test_a_snapshot_is_followed_by_what_is_behind_its_base():
@@ -200,12 +206,12 @@ def test_an_ack_from_before_the_snapshot_does_not_end_it():
 def test_seed_reply_is_a_sign_of_life():
     m, session = lagging()
     m.tick(900)
-    m.receive(SeedReply(N1, 6, session, 100))
+    m.receive(InstallSnapshotReply(N1, 6, session, 100))
     m.tick(900)
     assert m.core.role is Role.LEADER
-    m.receive(SeedReply(N1, 7, session, 100))
+    m.receive(InstallSnapshotReply(N1, 7, session, 100))
     assert m.core.role is Role.FOLLOWER
-    assert m.receive(SeedReply(N1, 7, session, 100)) == ()
+    assert m.receive(InstallSnapshotReply(N1, 7, session, 100)) == ()
 
 
 def test_leader_probes_whether_the_snapshot_has_arrived():
@@ -231,7 +237,7 @@ def test_the_begin_moves_while_a_snapshot_is_under_way():
     m.step(BeginMoved(13))
     assert m.effects == (), "the first goes on"
     m.ack(N1, session, 9)
-    assert m.all(SendSeed) == [SendSeed(N1, session)], "but will not do"
+    assert m.all(SendSnapshot) == [SendSnapshot(N1, session)], "but will not do"
     m.ack(N1, session, 9)
     assert m.effects == ()
     m.ack(N1, session, 12)
@@ -245,7 +251,7 @@ def test_an_older_snapshot_whose_ack_was_lost_is_replaced_by_a_newer():
     m.refuse(N1, session, 15, (4, -1))
     m.step(BeginMoved(13))
     m.refuse(N1, session, 12, (10, -1))
-    assert m.all(SendSeed) == [SendSeed(N1, session)]
+    assert m.all(SendSnapshot) == [SendSnapshot(N1, session)]
     m.refuse(N1, session, 12, (10, -1))
     assert m.effects == ()
 
@@ -267,7 +273,7 @@ def test_the_begin_passes_a_slow_follower(fetched):
     m.ack(N2, sessions[N2], 5)
     assert m.core.commit == 5
     m.step(BeginMoved(5))
-    assert m.all(SendSeed) == [SendSeed(N1, sessions[N1])]
+    assert m.all(SendSnapshot) == [SendSnapshot(N1, sessions[N1])]
     m.step(Fetched(N1, n1, ((1, 2),), 200))
     assert m.effects == (), "bytes that come too late"
     for _ in range(6):
@@ -316,17 +322,17 @@ def test_a_session_opened_behind_an_empty_log_probes_at_its_base():
 def test_parts_of_a_snapshot_are_stored_without_reply():
     m = member(log=((1, 3),))
     m.receive(seed())
-    assert m.all(TakeSeed) == [TakeSeed(seed())]
+    assert m.all(ReceiveSnapshot) == [ReceiveSnapshot(seed())]
     assert not m.sent(PushReply)
     m.receive(seed(offset=100))
-    assert m.effects == (TakeSeed(seed(offset=100)),)
+    assert m.effects == (ReceiveSnapshot(seed(offset=100)),)
 
 
 def test_snapshot_replaces_the_log():
     m = member(log=((1, 3),), standing=Standing.EMPTY)
     m.receive(seed())
     assert m.core.wants_seed(seed())
-    m.step(Seeded(1, 9, 3))
+    m.step(SnapshotInstalled(1, 9, 3))
     assert m.sent(PushReply) == [PushReply(N0, 5, 1, True, 9, standing=Standing.EMPTY)]
     assert not m.all(Commit), "what the snapshot stands for is applied already"
     log = m.core.log
@@ -352,7 +358,7 @@ def test_snapshot_replaces_the_log():
 def test_follower_with_the_base_refuses_the_snapshot(base, log):
     m = member(base=BASE, log=log)
     m.receive(seed(base, term=6))
-    assert not m.all(TakeSeed)
+    assert not m.all(ReceiveSnapshot)
     assert m.sent(PushReply) == [PushReply(N0, 6, 1, True, base[0])]
 
 
@@ -419,7 +425,7 @@ def test_snapshot_is_installed_although_the_leader_is_silent():
     m.deadline()
     assert m.core.role is Role.CANDIDATE
     assert m.core.wants_seed(seed())
-    m.step(Seeded(1, 9, 3))
+    m.step(SnapshotInstalled(1, 9, 3))
     assert (m.core.commit, m.sent(PushReply)) == (9, [])
 
 
@@ -439,17 +445,17 @@ def test_a_base_that_contradicts_a_committed_entry_stops_the_node(m):
 def test_base_may_contradict_an_uncommitted_entry():
     m = member(log=((1, 12),), commit=8)
     m.receive(seed())
-    assert m.all(TakeSeed)
-    m.step(Seeded(1, 9, 3))
+    assert m.all(ReceiveSnapshot)
+    m.step(SnapshotInstalled(1, 9, 3))
     assert (m.core.log.last_index, m.core.durable) == (9, 9)
 
 
 @pytest.mark.parametrize(
     "event",
     [
-        pytest.param(Seeded(2, 9, 3), id="of a session that is not"),
-        pytest.param(Seeded(1, 4, 1), id="up to what is verified"),
-        pytest.param(Seeded(1, 2, 1), id="up to what is committed"),
+        pytest.param(SnapshotInstalled(2, 9, 3), id="of a session that is not"),
+        pytest.param(SnapshotInstalled(1, 4, 1), id="up to what is verified"),
+        pytest.param(SnapshotInstalled(1, 2, 1), id="up to what is committed"),
     ],
 )
 def test_unexpected_seeded_event_stops_the_node(event):

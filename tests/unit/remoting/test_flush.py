@@ -66,4 +66,6 @@ def test_other_systems_flush_the_data_of_files(system, tmp_path):
 
 def test_no_other_module_flushes_by_itself():
     call = re.compile(r"\bos\.f(data)?sync\b")
-    assert [shown(p) for p in source_files() if call.search(p.read_text())] == ["remoting/flush.py"]
+    assert [shown(p) for p in source_files() if call.search(p.read_text())] == [
+        "ledgermq/remoting/flush.py"
+    ]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutants.tree import PACKAGES
+from tests.mutants.tree import LINKED
 from tests.unit.shell import sh
 
 FIND = 'if find_python; then echo "took $base_python"; else fail_no_python; fi'
@@ -91,7 +91,7 @@ def checkout(tmp_path: Path) -> Path:
     (root / "hatch_build.py").write_text("")
     (root / "tests").mkdir()
     (root / "tests" / "constraints.txt").write_text("pytest==8.2.0\n")
-    for name in sh.call('printf %s "$packages"').stdout.split():
+    for name in LINKED:
         (root / name).mkdir()
         (root / name / "a.py").write_text("x = 1\n")
         (root / "ledgermq" / name).symlink_to(f"../{name}")
@@ -157,10 +157,6 @@ def test_pins_only_the_test_packages_and_follows_their_lock_file(checkout, fake_
         True,
         True,
     ]
-
-
-def test_watches_every_package_for_changes() -> None:
-    assert set(PACKAGES) <= set(sh.call('printf %s "$packages"').stdout.split())
 
 
 def log_builds(venv: Path, fails: bool = False) -> None:

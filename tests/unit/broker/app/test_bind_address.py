@@ -11,7 +11,7 @@ from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.listening import port_trouble
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 from tests.support.brokers import HOST, Brokers
-from tests.support.plain import PlainBroker, plain_config
+from tests.support.plain import StandaloneBroker, plain_config
 from tests.support.requests import send_request
 
 # On Linux all of 127.0.0.0/8 belongs to this machine.
@@ -43,7 +43,7 @@ async def test_group_node_listens_on_the_bind_address_only(tmp_path: Path) -> No
 
 
 async def test_plain_broker_listens_on_the_bind_address_only(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path, bind_address=HOST) as broker:
+    async with StandaloneBroker(tmp_path, bind_address=HOST) as broker:
         assert_listens_on_host_only(broker.app.config.listen_port)
         await broker.restart(bind_address="0.0.0.0")
         assert not can_listen(OTHER, broker.app.config.listen_port)

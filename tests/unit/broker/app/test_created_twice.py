@@ -12,7 +12,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request, topic_request
 
 Ask = Callable[[RemotingCommand], Awaitable[RemotingCommand]]
@@ -23,7 +23,7 @@ async def broker(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> AsyncIterator[tuple[Ask, Metadata]]:
     if request.param == "master":
-        async with PlainBroker(tmp_path) as plain:
+        async with StandaloneBroker(tmp_path) as plain:
             yield plain.ask, plain.app.metadata
         return
     async with Brokers(tmp_path) as group:

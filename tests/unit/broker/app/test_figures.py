@@ -12,7 +12,7 @@ from ledgermq.remoting.bodies.stats import BrokerStatsData, ConsumeStats, TopicS
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 GET = RequestCode.GET_BROKER_RUNTIME_INFO
 
@@ -35,7 +35,7 @@ async def test_figures_of_a_group_node(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("removed", [False, True])
 async def test_figures_of_a_master(tmp_path: Path, removed: bool) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         empty = figures(await broker.ask(request(GET)))
         assert empty["earliestMessageTimeStamp"] == -1
         await broker.create_topic("T")
@@ -58,7 +58,7 @@ async def test_unreadable_begin_of_the_log_hides_no_other_figure(
             await asyncio.Event().wait()
         raise OSError(errno.EIO, "bad sector")
 
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(1)
         monkeypatch.setattr(broker.master, "first_store_ms", broken)
@@ -68,7 +68,7 @@ async def test_unreadable_begin_of_the_log_hides_no_other_figure(
 
 
 async def test_rates_of_topics_and_groups(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(3)
         assert len(await broker.pull_all()) == 3

@@ -12,8 +12,8 @@ from msgspec.structs import asdict
 from prometheus_client.parser import text_string_to_metric_families
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.client.producer import Producer
-from ledgermq.client.push_consumer import Consumer
+from ledgermq.client.consumer.push_consumer import Consumer
+from ledgermq.client.producer.producer import Producer
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode

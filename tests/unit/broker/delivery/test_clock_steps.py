@@ -8,11 +8,11 @@ import pytest
 
 from ledgermq.broker.delivery.clock_steps import ClockSteps
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, InvisibleTable, Popped
-from ledgermq.broker.delivery.turns import Turn
+from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.remoting.message import decode_records, encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 
 from .test_popped import pop_request
@@ -49,7 +49,7 @@ async def test_delayed_messages_do_not_wait_for_the_wrong_time(
 ) -> None:
     set_clock(ahead_s)
     properties = encode_properties(delay)
-    async with PlainBroker(tmp_path, message_delay_levels_ms=(300, 600)) as broker:
+    async with StandaloneBroker(tmp_path, message_delay_levels_ms=(300, 600)) as broker:
         await broker.create_topic("T")
         await broker.send("T", b"before", properties=properties)
         set_clock(ahead_s - HOUR_S)
@@ -80,7 +80,7 @@ async def test_a_step_before_a_message_was_stored_is_none_for_the_next_leader(
 async def test_popped_messages_come_again_although_the_clock_is_set_back(
     tmp_path: Path, set_clock: SetClock, order: str
 ) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.send("T", b"x")
         assert (await broker.ask(pop_request(order=order, invisibleTime=500))).code == 0
@@ -92,7 +92,7 @@ async def test_popped_messages_come_again_although_the_clock_is_set_back(
 async def test_producers_are_asked_although_the_clock_is_set_back(
     tmp_path: Path, set_clock: SetClock
 ) -> None:
-    async with PlainBroker(tmp_path, **FAST) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path, **FAST) as broker, producing() as producer:
         producer.outcome = UNKNOWN
         await broker.create_topic("T")
         await producer.connect(broker.app)
@@ -121,7 +121,7 @@ def test_steps_count_for_what_was_stored_before_them() -> None:
 @pytest.mark.parametrize("step_ms", [-HOUR_MS, HOUR_MS], ids=["back", "forward"])
 def test_a_step_changes_no_invisible_time(step_ms: int) -> None:
     now_ms, queue = 10 * HOUR_MS, GroupQueue("g", "T", 0)
-    table, turn = InvisibleTable(), Turn(now_ms, 2, {1: now_ms + 50}).clock_set(step_ms)
+    table, turn = InvisibleTable(), OrderedLease(now_ms, 2, {1: now_ms + 50}).clock_set(step_ms)
     table.add(Popped(Handle(queue, 0, now_ms), 50, [0], 0), 0, 0, now_ms)
     table.clock_set(step_ms)
     later_ms = now_ms + step_ms + 49
@@ -132,6 +132,6 @@ def test_a_step_changes_no_invisible_time(step_ms: int) -> None:
 def test_a_new_leader_does_not_wait_for_the_clock_of_the_last_one() -> None:
     now_ms = 10 * HOUR_MS
     popped = Popped(Handle(GroupQueue("g", "T", 0), 0, now_ms + HOUR_MS), 50, [0], 0)
-    turn = Turn(now_ms + HOUR_MS, 2, {1: now_ms + HOUR_MS + 50})
+    turn = OrderedLease(now_ms + HOUR_MS, 2, {1: now_ms + HOUR_MS + 50})
     assert popped.visible_ms(now_ms) == turn.taken_over(now_ms).visible_ms == now_ms + 50
     assert turn.taken_over(now_ms + 2 * HOUR_MS) is turn

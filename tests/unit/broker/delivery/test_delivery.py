@@ -17,7 +17,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 
 # The first two levels.
@@ -41,7 +41,7 @@ def check_never_early(messages: list[MessageExt]) -> None:
 @pytest.mark.parametrize("flush", ["ASYNC_FLUSH", "SYNC_FLUSH"])
 async def test_master_delivers_once_through_a_kill(tmp_path: Path, flush: str) -> None:
     """Offsets are saved only at a stop, so delivered messages are found by their copies."""
-    broker = PlainBroker(
+    broker = StandaloneBroker(
         tmp_path,
         message_delay_levels_ms=LEVELS_MS,
         flush_disk_type=flush,
@@ -106,7 +106,7 @@ def test_old_recalls_are_forgotten_in_one_pass() -> None:
     assert found.passes == 1
 
 
-async def recall(broker: PlainBroker, handle: str, topic: str = "T") -> RemotingCommand:
+async def recall(broker: StandaloneBroker, handle: str, topic: str = "T") -> RemotingCommand:
     fields = {"topic": topic, "recallHandle": handle, "producerGroup": "PG"}
     return await broker.ask(request(RequestCode.RECALL_MESSAGE, fields))
 
@@ -114,7 +114,7 @@ async def recall(broker: PlainBroker, handle: str, topic: str = "T") -> Remoting
 @pytest.mark.parametrize("delay_ms", [700, pytest.param(12_000, marks=pytest.mark.thorough)])
 async def test_recalled_messages_are_not_delivered(tmp_path: Path, delay_ms: int) -> None:
     """Also after a kill, and when the message has moved to another queue before."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         handles = []
         for n in range(3):
@@ -146,7 +146,7 @@ async def test_recalled_message_that_is_sent_again_for_another_time(tmp_path: Pa
         reply = await broker.ask(send_request("T", b"%d" % delay_ms, properties=properties))
         return reply.ext["recallHandle"]
 
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         for delay_ms in (60_000, 50_000):
             assert (await recall(broker, await send(delay_ms))).code == 0
@@ -168,7 +168,7 @@ async def test_recalled_message_that_is_sent_again_for_another_time(tmp_path: Pa
     ],
 )
 async def test_bad_recall_handles(tmp_path: Path, handle: str, code: int) -> None:
-    async with PlainBroker(tmp_path, broker_name="broker-a") as broker:
+    async with StandaloneBroker(tmp_path, broker_name="broker-a") as broker:
         await broker.create_topic("T")
         encoded = handle if handle == "?" else urlsafe_b64encode(handle.encode()).decode()
         assert (await recall(broker, encoded)).code == code
@@ -189,7 +189,7 @@ async def test_bad_recall_handles(tmp_path: Path, handle: str, code: int) -> Non
 async def test_recalls_that_the_configuration_forbids(
     tmp_path: Path, config: dict[str, Any], code: int
 ) -> None:
-    async with PlainBroker(tmp_path, **config) as broker:
+    async with StandaloneBroker(tmp_path, **config) as broker:
         assert (await recall(broker, "?", "Unknown")).code == code
 
 
@@ -219,7 +219,7 @@ async def test_recall_after_a_clock_that_was_ahead(
     tmp_path: Path, delay_ms: int, code: int
 ) -> None:
     """By that clock the message was due, and may be delivered; distant ones can be recalled."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         properties = delays(TIMER_DELAY_MS=delay_ms, UNIQ_KEY="id")
         sent = await broker.ask(send_request("T", properties=properties))
@@ -228,7 +228,7 @@ async def test_recall_after_a_clock_that_was_ahead(
 
 
 async def test_levels_that_are_added_to_the_configuration(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.restart(message_delay_levels_ms=(10,) * 30)
         await broker.send("T", b"%d" % (now_ms() + 10), properties=delays(DELAY=30))
@@ -238,7 +238,7 @@ async def test_levels_that_are_added_to_the_configuration(tmp_path: Path) -> Non
 async def test_waiting_messages_outlive_their_log_file(tmp_path: Path) -> None:
     """Before the file is removed, they are stored again; so their queues hold none of them."""
     levels_ms = (3000, 3100)
-    async with PlainBroker(tmp_path, message_delay_levels_ms=levels_ms) as broker:
+    async with StandaloneBroker(tmp_path, message_delay_levels_ms=levels_ms) as broker:
         await broker.create_topic("T")
         for n in range(150):
             due = b"%d" % (now_ms() + levels_ms[n % 2])

@@ -10,13 +10,13 @@ from ledgermq.broker.delivery import java_pops
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 REVIVE = "rmq_sys_REVIVE_LOG_DefaultCluster"
 POP = {"pt": 1797902463000, "c": "CG", "t": "T", "q": 0, "bn": "broker-a"}
 
 
-async def store(broker: PlainBroker, *messages: Any) -> None:
+async def store(broker: StandaloneBroker, *messages: Any) -> None:
     """Append messages as Java's timer delivers them."""
     for message in messages:
         body = message if isinstance(message, bytes) else json.dumps(POP | message).encode()
@@ -28,7 +28,7 @@ async def test_only_what_was_not_acknowledged_comes_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(java_pops, "_ACKS_MS", 500)
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.create_group("CG")
         for n in range(9):

@@ -21,7 +21,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 
 LATER_MS = 60_000
@@ -82,7 +82,7 @@ def ack_request(popped: RemotingCommand, message: MessageExt, **changes: object)
 async def test_answers_to_pops(
     tmp_path: Path, changes: dict[str, Any], code: int, says: str
 ) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T", queues=2)
         await broker.create_topic("%RETRY%CG")
         await broker.send("T", properties="TAGS\x01b\x02")
@@ -106,7 +106,7 @@ async def test_answers_to_pops(
 async def test_answers_to_acknowledgements(
     tmp_path: Path, changes: dict[str, Any], code: int
 ) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.send("T")
         popped = await broker.ask(pop_request())
@@ -176,7 +176,7 @@ async def test_python_client(tmp_path: Path) -> None:
 
 
 async def pop_all(
-    group: Brokers | PlainBroker, app: BrokerApp, **changes: object
+    group: Brokers | StandaloneBroker, app: BrokerApp, **changes: object
 ) -> list[MessageExt]:
     """Pop and acknowledge until nothing comes for a while."""
     found: list[MessageExt] = []
@@ -229,7 +229,7 @@ async def test_next_leader_restores_invisible_messages(tmp_path: Path) -> None:
 async def test_topic_that_is_deleted_during_a_pop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         service = broker.app.delivery.popped
         ready = service.ready
@@ -250,7 +250,7 @@ async def test_pop_that_reads_while_the_notes_are_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, order: str
 ) -> None:
     """It would be refused, but move the group past the messages, which no consumer would get."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(1)
         service, read = broker.app.delivery.popped, pop._read
@@ -269,7 +269,7 @@ async def test_pop_that_reads_while_the_notes_are_read_again(
 
 async def test_message_that_arrives_during_a_pop(tmp_path: Path) -> None:
     """It is synced together with the note that the pop has skipped one with another tag."""
-    async with PlainBroker(tmp_path, flush_disk_type="SYNC_FLUSH") as broker:
+    async with StandaloneBroker(tmp_path, flush_disk_type="SYNC_FLUSH") as broker:
         await broker.create_topic("T")
         await broker.create_group("CG")
         await broker.send("T", properties="TAGS\x01a\x02")
@@ -281,7 +281,7 @@ async def test_message_that_arrives_during_a_pop(tmp_path: Path) -> None:
 
 
 async def test_killed_master_restores_invisible_messages(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path, flush_consumer_offset_interval_ms=3_600_000) as broker:
+    async with StandaloneBroker(tmp_path, flush_consumer_offset_interval_ms=3_600_000) as broker:
         await broker.create_topic("T")
         await broker.fill(3)
         popped = await broker.ask(pop_request(maxMsgNums=2))
@@ -297,7 +297,7 @@ async def test_killed_master_restores_invisible_messages(tmp_path: Path) -> None
 async def test_answer_has_a_limit_of_bytes(tmp_path: Path) -> None:
     """Also over all queues, or it would not fit a frame."""
     more = {"max_transfer_bytes_in_memory": 3000, "mapped_file_size_commit_log": 1 << 20}
-    async with PlainBroker(tmp_path, **more) as broker:
+    async with StandaloneBroker(tmp_path, **more) as broker:
         await broker.create_topic("T", queues=4)
         for n in range(8):
             await broker.send("T", b"x" * 1900, n % 4)
@@ -307,7 +307,7 @@ async def test_answer_has_a_limit_of_bytes(tmp_path: Path) -> None:
 
 
 async def test_pops_follow_a_reset_of_the_offset(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(4)
         assert len(decode_records((await broker.ask(pop_request())).body)) == 4
@@ -355,7 +355,7 @@ async def test_new_group_starts_at_the_requested_position(
 
 async def test_handle_that_a_consumer_has_sent_on(tmp_path: Path) -> None:
     """The Java client would acknowledge by the handle of the earlier pop."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.send("T", b"x", properties="a\x01b\x02POP_CK\x010 1 2\x02")
         await broker.send("T", b"y")
@@ -368,7 +368,7 @@ async def test_messages_and_notes_outlive_their_log_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(popped, "_OLD_BYTES", -1)  # notes are written again in each round
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(2)
         await broker.ask(pop_request(maxMsgNums=1))
@@ -401,7 +401,7 @@ async def test_message_that_is_never_acknowledged_becomes_a_dead_letter(tmp_path
 
 async def test_highest_count_of_deliveries_does_not_stop_pops(tmp_path: Path) -> None:
     """A copy with a higher one could not be stored, and no other message would be delivered."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         assert (await broker.ask(send_request("T", reconsume_times=(1 << 31) - 1))).code == 0
         assert (await broker.ask(pop_request(invisibleTime=0))).code == 0
@@ -415,7 +415,7 @@ async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The note about a change waits, while the progress of the notes before it is stored."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(2)
         first = await broker.ask(pop_request(maxMsgNums=1, invisibleTime=3000))

@@ -13,7 +13,7 @@ from ledgermq.broker.delivery.removals import Removals
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 
 from .test_popped import ack_request, pop_all, pop_request
@@ -35,7 +35,7 @@ def set_disk(app: BrokerApp, used_ratio: float) -> None:
     app.engine.gauge.measure()
 
 
-@pytest.mark.parametrize("kind", [Brokers, PlainBroker])
+@pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 async def test_copies_never_take_the_room_of_more_than_one_file(tmp_path: Path, kind: Any) -> None:
     """The backlog takes 12 files and 88 % of the disk, so its removal is forced."""
     async with kind(tmp_path, **SETTINGS) as broker:
@@ -59,7 +59,7 @@ async def test_copies_never_take_the_room_of_more_than_one_file(tmp_path: Path, 
         assert {m.body for m in await pop_all(broker, app)} == set(bodies)
 
 
-@pytest.mark.parametrize("kind", [Brokers, PlainBroker])
+@pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
     tmp_path: Path, kind: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -90,7 +90,7 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
     tmp_path: Path, waits_as: str
 ) -> None:
     """At once after a start, when the services have not read their state yet."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         if waits_as == "half":
             half = await producer.half(broker.app, b"x")
@@ -109,7 +109,7 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
             assert await producer.end(app, half, COMMIT) == 0
 
 
-@pytest.mark.parametrize("kind", [Brokers, PlainBroker])
+@pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 async def test_due_message_in_a_younger_file_does_not_prevent_a_removal(
     tmp_path: Path, kind: Any
 ) -> None:
@@ -131,7 +131,7 @@ async def test_due_message_in_a_younger_file_does_not_prevent_a_removal(
 
 async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> None:
     """After SYSTEM_BUSY the broker would run a one-way commit again and again."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         half = await producer.half(broker.app, b"x")
         set_disk(broker.app, 0.99)
@@ -141,7 +141,7 @@ async def test_commit_on_a_full_disk_is_rejected_like_a_send(tmp_path: Path) -> 
 
 
 async def test_other_tasks_run_while_many_kept_queues_are_searched(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await create(broker, broker.app, "T", KEEP)
         known = broker.app.engine.metadata.topics
         known["T"] = structs.replace(known["T"], read_queue_nums=1000)
@@ -168,7 +168,7 @@ async def test_copying_pauses_when_the_whole_log_is_needed() -> None:
 
 async def test_largest_message_can_be_delivered_again(tmp_path: Path) -> None:
     """Its copy has a longer topic and more properties, and must still fit a log file."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         size = FILE_BYTES
         while (await broker.ask(send_request("T", bytes(size)))).code:

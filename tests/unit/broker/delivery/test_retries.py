@@ -9,7 +9,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request
 from tests.unit.admin.conftest import mqadmin
 
@@ -21,9 +21,9 @@ EU, ALL = ("billing", "eu_orders"), ("billing_eu", "orders")
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
+async def broker(tmp_path: Path) -> AsyncIterator[StandaloneBroker]:
     """Each of the two groups has one message in the retry topic."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         for (group, topic), (_, other) in ((EU, ALL), (ALL, EU)):
             await broker.create_topic(topic)
             # As if a consumer of the other topic had forwarded a message that it got again.
@@ -33,13 +33,13 @@ async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
         yield broker
 
 
-async def pop(broker: PlainBroker, group: str, topic: str, **more: object) -> list[bytes]:
+async def pop(broker: StandaloneBroker, group: str, topic: str, **more: object) -> list[bytes]:
     reply = await broker.ask(pop_request(consumerGroup=group, topic=topic, **more))
     assert reply.code in (0, 210), reply.remark
     return [m.body for m in decode_records(reply.body)]
 
 
-async def test_each_group_receives_only_its_own_retries(broker: PlainBroker) -> None:
+async def test_each_group_receives_only_its_own_retries(broker: StandaloneBroker) -> None:
     """The third group pulls the retry topic, as a push consumer does."""
     await broker.send("orders", b"sent back")
     offset = (await broker.pull_all("orders"))[-1].physical_offset
@@ -56,7 +56,7 @@ async def test_each_group_receives_only_its_own_retries(broker: PlainBroker) -> 
 
 @pytest.mark.parametrize("is_invisible", [False, True])
 async def test_deletion_of_a_topic_keeps_the_retries_of_the_other(
-    broker: PlainBroker, is_invisible: bool
+    broker: StandaloneBroker, is_invisible: bool
 ) -> None:
     if is_invisible:
         assert await pop(broker, *ALL) == [b"orders"]
@@ -70,7 +70,7 @@ async def test_deletion_of_a_topic_keeps_the_retries_of_the_other(
     assert RETRY not in broker.app.metadata.topics
 
 
-async def test_unread_retries_are_kept_once(broker: PlainBroker) -> None:
+async def test_unread_retries_are_kept_once(broker: StandaloneBroker) -> None:
     for group, topic in (EU, ALL):
         await create(broker, broker.app, topic, f"+keep.unread.for={group}")
     assert await broker.app.delivery.store_again(broker.app.engine.end_pos)

@@ -24,7 +24,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
 from tests.support.access import ADMIN, APP, READER, RULES, signed, write_rules
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request, topic_request
 
 COMMIT, ROLLBACK, UNKNOWN = 8, 12, 0
@@ -98,7 +98,7 @@ async def producing(keys: Credentials | None = None) -> AsyncIterator[Producer]:
 
 
 async def test_commit_and_rollback(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         app = broker.app
         kept, dropped = await producer.half(app, b"kept"), await producer.half(app, b"dropped")
@@ -116,7 +116,7 @@ async def test_commit_and_rollback(tmp_path: Path) -> None:
 
 async def test_commit_to_a_topic_that_has_fewer_queues_by_now(tmp_path: Path) -> None:
     """No consumer reads the queue that is gone."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T", queues=2)
         half = await producer.half(broker.app, b"a", queue_id=1)
         await broker.create_topic("T", queues=1)
@@ -128,7 +128,7 @@ async def test_only_accounts_that_may_send_take_part(tmp_path: Path) -> None:
     conf = write_rules(tmp_path, RULES.replace("Orders=", "T="))
     more = FAST | {"acl_enable": True, "file": conf}
     async with (
-        PlainBroker(tmp_path, **more) as broker,
+        StandaloneBroker(tmp_path, **more) as broker,
         producing(APP) as owner,
         producing(READER) as other,
     ):
@@ -146,7 +146,7 @@ async def test_only_accounts_that_may_send_take_part(tmp_path: Path) -> None:
 
 
 async def test_a_number_of_thousands_of_digits_harms_no_other_transaction(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         app = broker.app
         strange = await producer.half(app, b"a", CHECK_IMMUNITY_TIME_IN_SECONDS="9" * 5000)
@@ -157,7 +157,7 @@ async def test_a_number_of_thousands_of_digits_harms_no_other_transaction(tmp_pa
 
 async def test_transaction_with_a_delay(tmp_path: Path) -> None:
     """The delay begins with the commit; an invalid delay is refused before."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         half = await producer.half(broker.app, b"late", TIMER_DELAY_MS="300")
         begun_ms = time.time_ns() // 1_000_000
@@ -173,7 +173,7 @@ async def test_transaction_with_a_delay(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("outcome", [COMMIT, ROLLBACK])
 async def test_producer_is_asked_for_the_outcome(tmp_path: Path, outcome: int) -> None:
-    async with PlainBroker(tmp_path, **FAST) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path, **FAST) as broker, producing() as producer:
         await broker.create_topic("T")
         half = await producer.half(broker.app, b"open", CHECK_IMMUNITY_TIME_IN_SECONDS="1")
         producer.outcome = outcome
@@ -244,7 +244,7 @@ def test_blocking_python_client(tmp_path: Path) -> None:
 async def test_transaction_without_an_outcome_is_given_up(tmp_path: Path) -> None:
     """Only questions that reach a producer count."""
     more = FAST | {"transaction_check_max": 2}
-    async with PlainBroker(tmp_path, **more) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path, **more) as broker, producing() as producer:
         await broker.create_topic("T")
         await producer.half(broker.app, b"open")
         producer.outcome = UNKNOWN
@@ -281,7 +281,7 @@ async def test_the_next_leader_goes_on_counting_the_questions(tmp_path: Path) ->
 
 
 async def test_an_answer_while_the_half_message_is_stored_again(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         halves = [await producer.half(broker.app, b"%d" % n) for n in range(40)]
         service = broker.app.delivery.transactions
@@ -298,7 +298,7 @@ async def test_rolled_back_transaction_stays_ended_while_the_log_is_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service reads the log again after a failed append, the half messages before the ends."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         await producer.half(broker.app, b"open")
         half = await producer.half(broker.app, b"rolled back")
@@ -342,7 +342,7 @@ async def test_one_outcome_through_a_change_of_leader(tmp_path: Path) -> None:
 
 async def test_commit_of_which_a_crash_left_only_the_message(tmp_path: Path) -> None:
     """The log ends between the committed message and the end of its transaction."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         assert await producer.end(broker.app, await producer.half(broker.app, b"a"), COMMIT) == 0
         half = await producer.half(broker.app, b"b")
@@ -358,7 +358,7 @@ async def test_commit_of_which_a_crash_left_only_the_message(tmp_path: Path) -> 
 
 async def test_open_half_message_outlives_its_log_file(tmp_path: Path) -> None:
     """It is stored again; the producer may still name the first copy, and commits once."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         half = await producer.half(broker.app, b"open")
         halves = ("RMQ_SYS_TRANS_HALF_TOPIC", 0)
@@ -375,7 +375,7 @@ async def test_half_message_that_cannot_grow_is_given_up_before_its_file_is_remo
     tmp_path: Path,
 ) -> None:
     """Its properties leave no room for those of a copy."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         await producer.half(broker.app, b"x", more="x" * 32_640)
         assert await broker.app.delivery.store_again(broker.app.engine.end_pos)
@@ -386,7 +386,7 @@ async def test_busy_broker_still_stores_half_messages_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Their log file is removed next, and with it each transaction that has no newer copy."""
-    async with PlainBroker(tmp_path) as broker, producing() as producer:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
         await broker.create_topic("T")
         halves = [await producer.half(broker.app, b"%d" % n) for n in range(2)]
         service, node = broker.app.delivery.transactions, broker.app.node

@@ -16,7 +16,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 from .test_popped import ack_request, pop_all, pop_request
 
@@ -72,7 +72,7 @@ async def test_a_file_stays_until_its_unread_messages_are_stored_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A master; the group does not exist yet."""
-    async with PlainBroker(tmp_path, clean_resource_interval_ms=20) as broker:
+    async with StandaloneBroker(tmp_path, clean_resource_interval_ms=20) as broker:
         await create(broker, broker.app, "T", KEEP)
         await broker.fill(100)
         await broker.restart()
@@ -94,7 +94,7 @@ async def test_a_file_stays_until_its_unread_messages_are_stored_again(
 
 async def test_group_that_pops_in_order_receives_kept_messages_in_order(tmp_path: Path) -> None:
     """Files are removed in the middle of the backlog, also of the copies."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await create(broker, broker.app, "T", f"{KEEP},+message.type=FIFO")
         ends = []
         for n in range(12):
@@ -143,7 +143,7 @@ async def test_a_second_retry_queue_waits_until_all_nodes_know_it(tmp_path, monk
 
 async def test_messages_in_order_move_after_their_turn(tmp_path: Path) -> None:
     """Else a second consumer would get them meanwhile. A held pop runs when older ones are done."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         app, in_order = broker.app, {"order": "true", "queueId": 0, "maxMsgNums": 1}
         await create(broker, app, "T", KEEP)
         for body in (b"0", b"1"):
@@ -161,12 +161,12 @@ async def test_messages_in_order_move_after_their_turn(tmp_path: Path) -> None:
 
 
 async def test_attribute_is_rejected_if_the_retry_topic_cannot_exist(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await create(broker, broker.app, LONG_TOPIC, f"+keep.unread.for={LONG_GROUP}", code=29)
         await create(broker, broker.app, LONG_TOPIC, f"+keep.unread.for={'g' * 120}")
 
 
-@pytest.mark.parametrize("kind", [Brokers, PlainBroker])
+@pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
 async def test_store_with_a_retry_topic_that_is_too_long_for_a_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Any
 ) -> None:

@@ -19,7 +19,7 @@ from ledgermq.broker.ha.protocol import (
     encode_position,
     first_to_send,
 )
-from tests.unit.broker.plain.plain_logs import SEGMENT_BYTES, open_plain, put
+from tests.unit.broker.standalone.plain_logs import SEGMENT_BYTES, open_plain, put
 from tests.unit.remoting.messages import record
 
 

@@ -15,7 +15,7 @@ from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.access import ADMIN, signed, write_rules
 from tests.support.brokers import HOST, start_name_server
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
 
@@ -27,8 +27,8 @@ class Pair:
 
     def __init__(self, folder: Path, name_server: str) -> None:
         more: dict[str, Any] = {"namesrv_addr": (name_server,)}
-        self.master = PlainBroker(folder / "master", **more)
-        self.slave = PlainBroker(folder / "slave", broker_role="SLAVE", broker_id=1, **more)
+        self.master = StandaloneBroker(folder / "master", **more)
+        self.slave = StandaloneBroker(folder / "slave", broker_role="SLAVE", broker_id=1, **more)
 
     async def start(self, **more: Any) -> None:
         await self.master.start(**more)
@@ -56,7 +56,7 @@ class Pair:
         await replication._tables.copy(self.master.app.config.address)
 
 
-async def ha_status(broker: PlainBroker) -> ReplicationInfo:
+async def ha_status(broker: StandaloneBroker) -> ReplicationInfo:
     return ReplicationInfo.decode((await broker.done(907, {})).body)
 
 
@@ -316,7 +316,7 @@ async def test_a_master_works_without_the_port_of_slaves(pair: Pair) -> None:
 # --- a master that waits --------------------------------------------------------------------------
 
 
-async def code(broker: PlainBroker, **more: Any) -> int:
+async def code(broker: StandaloneBroker, **more: Any) -> int:
     return (await broker.ask(send_request("T", **more))).code
 
 
@@ -375,11 +375,11 @@ async def test_number_of_senders_that_wait_for_slaves_is_limited(pair: Pair) -> 
 # --- consumers at a slave -------------------------------------------------------------------------
 
 
-async def pulled(broker: PlainBroker, offset: int) -> RemotingCommand:
+async def pulled(broker: StandaloneBroker, offset: int) -> RemotingCommand:
     return await broker.ask(pull_request("T", offset))
 
 
-async def offset_of(broker: PlainBroker, group: str = "CG") -> int:
+async def offset_of(broker: StandaloneBroker, group: str = "CG") -> int:
     fields = {"consumerGroup": group, "topic": "T", "queueId": "0"}
     reply = await broker.done(RequestCode.QUERY_CONSUMER_OFFSET, fields)
     return int(reply.ext["offset"])

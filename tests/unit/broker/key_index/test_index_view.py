@@ -15,7 +15,7 @@ from ledgermq.broker.key_index import index_view, key_index
 from ledgermq.broker.key_index.index_file import IndexFile, Shape
 from ledgermq.broker.key_index.index_view import Feed, IndexView, Records
 from ledgermq.broker.key_index.record_keys import PACKED_KEY, read_keys
-from ledgermq.broker.plain.feed import PlainFeed
+from ledgermq.broker.standalone.feed import StandaloneFeed
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import StorageError
@@ -25,7 +25,7 @@ from ledgermq.remoting.message.record import peek_record
 from tests.support import until
 from tests.support.disks import FaultyDisk
 from tests.unit.broker.group.replicas import FakeLog
-from tests.unit.broker.plain.plain_logs import open_plain, put
+from tests.unit.broker.standalone.plain_logs import open_plain, put
 
 from .indexes import ENTRIES, EVER, FIRST_MS, SLOTS, contents, open_index
 
@@ -469,7 +469,7 @@ async def test_recent_keys_of_a_master_are_those_of_its_records(tmp_path: Path) 
         put(log, [bytes(20 * n)], properties=f"KEYS\x01{name}{n} x\x02".encode())
     pos, applied, ends = 0, log.end_pos, []
     with ThreadPoolExecutor(1) as threads:
-        feed = PlainFeed(log, threads, applied=lambda: applied)
+        feed = StandaloneFeed(log, threads, applied=lambda: applied)
         while pos < applied:
             records, after = await feed.records(pos, applied)
             recent = feed.recent_keys(pos)

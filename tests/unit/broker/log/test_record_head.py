@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of, store_time_ms
-from ledgermq.broker.plain.scan import blank
+from ledgermq.broker.standalone.scan import blank
 from ledgermq.remoting.message import pack_host
 from tests.unit.remoting.messages import record
 

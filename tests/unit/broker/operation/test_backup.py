@@ -14,7 +14,7 @@ from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
 from tests.support.brokers import GROUP, broker_config
 from tests.support.plain import plain_config
-from tests.unit.broker.plain import plain_logs
+from tests.unit.broker.standalone import plain_logs
 from tests.unit.dledger import logs
 
 PEERS = {"n0": ("127.0.0.1", 1), "n1": ("127.0.0.1", 2)}

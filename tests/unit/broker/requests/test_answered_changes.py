@@ -10,7 +10,7 @@ from ledgermq.broker.state.topics import REQUEST_MODE_ID
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from tests.support.brokers import Brokers
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 from tests.unit.broker.delivery.test_popped import pop_request
 
@@ -70,7 +70,7 @@ async def test_changes_outlive_the_leader_that_answered(tmp_path: Path) -> None:
 
 
 async def test_changes_outlive_a_killed_master(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path, **LAZY) as broker:
+    async with StandaloneBroker(tmp_path, **LAZY) as broker:
         await broker.create_topic("T")
         await broker.fill(3)
         for command, _, _ in CHANGES.values():
@@ -93,7 +93,7 @@ async def test_a_restart_does_not_repeat_the_pops_before_a_change(
     tmp_path: Path, change: RemotingCommand
 ) -> None:
     """The notes about pops are in the log, and say how far the group was."""
-    async with PlainBroker(tmp_path, **LAZY) as broker:
+    async with StandaloneBroker(tmp_path, **LAZY) as broker:
         await broker.create_topic("T")
         assert (await broker.ask(send_request("T", b"first"))).code == 0
         await broker.create_group("CG")

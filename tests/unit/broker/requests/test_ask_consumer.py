@@ -16,7 +16,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import ConnectionLostError, RequestTimeoutError
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.registry import ProcessorRegistry
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
 from tests.unit.broker.fakes import Bench, FakeConnection
 
@@ -27,7 +27,7 @@ BEAT = HeartbeatData(client_id="c", consumer_data_set=[ConsumerData(group_name="
 class Consumer:
     """A consumer that stores the requests it receives, and answers all of them alike."""
 
-    def __init__(self, broker: PlainBroker) -> None:
+    def __init__(self, broker: StandaloneBroker) -> None:
         self.questions: list[RemotingCommand] = []
         registry = ProcessorRegistry()
         for code in (307, 309):
@@ -52,12 +52,12 @@ def signed(command: RemotingCommand) -> RemotingCommand:
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
-    async with PlainBroker(tmp_path) as broker:
+async def broker(tmp_path: Path) -> AsyncIterator[StandaloneBroker]:
+    async with StandaloneBroker(tmp_path) as broker:
         yield broker
 
 
-async def test_running_info(broker: PlainBroker) -> None:
+async def test_running_info(broker: StandaloneBroker) -> None:
     consumer = Consumer(broker)
     absent = await broker.ask(request(307, CONSUMER))
     assert (absent.code, absent.remark) == (1, "The Consumer <CG> <c> not online")
@@ -69,7 +69,7 @@ async def test_running_info(broker: PlainBroker) -> None:
     await consumer.client.close()
 
 
-async def test_consume_directly(broker: PlainBroker) -> None:
+async def test_consume_directly(broker: StandaloneBroker) -> None:
     consumer = Consumer(broker)
     await consumer.join()
     await broker.create_topic("T")

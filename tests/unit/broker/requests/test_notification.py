@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support import until
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 WAIT_MS = 20_000
 
@@ -20,19 +20,19 @@ def ask(code: int, **changes: object) -> RemotingCommand:
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
-    async with PlainBroker(tmp_path) as broker:
+async def broker(tmp_path: Path) -> AsyncIterator[StandaloneBroker]:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T", queues=2)
         yield broker
 
 
-async def has_message(broker: PlainBroker, **changes: object) -> bool:
+async def has_message(broker: StandaloneBroker, **changes: object) -> bool:
     reply = await broker.ask(ask(200054, **changes))
     assert (reply.code, reply.ext["pollingFull"]) == (0, "false")
     return reply.ext["hasMsg"] == "true"
 
 
-async def test_tells_whether_a_pop_would_find_a_message(broker: PlainBroker) -> None:
+async def test_tells_whether_a_pop_would_find_a_message(broker: StandaloneBroker) -> None:
     assert not await has_message(broker)
     assert "CG" in broker.app.metadata.groups, "a pop creates it, too"
     for _ in range(2):
@@ -47,7 +47,7 @@ async def test_tells_whether_a_pop_would_find_a_message(broker: PlainBroker) -> 
     assert not await has_message(broker)
 
 
-async def test_waits_until_a_message_arrives(broker: PlainBroker) -> None:
+async def test_waits_until_a_message_arrives(broker: StandaloneBroker) -> None:
     question = asyncio.ensure_future(has_message(broker, pollTime=WAIT_MS))
     held = broker.app.requests.waiting_questions
     await until(lambda: held.count("CG", "T", -1) == 1, what="the held question")
@@ -55,7 +55,7 @@ async def test_waits_until_a_message_arrives(broker: PlainBroker) -> None:
     assert await question
 
 
-async def test_number_of_waiting_pops(broker: PlainBroker) -> None:
+async def test_number_of_waiting_pops(broker: StandaloneBroker) -> None:
     pops = [asyncio.ensure_future(broker.ask(ask(200050, pollTime=WAIT_MS))) for _ in range(2)]
 
     async def number() -> str:
@@ -80,5 +80,5 @@ async def test_number_of_waiting_pops(broker: PlainBroker) -> None:
         pytest.param({"consumerGroup": "a b"}, 26, id="impossible group"),
     ],
 )
-async def test_refusals(broker: PlainBroker, changes: dict[str, object], code: int) -> None:
+async def test_refusals(broker: StandaloneBroker, changes: dict[str, object], code: int) -> None:
     assert (await broker.ask(ask(200054, **changes))).code == code

@@ -24,7 +24,7 @@ from ledgermq.remoting.errors import ConnectionLostError
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request
 
 COMMIT, SUSPEND, SUBSCRIPTION = 1, 2, 4
@@ -192,7 +192,7 @@ async def test_refuses_invalid_pulls(tmp_path: Path, more: dict[str, Any], code:
 
 
 async def test_lite_pulls_that_the_configuration_forbids(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path, lite_pull_message_enable=False) as broker:
+    async with StandaloneBroker(tmp_path, lite_pull_message_enable=False) as broker:
         await broker.create_topic("T")
         command = pull_request("T", 0)
         assert (await broker.ask(command)).code == 19
@@ -264,7 +264,7 @@ async def test_sql_filter(tmp_path: Path) -> None:
 
 
 async def test_sql_filter_of_a_broker_without_a_group(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         for i in range(5):
             await broker.send("T", b"m%d" % i, properties=f"a\x01{i}\x02")

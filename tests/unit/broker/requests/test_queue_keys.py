@@ -9,7 +9,7 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request, response
 from ledgermq.remoting.registry import ProcessorRegistry
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 from tests.support.requests import topic_request
 
 INFO = ConsumerRunningInfo(mq_table={MessageQueue(topic="T"): ProcessQueueInfo(commit_offset=1)})
@@ -27,7 +27,7 @@ async def broker(tmp_path):
     # Older Python consumers respond with keys that are strings.
     consumer = ProcessorRegistry()
     consumer.add(Code.GET_CONSUMER_RUNNING_INFO, lambda *_: response(0, body=INFO.encode()))
-    running = PlainBroker(tmp_path)
+    running = StandaloneBroker(tmp_path)
     running.client = RemotingClient(consumer)
     async with running:
         await running.create_topic("T")

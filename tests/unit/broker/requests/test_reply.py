@@ -13,7 +13,7 @@ from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageReques
 from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 TOPIC = "DefaultCluster_REPLY_TOPIC"
 
@@ -21,7 +21,7 @@ TOPIC = "DefaultCluster_REPLY_TOPIC"
 class Asker:
     """A producer that stores the replies it receives, and answers each with `code`."""
 
-    def __init__(self, broker: PlainBroker) -> None:
+    def __init__(self, broker: StandaloneBroker) -> None:
         self.replies: list[RemotingCommand] = []
         self.code = 0
         registry = ProcessorRegistry()
@@ -54,14 +54,14 @@ def a_reply(code: int = 325, to: str = "me") -> RemotingCommand:
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
-    async with PlainBroker(tmp_path) as broker:
+async def broker(tmp_path: Path) -> AsyncIterator[StandaloneBroker]:
+    async with StandaloneBroker(tmp_path) as broker:
         yield broker
 
 
 @pytest.mark.parametrize("code", [324, 325])
 async def test_reply_reaches_the_client_that_asked_and_is_stored(
-    broker: PlainBroker, code: int
+    broker: StandaloneBroker, code: int
 ) -> None:
     asker = Asker(broker)
     await asker.join()
@@ -78,7 +78,7 @@ async def test_reply_reaches_the_client_that_asked_and_is_stored(
 
 
 async def test_reply_is_not_stored_if_that_is_switched_off(tmp_path: Path) -> None:
-    async with PlainBroker(tmp_path, store_reply_message_enable=False) as broker:
+    async with StandaloneBroker(tmp_path, store_reply_message_enable=False) as broker:
         asker = Asker(broker)
         await asker.join()
         answer = await broker.ask(a_reply())
@@ -88,7 +88,9 @@ async def test_reply_is_not_stored_if_that_is_switched_off(tmp_path: Path) -> No
         await asker.client.close()
 
 
-async def test_reply_that_does_not_arrive_is_answered_with_the_reason(broker: PlainBroker) -> None:
+async def test_reply_that_does_not_arrive_is_answered_with_the_reason(
+    broker: StandaloneBroker,
+) -> None:
     asker = Asker(broker)
     await asker.join()
     asker.code = 1

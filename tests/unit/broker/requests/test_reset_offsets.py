@@ -14,7 +14,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
-from tests.support.plain import PlainBroker
+from tests.support.plain import StandaloneBroker
 
 QUEUE = MessageQueue(broker_name="broker-a", queue_id=0, topic="T")
 STORED = b'{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"T"}:%d}}'
@@ -23,7 +23,7 @@ STORED = b'{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"T"}:%d}
 class Consumer:
     """A consumer that stores the requests it receives and is at offset 3."""
 
-    def __init__(self, broker: PlainBroker, client_id: str, language: str = "JAVA") -> None:
+    def __init__(self, broker: StandaloneBroker, client_id: str, language: str = "JAVA") -> None:
         self.received: list[RemotingCommand] = []
         registry = ProcessorRegistry()
         registry.add(220, self._store)
@@ -49,9 +49,9 @@ class Consumer:
 
 
 @pytest.fixture
-async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
+async def broker(tmp_path: Path) -> AsyncIterator[StandaloneBroker]:
     """A broker with five messages, of which the group CG has read three."""
-    async with PlainBroker(tmp_path) as broker:
+    async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         for _ in range(5):
             await broker.send("T")
@@ -60,7 +60,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[PlainBroker]:
         yield broker
 
 
-def committed(broker: PlainBroker, group: str = "CG") -> int | None:
+def committed(broker: StandaloneBroker, group: str = "CG") -> int | None:
     return broker.app.node.query_offset(group, "T", 0)
 
 
@@ -75,7 +75,7 @@ def committed(broker: PlainBroker, group: str = "CG") -> int | None:
     ],
 )
 async def test_reset_tells_the_members_their_new_offsets(
-    broker: PlainBroker, fields: dict[str, str], offset: int
+    broker: StandaloneBroker, fields: dict[str, str], offset: int
 ) -> None:
     consumers = [Consumer(broker, "a"), Consumer(broker, "b", "CPP")]
     for consumer in consumers:
@@ -96,7 +96,7 @@ async def test_reset_tells_the_members_their_new_offsets(
 
 
 async def test_consumers_get_one_reset_when_followers_forward_the_same_request(
-    broker: PlainBroker,
+    broker: StandaloneBroker,
 ) -> None:
     consumer = Consumer(broker, "a")
     await consumer.join()
@@ -109,7 +109,7 @@ async def test_consumers_get_one_reset_when_followers_forward_the_same_request(
     await consumer.client.close()
 
 
-async def test_reset_of_a_group_without_members(broker: PlainBroker) -> None:
+async def test_reset_of_a_group_without_members(broker: StandaloneBroker) -> None:
     """Also when Java's mqadmin sends it to each write alias."""
     fields = {"topic": "T", "group": "CG", "timestamp": "0", "isForce": "true"}
     for more in ({}, {HOP_FIELD: "1"}):
@@ -119,7 +119,7 @@ async def test_reset_of_a_group_without_members(broker: PlainBroker) -> None:
 
 @pytest.mark.parametrize("forwarded", [{}, {HOP_FIELD: "1"}], ids=["direct", "through a follower"])
 async def test_the_same_reset_after_progress_is_done_again(
-    broker: PlainBroker, forwarded: dict[str, str]
+    broker: StandaloneBroker, forwarded: dict[str, str]
 ) -> None:
     consumer = Consumer(broker, "a")
     await consumer.join()
@@ -136,13 +136,13 @@ async def test_the_same_reset_after_progress_is_done_again(
     ("topic", "group", "code"),
     [("T", "Unknown", 206), ("Unknown", "CG", 17), ("RMQ_SYS_LEDGERMQ_META", "CG", 16)],
 )
-async def test_refusals(broker: PlainBroker, topic: str, group: str, code: int) -> None:
+async def test_refusals(broker: StandaloneBroker, topic: str, group: str, code: int) -> None:
     fields = {"topic": topic, "group": group, "timestamp": "0", "isForce": "true"}
     assert (await broker.ask(request(222, fields))).code == code
     assert committed(broker) == 3
 
 
-async def test_status_of_the_members(broker: PlainBroker) -> None:
+async def test_status_of_the_members(broker: StandaloneBroker) -> None:
     fields = {"topic": "T", "group": "CG"}
     assert (await broker.ask(request(223, fields))).code == 1
     consumer = Consumer(broker, "a")
@@ -156,7 +156,7 @@ async def test_status_of_the_members(broker: PlainBroker) -> None:
 
 
 @pytest.mark.parametrize("topic", ["T", ""])
-async def test_clone(broker: PlainBroker, topic: str) -> None:
+async def test_clone(broker: StandaloneBroker, topic: str) -> None:
     await broker.done(314, {"srcGroup": "CG", "destGroup": "New", "topic": topic})
     assert committed(broker, "New") == 3
     assert "New" in broker.app.metadata.groups

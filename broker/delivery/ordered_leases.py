@@ -1,0 +1,75 @@
+"""Pops in order: a group gets no further messages of a queue before it has acknowledged its last.
+
+The messages stay in their queue, and the group's offset moves on as they are acknowledged. If their
+time is over before, the next pop begins again at the first that is left. Source:
+ConsumerOrderInfoManager of RocketMQ. Pure.
+"""
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+
+
+class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
+    """The messages of a queue that a group has popped in order.
+
+    Attributes:
+        pop_ms: time of the pop, ms since 1970.
+        end: queue offset after the last message.
+        waiting: the messages that are not acknowledged: queue offset -> when it is visible again.
+        times: how often the first of them was delivered before. Deliveries behind another message
+            that failed do not count: the consumer may not have seen it.
+        attempt: the client's id of the request; a request that repeats it gets the messages again.
+    """
+
+    pop_ms: int
+    end: int
+    waiting: dict[int, int]
+    times: int = 0
+    attempt: str = ""
+
+    @property
+    def first(self) -> int:
+        """Queue offset of the group's next pop."""
+        return next(iter(self.waiting), self.end)
+
+    @property
+    def visible_ms(self) -> int:
+        """When the group may pop the messages again, ms since 1970."""
+        return max(self.waiting.values(), default=0)
+
+    def excludes(self, attempt: str, now_ms: int) -> bool:
+        """Whether a request gets no messages of the queue now."""
+        return now_ms < self.visible_ms and not (attempt and attempt == self.attempt)
+
+    def acknowledged(self, offsets: Collection[int]) -> "OrderedLease":
+        """The turn without some of its messages."""
+        left = {offset: ms for offset, ms in self.waiting.items() if offset not in offsets}
+        times = 0 if self.first in offsets else self.times
+        return msgspec.structs.replace(self, waiting=left, times=times)
+
+    def clock_set(self, step_ms: int) -> "OrderedLease":
+        """The turn after a step of the clock: the rest of each time stays."""
+        left = {offset: ms + step_ms for offset, ms in self.waiting.items()}
+        return msgspec.structs.replace(self, waiting=left)
+
+    def taken_over(self, now_ms: int) -> "OrderedLease":
+        """The turn for a new leader; it begins now if the clock of the last leader was ahead."""
+        ahead_ms = self.pop_ms - now_ms
+        is_ahead = ahead_ms > 0 and self.pop_ms <= self.visible_ms
+        return self.clock_set(-ahead_ms) if is_ahead else self
+
+    def prolonged(self, offset: int, visible_ms: int) -> "OrderedLease":
+        """The turn with another time for one of its messages."""
+        return msgspec.structs.replace(self, waiting=self.waiting | {offset: visible_ms})
+
+
+def next_turn(
+    last: OrderedLease | None, pop_ms: int, offsets: Sequence[int], visible_ms: int, attempt: str
+) -> OrderedLease:
+    """The turn after the last one of a queue, if there was one."""
+    times = 0
+    if last is not None and last.first == offsets[0]:
+        is_repeat = bool(attempt) and attempt == last.attempt
+        times = last.times + (not is_repeat)
+    return OrderedLease(pop_ms, offsets[-1] + 1, dict.fromkeys(offsets, visible_ms), times, attempt)

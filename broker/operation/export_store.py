@@ -1,0 +1,211 @@
+"""Writes the store of a group's stopped node as the store that a Java DLedger group opens.
+
+The log has the same layout in both programs, so its files are copied. Java builds its queues from
+every message of the log. Therefore messages that no queue has are marked as rolled back in the
+copy: those of deleted topics, and those of topics that only ledgermq has. What waits there follows
+at the end of the log. Topics, groups and offsets become files.
+"""
+
+import shutil
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from itertools import chain, islice
+from pathlib import Path
+from typing import Final
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.record_builder import RecordBuilder
+from ledgermq.broker.queues.consume_queue import unpack_units
+from ledgermq.broker.queues.queue_runs import QueueKey
+from ledgermq.broker.state import config_json, topics
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
+from ledgermq.dledger.disk import OsDisk, ensure_folder, replace_file
+from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.ids import NONE
+from ledgermq.dledger.store import entry
+from ledgermq.dledger.store.hard_state import HardState
+from ledgermq.dledger.store.ledger import Ledger
+from ledgermq.dledger.store.recovery import open_ledger
+from ledgermq.dledger.store.segments import translated_errors
+from ledgermq.dledger.store.snapshots import SnapshotStore
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.message.types import SysFlag
+
+from .backup import Report, back_up, stopped
+from .log_files import LogFiles
+from .node_log import NodeLog
+from .request_modes import mode_table
+from .waiting import Waiting
+
+_DISK: Final = OsDisk()
+_OWN_TOPICS: Final = frozenset(
+    {topics.INTERNAL_TOPIC, topics.WHEEL_TOPIC, topics.RECALL_TOPIC, topics.POP_TOPIC}
+)
+# Last byte of a record's system flag. Source: docs/reference/message-format.md §1.
+_FLAG_AT: Final = 39
+_APPEND_COUNT: Final = 1000
+# `config/timercheck`; see `delivery/java_timer.py`.
+_TIMER: Final = struct.Struct(">4q")
+# The next offset of each queue that has messages.
+Ends = dict[QueueKey, int]
+
+
+def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Report) -> Path:
+    """Fill an empty folder with the store for a Java group.
+
+    Args:
+        configs: of stopped nodes of one group; the most advanced one is used.
+        folder: becomes the storePathRootDir of a Java node.
+        report: gets a line of text for each step.
+
+    Returns:
+        The node's part of `folder`, which has the node's id in its name.
+
+    Raises:
+        CallerError: a broker runs on one of the stores, there is none, or `folder` is not empty.
+        DamagedError: a message is damaged.
+        DiskFullError: no room.
+        StorageError: a disk failed.
+    """
+    if not all(config.in_group for config in configs):
+        raise CallerError(
+            "the broker has no group, and its store is one that a Java master opens as it is: stop"
+            " it, and start the Java broker on it"
+        )
+    if folder.exists() and any(folder.iterdir()):
+        raise CallerError(f"{folder} is not empty. Name a new folder")
+    with ExitStack() as locks:
+        for config in configs:
+            locks.enter_context(stopped(config.dledger_dir))
+        ends = [LogFiles(config.dledger_data_dir).end for config in configs]
+        newest = max(ends)
+        config = configs[ends.index(newest)]
+        report(
+            f"{config.dledger_dir}: the log ends with entry {newest.index} of term {newest.term}"
+        )
+        copy = folder.absolute().with_name(f"{folder.absolute().name}.unfinished")
+        shutil.rmtree(copy, ignore_errors=True)
+        try:
+            back_up(config, copy, report)
+            with translated_errors(copy, "write"):
+                _convert(config, copy, report)
+                _DISK.rename(copy, folder)
+                _DISK.sync_folder(folder.absolute().parent)
+        except BaseException:
+            shutil.rmtree(copy, ignore_errors=True)
+            raise
+    return folder / config.dledger_dir.name
+
+
+def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
+    """Convert the backup of a store to a store of Java's."""
+    report("converting the log")
+    snapshot = SnapshotStore(copy / "snapshot").newest
+    index = snapshot.index if snapshot is not None else NONE
+    ledger = open_ledger(copy, config.mapped_file_size_commit_log, snapshot_index=index)
+    try:
+        log = NodeLog(ledger, snapshot)
+        waiting = Waiting(log)
+        ends = _convert_log(config, ledger, log, waiting)
+        last = ledger.end_index
+    finally:
+        ledger.abandon()
+    state = HardState(copy)
+    term = state.term
+    state.close()
+    node = copy / config.dledger_dir.name
+    for path in [path for path in copy.iterdir() if path.name != "data"]:
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    ensure_folder(_DISK, node)
+    _DISK.rename(copy / "data", node / "data")
+    replace_file(_DISK, node / "currterm", f"currTerm={term}\nvoteLeader=\n".encode())
+    marks = f"committedIndex={last}\nendIndex={last}\n"
+    replace_file(_DISK, node / "checkpoint", marks.encode())
+    _write_tables(copy / "config", log.metadata, waiting.offsets, ends)
+    # Without this file RocketMQ 5 would not build its queues: it means that the broker was killed.
+    replace_file(_DISK, copy / "abort", b"")
+
+
+def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Waiting) -> Ends:
+    """Mark messages that no queue has, and append those that wait; return the ends of queues."""
+    ends: Ends = {}
+    unneeded: list[bytes] = []
+    for part in log.parts():
+        waiting.add(part)
+        if part.queue[0] in _OWN_TOPICS or not log.holds(part):
+            unneeded.append(part.run.units)
+        else:
+            ends[part.queue] = part.run.queue_offset + len(part.run.tags_codes)
+    ledger.data.clear_after(ledger.end_pos)
+    ledger.data.drop_from(ledger.end_pos + -ledger.end_pos % ledger.data.segment_bytes)
+    ledger.has_leftovers = False
+    builder = RecordBuilder(config, lambda: log.store_ms)
+    _append(ledger, builder, chain(waiting.retries(), waiting.timers()), ends)
+    # Last, because these entries no longer match their checksums, which Java does not read.
+    for pos, _, _ in chain.from_iterable(map(unpack_units, unneeded)):
+        flag = ledger.data.read(pos + _FLAG_AT, 1)[0] | SysFlag.TRANSACTION_ROLLBACK
+        ledger.data.write(pos + _FLAG_AT, bytes([flag]))
+    ledger.sync()
+    return ends
+
+
+def _append(
+    ledger: Ledger, builder: RecordBuilder, messages: Iterator[OutgoingRecord], ends: Ends
+) -> None:
+    """Append messages to their queues, and raise the ends of these."""
+    term = ledger.header_of(ledger.end_index).term
+    while run := list(islice(messages, _APPEND_COUNT)):
+        queue_offsets: list[int] = []
+        for message in run:
+            queue = message.topic, message.queue_id
+            queue_offsets.append(ends.get(queue, 0))
+            ends[queue] = queue_offsets[-1] + 1
+        places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(builder.sizes(run))]
+        ledger.stage(term, builder.encode_run(run, queue_offsets, places))
+        ledger.write_staged()
+
+
+def _write_tables(folder: Path, metadata: Metadata, progress: FlatOffsets, ends: Ends) -> None:
+    """Write topics, groups and offsets.
+
+    A queue without messages begins at 0 in Java, so groups begin there too.
+    """
+    stamp_ms = wall_ms()
+    metadata.stamp_ms = stamp_ms
+    topic_table = metadata.topic_table()
+    known = topic_table.topic_config_table
+    for name in _OWN_TOPICS & known.keys():
+        del known[name]
+    for name, _ in ends:
+        known.setdefault(name, topics.new_one_queue_topic(name))
+    offsets = {
+        key: min(offset, ends.get(key[1:], 0))
+        for key, offset in progress.items()
+        if key[1] not in _OWN_TOPICS and key[2] < topics.LOG_POSITION_ID
+        # In a queue of Java's pops, 0 would mean that the first message is processed.
+        if key[1:] in ends or not key[1].startswith(topics.REVIVE_PREFIX)
+    }
+    delays = {
+        queue_id + 1: offsets.pop((group, topic, queue_id))
+        for group, topic, queue_id in list(offsets)
+        if (group, topic) == (topics.SCHEDULE_GROUP, topics.SCHEDULE_TOPIC)
+    }
+    timer = offsets.pop((topics.SCHEDULE_GROUP, topics.TIMER_TOPIC, 0), 0)
+    version = metadata.version_of(metadata.offset_version)
+    files = {
+        "topics.json": topic_table,
+        "subscriptionGroup.json": metadata.group_table(),
+        "consumerOffset.json": ConsumerOffsetTable(
+            offset_table=to_table(offsets), data_version=version
+        ),
+        "delayOffset.json": {"offsetTable": delays},
+        "messageRequestMode.json": mode_table(progress),
+    }
+    ensure_folder(_DISK, folder)
+    for name, table in files.items():
+        replace_file(_DISK, folder / name, config_json.pretty(table))
+    replace_file(_DISK, folder / "timercheck", _TIMER.pack(stamp_ms, 0, timer, timer))

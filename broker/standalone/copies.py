@@ -1,0 +1,179 @@
+"""Lets the senders of a SYNC_MASTER wait until slaves have their messages.
+
+A slave counts if it lacks at most `haSlaveFallbehindMax` bytes of the log. If too few slaves count,
+the sender gets SLAVE_NOT_AVAILABLE at once. If they do not have the message within `slaveTimeout`,
+it gets FLUSH_SLAVE_TIMEOUT. The message is kept in both cases.
+
+A sender does not wait if its message has the property WAIT=false, nor before the first slave has
+ever connected; a file in the store records that one has. Source: submitReplicaRequest of CommitLog,
+HAService of RocketMQ 4.9.
+"""
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
+from ledgermq.broker.log.pending_appends import Appender, settle
+from ledgermq.dledger.host import Host
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.override import override
+
+from .appends import StandaloneAppends, does_not_wait
+
+# Exists in the store of a master to which a slave has connected.
+_MARKER = "has-slaves"
+
+
+class _Waiting(NamedTuple):
+    """Sender whose messages end at `end`; `last`: the result of the last one."""
+
+    end: int
+    deadline_ms: int
+    last: AppendResult
+    answer: Callable[[], None]
+
+
+class Copies:
+    """How much of the log each slave has, and the senders that wait for copies.
+
+    Attributes:
+        held: address of a slave -> byte up to which it has the log.
+        had_slaves: whether a slave has ever connected to this master.
+    """
+
+    def __init__(self, config: BrokerConfig, host: Host) -> None:
+        """No slave is connected."""
+        self.held: dict[str, int] = {}
+        self._config = config
+        self._host = host
+        self._marker = config.store_path_root_dir / _MARKER
+        self.had_slaves = host.disk.exists(self._marker)
+        self._waiting: deque[_Waiting] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def waiting_count(self) -> int:
+        """Number of senders that wait for slaves."""
+        return len(self._waiting)
+
+    def has(self, slave: str, pos: int) -> None:
+        """A slave has the log up to `pos`."""
+        if not self.had_slaves:
+            self.had_slaves = True
+            with suppress(OSError):  # then a restarted master waits for its first slave again
+                self._host.disk.close(self._host.disk.open(self._marker, create=True))
+        self.held[slave] = pos
+        self._settle()
+
+    def lost(self, slave: str) -> None:
+        """A slave is no longer connected."""
+        self.held.pop(slave, None)
+
+    def is_near(self, pos: int, end: int) -> bool:
+        """Whether senders wait for a slave that has the log up to `pos`."""
+        return end - pos < self._config.ha_slave_fallbehind_max
+
+    def wait(self, end: int, last: AppendResult, answer: Callable[[], None]) -> None:
+        """Call `answer` when enough slaves have the log up to `end`; `last.status` says if not."""
+        wanted = self._config.copies_wanted
+        if not wanted or not self.had_slaves:
+            answer()
+            return
+        if sum(self.is_near(pos, end) for pos in self.held.values()) < wanted:
+            last.status = ResponseCode.SLAVE_NOT_AVAILABLE
+            answer()
+            return
+        deadline_ms = self._host.mono_ms() + self._config.slave_timeout_ms
+        self._waiting.append(_Waiting(end, deadline_ms, last, answer))
+        self._settle()
+
+    def _settle(self) -> None:
+        """Answer the senders whose messages have enough copies; messages end in their order."""
+        wanted = self._config.copies_wanted
+        if self._waiting and len(self.held) >= wanted:
+            copied = sorted((sys.maxsize, *self.held.values()), reverse=True)[wanted]
+            while self._waiting and self._waiting[0].end <= copied:
+                self._waiting.popleft().answer()
+        self._arm()
+
+    def _arm(self) -> None:
+        if self._timer is None and self._waiting:
+            left_ms = max(self._waiting[0].deadline_ms - self._host.mono_ms(), 0)
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(left_ms / 1000 + 0.001, self._time_out)
+
+    def _time_out(self) -> None:
+        self._timer = None
+        now_ms = self._host.mono_ms()
+        while self._waiting and self._waiting[0].deadline_ms <= now_ms:
+            self._give_up()
+        self._arm()
+
+    def _give_up(self) -> None:
+        late = self._waiting.popleft()
+        late.last.status = ResponseCode.FLUSH_SLAVE_TIMEOUT
+        late.answer()
+
+    def halt(self) -> None:
+        """Answer all senders that still wait."""
+        while self._waiting:
+            self._give_up()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+
+class CopiedAppends(Appender):
+    """Answers a sender when its messages are stored and copied."""
+
+    def __init__(self, appends: StandaloneAppends, copies: Copies) -> None:
+        """Append to `appends`, and wait for `copies`."""
+        self._appends = appends
+        self._copies = copies
+
+    @override
+    def place(self, message: OutgoingRecord, on_done: OnDone) -> AppendResult:
+        answer = self._waits(message, on_done)
+        result = self._appends.place(message, answer)
+        answer.end = self._appends.staged_end
+        return result
+
+    @override
+    def place_run(
+        self, messages: Sequence[OutgoingRecord], on_done: OnEachDone, senders: int
+    ) -> list[AppendResult]:
+        answer = self._waits(messages[-1], on_done)
+        results = self._appends.place_run(messages, answer, senders)
+        answer.end = self._appends.staged_end
+        return results
+
+    def _waits(self, last: OutgoingRecord, on_done: Callable[[Any], None]) -> "_Stored":
+        return _Stored(None if does_not_wait(last.properties) else self._copies, on_done)
+
+
+class _Stored:
+    """Gets the outcome of an append at the master, and waits for the copies of what is stored.
+
+    Attributes:
+        end: byte after the sender's last message.
+    """
+
+    __slots__ = ("_copies", "_on_done", "end")
+
+    def __init__(self, copies: Copies | None, on_done: Callable[[Any], None]) -> None:
+        self._copies = copies
+        self._on_done = on_done
+        self.end = 0
+
+    def __call__(self, outcome: Any) -> None:
+        last = outcome[-1] if isinstance(outcome, list) else outcome
+        if self._copies is None or not isinstance(last, AppendResult) or last.status:
+            self._on_done(outcome)
+        else:
+            self._copies.wait(self.end, last, partial(settle, self._on_done, outcome))

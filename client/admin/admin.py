@@ -1,0 +1,562 @@
+"""Topics and consumer groups from the outside: create, list, measure, reset, without joining."""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Self
+
+from ledgermq.client.arguments import Seconds, to_ms, to_seconds
+from ledgermq.client.async_with import enter, leave
+from ledgermq.client.connection.encryption import Tls
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.connection.transport import Transport
+from ledgermq.client.consumer.start_offset import Start, since_ms
+from ledgermq.client.errors import AdminError, ClientClosed, ClientError, InvalidArgument, WrongType
+from ledgermq.client.outgoing import check_group, check_topic
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.nameservers import NameServer, NameServers
+from ledgermq.client.routing.route_table import MASTER_ID
+from ledgermq.remoting.bodies.consumer import ResetOffsetBody
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.stats import ConsumeStats, OffsetWrapper
+from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
+from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest, UpdateConsumerOffsetRequest
+from ledgermq.remoting.headers.query import ConsumeStatsRequest
+from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+
+from .dead_letters import DEAD, DeadLetter, redeliver
+from .group_queries import connections_of
+from .session import Session, TopicMissingError
+from .session_reads import newest
+
+DEFAULT_TIMEOUT_S = 5.0
+DEFAULT_QUEUES = 8
+DEFAULT_DEAD_LETTERS = 100
+MAX_DEAD_LETTERS = 1000
+_READ, _WRITE = 4, 2
+_ROUTE_POLL_S = 0.05
+# Bytes. A longer answer, with hundreds of queues, is read in a thread.
+_LONG_ANSWER = 65_536
+# Every broker creates these groups itself; no program consumes with them.
+_PREDEFINED_GROUPS = frozenset(
+    {
+        *("TOOLS_CONSUMER", "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "__MONITOR_CONSUMER"),
+        *("CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL", "CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER"),
+        *("CID_RMQ_SYS_TRANS", "CID_SYS_RMQ_TRANS", "DEFAULT_CONSUMER"),
+    }
+)
+
+
+@dataclass(frozen=True, slots=True)
+class TopicSettings:
+    """A topic's settings on one broker group, from `Admin.settings`.
+
+    Example:
+        for broker, settings in (await admin.settings("Orders")).items():
+            print(broker, settings.queues)
+
+    Attributes:
+        queues: queues that producers use.
+        read_queues: queues that consumers read; more than `queues` while a topic shrinks.
+        writable, readable: whether producers and consumers may use the topic.
+        attributes: such as {"message.type": "FIFO"}.
+    """
+
+    queues: int
+    read_queues: int
+    writable: bool = True
+    readable: bool = True
+    attributes: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class QueueLag:
+    """How far a group has come in one queue, from `Admin.lag`.
+
+    Example:
+        print(sum(queue.lag for queue in await admin.lag("stock")))
+
+    Attributes:
+        queue: the queue; its topic may also be the group's retry topic.
+        committed: the next offset that the group has not finished.
+        end: the offset that the next message will get.
+        in_flight: messages that the group has pulled and not finished.
+        committed_until: when the last finished message was stored; None if there is none.
+    """
+
+    queue: MessageQueue
+    committed: int
+    end: int
+    in_flight: int
+    committed_until: datetime | None
+
+    @property
+    def lag(self) -> int:
+        """The number of messages that the group has not finished."""
+        return max(self.end - self.committed, 0)
+
+
+@dataclass(frozen=True, slots=True)
+class GroupMember:
+    """A connected consumer, from `Admin.members`.
+
+    Example:
+        print([member.address for member in await admin.members("stock")])
+
+    Attributes:
+        client_id: its id; a process has one for each consumer.
+        address: "ip:port" of its connection.
+        language: such as "PYTHON", "JAVA", "GO".
+        topics: what the group subscribes, retry topic included.
+    """
+
+    client_id: str
+    address: str
+    language: str
+    topics: tuple[str, ...]
+
+
+class Admin:
+    """Creates topics, and looks at groups and resets them without being a member.
+
+    Example:
+        async with Admin() as admin:
+            await admin.create_topic("Orders", queues=16)
+            for queue in await admin.lag("stock"):
+                print(queue.queue, queue.lag)
+
+    Args:
+        nameserver, tls: see `Producer`.
+        timeout: seconds for each request, and to wait for a name server that does not run yet.
+        access_key, secret_key: see `Producer`; most calls need an administrator's.
+
+    Every call may raise AdminError, which says what a server did not do, and BrokerRefused.
+    """
+
+    def __init__(
+        self,
+        nameserver: NameServer = None,
+        *,
+        tls: Tls = None,
+        timeout: Seconds = DEFAULT_TIMEOUT_S,
+        access_key: str | None = None,
+        secret_key: str | None = None,
+    ) -> None:
+        self._tls = tls
+        self._keys = keys_of(access_key, secret_key)
+        self._name_servers = NameServers(Transport("Admin"), nameserver)
+        self._timeout_s = to_seconds("timeout", timeout)
+        self._opened: Session | None = None
+
+    async def start(self) -> Self:
+        """Find the name servers; `async with` calls this.
+
+        Raises:
+            NameServerUnreachable: an "http://" endpoint does not answer.
+        """
+        timeout_ms = to_ms("timeout", self._timeout_s)
+        addresses = await self._name_servers.addresses(timeout_ms)
+        self._opened = Session(addresses, timeout_ms, self._keys, tls=self._tls, wait_ms=timeout_ms)
+        return self
+
+    async def close(self) -> None:
+        """Close the connections; a second call does nothing."""
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            await opened.close()
+
+    __aenter__, __aexit__ = enter, leave
+
+    @property
+    def _session(self) -> Session:
+        if self._opened is None:
+            raise ClientClosed("Admin is not open", "Use `async with …:`, or await start()")
+        return self._opened
+
+    # --- topics -------------------------------------------------------------------------------
+
+    async def topics(self) -> list[str]:
+        """Return the names of all topics, internal ones such as `%RETRY%stock` included."""
+        return await self._session.topics()
+
+    async def settings(self, topic: str) -> dict[str, TopicSettings]:
+        """Return a topic's settings by broker name.
+
+        Raises:
+            TopicNotFound: the name server does not have the topic.
+        """
+        check_topic(topic)
+        leaders = await self._leaders_of(topic)
+        answers = await asyncio.gather(
+            *(
+                self._session.call_broker(
+                    address, RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+                )
+                for address in leaders.values()
+            )
+        )
+        return {
+            name: _settings(TopicConfig.decode(answer.body))
+            for name, answer in zip(leaders, answers, strict=True)
+        }
+
+    async def create_topic(
+        self,
+        topic: str,
+        *,
+        queues: int = DEFAULT_QUEUES,
+        cluster: str | None = None,
+        writable: bool = True,
+        readable: bool = True,
+        attributes: Mapping[str, str] | None = None,
+    ) -> None:
+        """Create a topic, or change its settings; return when producers can find it.
+
+        Args:
+            topic: its name.
+            queues: on each broker group; so many members of a consumer group can share it.
+            cluster: the cluster's name; not needed if the name server has only one.
+            writable: whether producers may use it.
+            readable: whether consumers may use it.
+            attributes: such as {"message.type": "FIFO"}; {"keep.unread.for": "mail"} keeps what the
+                group mail has not received, however old it is.
+        """
+        check_topic(topic)
+        if queues < 1:
+            raise InvalidArgument(f"queues={queues}", "Give 1 or more")
+        header = CreateTopicRequest(
+            topic=topic,
+            default_topic="TBW102",
+            read_queue_nums=queues,
+            write_queue_nums=queues,
+            perm=_READ * readable + _WRITE * writable,
+            topic_filter_type="SINGLE_TAG",
+            attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
+        )
+        for address in (await self._session.leaders(await self._cluster(cluster))).values():
+            await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+        await self._wait_for_route(topic)
+
+    async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
+        """Delete a topic with its messages; for the arguments see `create_topic`."""
+        check_topic(topic)
+        cluster = await self._cluster(cluster)
+        await self._session.delete_topic(topic, cluster, await self._session.leaders(cluster))
+
+    # --- groups -------------------------------------------------------------------------------
+
+    async def groups(self) -> list[str]:
+        """Return the names of all consumer groups."""
+        found: set[str] = set()
+        for answer in await self._ask_all(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG):
+            found.update(SubscriptionGroupTable.decode(answer).subscription_group_table)
+        return sorted(filter(is_own_group, found))
+
+    async def create_group(
+        self, group: str, *, max_retries: int | None = None, cluster: str | None = None
+    ) -> None:
+        """Create a consumer group, or change how often its messages are delivered again.
+
+        Args:
+            group: its name.
+            max_retries: after so many failures a message goes to `%DLQ%` and the group's name; None
+                for what the group has, at first 16.
+            cluster: see `create_topic`.
+        """
+        check_group(group)
+        if max_retries is not None and not 0 <= max_retries < 1 << 31:
+            raise InvalidArgument(f"max_retries={max_retries}", "Give 0 or more")
+        known = {
+            name: SubscriptionGroupTable.decode(answer.body).subscription_group_table.get(group)
+            for name, answer in (
+                await self._session.ask_leaders(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+            ).items()
+        }
+        leaders = await self._session.leaders(await self._cluster(cluster))
+        for name, address in leaders.items():
+            settings = known.get(name) or SubscriptionGroupConfig(group_name=group)
+            if max_retries is not None:
+                settings.retry_max_times = max_retries
+            code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+            await self._session.call_broker(address, code, body=settings.encode())
+
+    async def delete_group(self, group: str) -> None:
+        """Delete a consumer group and its offsets; its retry and dead-letter topics stay.
+
+        Raises:
+            AdminError: also if a broker has no leader now; the group is deleted at the others.
+        """
+        check_group(group)
+        header = DeleteSubscriptionGroupRequest(
+            group_name=group, clean_offset=True, remove_offset=True
+        )
+        await self._ask_all(RequestCode.DELETE_SUBSCRIPTIONGROUP, header)
+        brokers = (await self._session.cluster_info()).broker_addr_table
+        missing = sorted(name for name, b in brokers.items() if MASTER_ID not in b.broker_addrs)
+        if missing:
+            raise AdminError(
+                f"no leader: {', '.join(missing)}; the group {group} may still exist there",
+                "An election takes about a second. Delete it again",
+            )
+
+    async def members(self, group: str) -> list[GroupMember]:
+        """Return the connected consumers of a group; an empty list if there is none."""
+        check_group(group)
+        found: dict[str, GroupMember] = {}
+        for connected in await connections_of(self._session, group):
+            topics = tuple(sorted(connected.subscription_table))
+            for c in connected.connection_set:
+                found[c.client_id] = GroupMember(c.client_id, c.client_addr, c.language, topics)
+        return [found[client_id] for client_id in sorted(found)]
+
+    async def lag(self, group: str, topic: str | None = None) -> list[QueueLag]:
+        """Return how far a group has come in each queue.
+
+        Args:
+            group: the consumer group.
+            topic: only this topic; by default all that the group reads or has read, its retry topic
+                included.
+        """
+        check_group(group)
+        if topic is not None:
+            check_topic(topic)
+        found = await self._progress(group, topic)
+        if topic is None:
+            # Brokers list topics with committed offsets; a new group has none for some seconds.
+            members = await connections_of(self._session, group)
+            subscribed = {name for connected in members for name in connected.subscription_table}
+            for name in subscribed - {lag.queue.topic for lag in found}:
+                found += await self._progress(group, name)
+        return sorted(found, key=lambda lag: lag.queue)
+
+    async def _progress(self, group: str, topic: str | None) -> list[QueueLag]:
+        header = ConsumeStatsRequest(consumer_group=group, topic=topic)
+        found: list[QueueLag] = []
+        for answer in await self._ask_all(RequestCode.GET_CONSUME_STATS, header):
+            is_long = len(answer) > _LONG_ANSWER
+            found += await asyncio.to_thread(_lags, answer) if is_long else _lags(answer)
+        return found
+
+    async def offsets(self, topic: str, at: Start = "latest") -> dict[MessageQueue, int]:
+        """Return an offset of each queue of a topic.
+
+        Args:
+            topic: the topic's name.
+            at: "latest" for the offset that the next message will get, "earliest" for the oldest
+                one, a datetime or ms since 1970 for the first message stored then or later.
+
+        Raises:
+            TopicNotFound: the name server does not have the topic.
+        """
+        check_topic(topic)
+        timestamp_ms = since_ms(at)
+        known = await self._session.topic_offsets(topic)
+        if at in {"latest", "earliest"}:
+            return {
+                _queue(key): o.max_offset if at == "latest" else o.min_offset
+                for key, o in sorted(known.items())
+            }
+        leaders = await self._leaders_of(topic)
+        keys = sorted(key for key in known if key.broker_name in leaders)
+        found = await asyncio.gather(
+            *(
+                self._session.offset_at(leaders[k.broker_name], topic, k.queue_id, timestamp_ms)
+                for k in keys
+            )
+        )
+        return dict(zip(map(_queue, keys), found, strict=True))
+
+    async def reset(
+        self, group: str, topic: str, to: Start, *, skip: bool = True
+    ) -> dict[MessageQueue, int]:
+        """Let a group continue at another time in a topic; return its new offsets.
+
+        Connected members are told at once. A group without members starts there.
+
+        Args:
+            group: the consumer group.
+            topic: the topic's name.
+            to: "earliest", "latest" to skip the backlog, a datetime or ms since 1970.
+            skip: False to go back only: a queue in which the group is behind that time stays there.
+        """
+        check_group(group)
+        check_topic(topic)
+        timestamp_ms = {"latest": -1, "earliest": 0}.get(str(to), since_ms(to))
+        header = InvokeResetOffsetRequest(
+            topic=topic, group=group, timestamp=timestamp_ms, is_force=skip
+        )
+        leaders = await self._leaders_of(topic)
+        moved: dict[MessageQueue, int] = {}
+        for name, address in leaders.items():
+            answer = await self._ask(address, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, header)
+            if answer is not None:
+                table = ResetOffsetBody.decode(answer).offset_table
+                moved |= {_queue(key): offset for key, offset in table.items()}
+                continue
+            offsets = await self.offsets(topic, to)
+            mine = {q: offset for q, offset in offsets.items() if q.broker_name == name}
+            if not skip:
+                present = {lag.queue: lag.committed for lag in await self._progress(group, topic)}
+                mine = {q: min(offset, present.get(q, offset)) for q, offset in mine.items()}
+            await asyncio.gather(
+                *(self._commit(address, group, q, offset) for q, offset in mine.items())
+            )
+            moved |= mine
+        return moved
+
+    # --- dead letters -------------------------------------------------------------------------
+
+    async def dead_letters(
+        self,
+        group: str,
+        *,
+        max: int = DEFAULT_DEAD_LETTERS,  # noqa: A002 (as in `PullConsumer.poll`)
+        since: datetime | int | None = None,
+        before: datetime | int | None = None,
+    ) -> list[DeadLetter]:
+        """Return the newest dead letters of a consumer group, newest first; they stay stored.
+
+        Args:
+            group: the consumer group.
+            max: the maximum number, up to 1,000. A `Reader` reads all of the topic `%DLQ%group`.
+            since: only those stored at this time or later; a datetime or ms since 1970.
+            before: only those stored before this time.
+        """
+        check_group(group)
+        if not 1 <= max <= MAX_DEAD_LETTERS:
+            raise InvalidArgument(f"max={max}", f"Give 1 to {MAX_DEAD_LETTERS}")
+        begin_ms, end_ms = _time_ms("since", since), _time_ms("before", before)
+        try:
+            found = await newest(self._session, DEAD + group, max, begin_ms, end_ms)
+        except TopicMissingError:  # the first dead letter creates the topic
+            return []
+        return [DeadLetter(message) for message in found]
+
+    async def redeliver(self, letters: DeadLetter | Iterable[DeadLetter]) -> list[str]:
+        """Send a copy of each dead letter to its consumer group only; return the copies' ids.
+
+        The oldest is sent first. Each copy has all its retries again. The dead letters stay stored,
+        so a second call delivers them a second time.
+
+        Raises:
+            AdminError: a copy was not confirmed; the error says which, and later ones are not sent.
+        """
+        chosen = list(letters) if isinstance(letters, Iterable) else [letters]
+        if not all(isinstance(letter, DeadLetter) for letter in chosen):
+            raise WrongType("letters that are not DeadLetter", "Give results of dead_letters()")
+        chosen.sort(key=lambda letter: (letter.stored_at, letter.message.queue_offset))
+        session = self._session
+        ids: list[str] = []
+        for letter in chosen:
+            try:
+                ids.append((await redeliver(session, letter)).msg_id)
+            except ClientError as e:
+                raise AdminError(
+                    f"redelivered the oldest {len(ids)} of {len(chosen)} dead letters, then stopped"
+                    f" at {letter.message.msg_id}: {e.problem}",
+                    e.next_step,
+                ) from e
+        return ids
+
+    # --- internal -----------------------------------------------------------------------------
+
+    async def _commit(self, address: str, group: str, queue: MessageQueue, offset: int) -> None:
+        header = UpdateConsumerOffsetRequest(
+            consumer_group=group, topic=queue.topic, queue_id=queue.queue_id, commit_offset=offset
+        )
+        await self._session.call_broker(address, RequestCode.UPDATE_CONSUMER_OFFSET, header)
+
+    async def _wait_for_route(self, topic: str) -> None:
+        """Wait until the name server has the topic: brokers register it after their answer."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                while True:
+                    with suppress(TopicMissingError):
+                        await self._session.route(topic)
+                        return
+                    await asyncio.sleep(_ROUTE_POLL_S)
+        except TimeoutError:
+            raise AdminError(
+                f"topic {topic} was created, but the name server does not have it yet",
+                "Check that the brokers reach this name server: mqadmin clusterList",
+            ) from None
+
+    async def _cluster(self, name: str | None) -> str:
+        """Return the name, or that of the only cluster."""
+        if name is not None:
+            return name
+        names = sorted((await self._session.cluster_info()).cluster_addr_table)
+        if len(names) != 1:
+            await self._session.check_leaders()
+            raise AdminError(
+                f"the name server has {len(names)} clusters: {', '.join(names)}",
+                "Name one with cluster=",
+            )
+        return names[0]
+
+    async def _leaders_of(self, topic: str) -> dict[str, str]:
+        """Return broker name -> leader's address for the brokers that have the topic."""
+        route = await self._session.route(topic)
+        found = {b.broker_name: b.broker_addrs.get(MASTER_ID) for b in route.broker_datas}
+        if missing := sorted(name for name, address in found.items() if not address):
+            raise AdminError(
+                f"no leader: {', '.join(missing)}", "An election takes about a second. Try again"
+            )
+        return {name: address for name, address in sorted(found.items()) if address}
+
+    async def _ask_all(self, code: RequestCode, header: Header | None = None) -> list[bytes]:
+        """Ask every leader; leave out those that do not know the group or topic."""
+        return [answer.body for answer in (await self._session.ask_leaders(code, header)).values()]
+
+    async def _ask(self, address: str, code: RequestCode, header: Header | None) -> bytes | None:
+        """Return the body of the answer; None if the group has no member at this broker."""
+        answer = await self._session.call_broker(
+            address, code, header, accept=frozenset({ResponseCode.CONSUMER_NOT_ONLINE})
+        )
+        return answer.body if answer.code == ResponseCode.SUCCESS else None
+
+
+def is_own_group(name: str) -> bool:
+    """Return whether a program created the consumer group, not the brokers themselves."""
+    return name not in _PREDEFINED_GROUPS and not name.startswith("CID_RMQ_SYS_")
+
+
+def _time_ms(name: str, time: datetime | int | None) -> int | None:
+    if not isinstance(time, datetime | int | None):
+        raise WrongType(f"{name}={time!r}", "Give a datetime or ms since 1970")
+    return None if time is None else since_ms(time)
+
+
+def _queue(key: QueueKey) -> MessageQueue:
+    return MessageQueue(key.topic, key.broker_name, key.queue_id)
+
+
+def _settings(config: TopicConfig) -> TopicSettings:
+    return TopicSettings(
+        queues=config.write_queue_nums,
+        read_queues=config.read_queue_nums,
+        writable=bool(config.perm & _WRITE),
+        readable=bool(config.perm & _READ),
+        attributes=config.attributes,
+    )
+
+
+def _lags(answer: bytes) -> list[QueueLag]:
+    return [_lag(*item) for item in ConsumeStats.decode(answer).offset_table.items()]
+
+
+def _lag(key: QueueKey, offsets: OffsetWrapper) -> QueueLag:
+    until_ms = offsets.last_timestamp
+    return QueueLag(
+        queue=_queue(key),
+        committed=offsets.consumer_offset,
+        end=offsets.broker_offset,
+        in_flight=max(offsets.pull_offset - offsets.consumer_offset, 0),
+        committed_until=datetime.fromtimestamp(until_ms / 1000, UTC) if until_ms > 0 else None,
+    )

@@ -1,0 +1,143 @@
+"""Dead letters, and how a copy of one reaches its consumer group again."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from ledgermq.client.errors import AdminError, InvalidArgument
+from ledgermq.client.routing.routes import DEFAULT_TOPIC
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.message import MessageExt, PropertyName
+
+from .group_queries import connections_of, group_settings, groups_of
+from .session import LEADER_ID, Session
+from .session_sends import SendSpec, Sent, Target, send
+
+RETRY, DEAD = "%RETRY%", "%DLQ%"
+# A copy gets an id of its own, its deliveries count from 0, and it belongs to no transaction:
+# brokers deliver a message with TRAN_MSG only after a producer has committed it.
+_NOT_COPIED = frozenset(
+    {
+        PropertyName.UNIQ_KEY,
+        PropertyName.RECONSUME_TIME,
+        PropertyName.DELAY,
+        PropertyName.MIN_OFFSET,
+        PropertyName.MAX_OFFSET,
+        PropertyName.TRAN_MSG,
+        PropertyName.PGROUP,
+        PropertyName.TRANSACTION_ID,
+        PropertyName.DLQ_ERROR,
+    }
+)
+_READ_AND_WRITE = 6
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """A message that a consumer group failed to process, from `Admin.dead_letters`.
+
+    Example:
+        for letter in await admin.dead_letters("stock"):
+            print(letter.topic, letter.attempts, letter.error, letter.message.body)
+
+    Attributes:
+        message: as it is stored in the dead-letter topic.
+    """
+
+    message: MessageExt
+
+    def __post_init__(self) -> None:
+        if not self.message.topic.startswith(DEAD):
+            raise InvalidArgument(
+                f"a message of the topic {self.message.topic} is not a dead letter",
+                "Get dead letters from Admin.dead_letters",
+            )
+
+    @property
+    def group(self) -> str:
+        """The consumer group that failed to process the message."""
+        return self.message.topic.removeprefix(DEAD)
+
+    @property
+    def topic(self) -> str:
+        """The topic that the message was sent to; empty if that is not recorded."""
+        return self.message.properties.get(PropertyName.RETRY_TOPIC, "")
+
+    @property
+    def attempts(self) -> int:
+        """The number of failed deliveries."""
+        return self.message.reconsume_times
+
+    @property
+    def error(self) -> str:
+        """What the last call of the handler raised; only `Consumer` reports it, to ledgermq."""
+        return self.message.properties.get(PropertyName.DLQ_ERROR, "")
+
+    @property
+    def stored_at(self) -> datetime:
+        """When the message was dead-lettered."""
+        return datetime.fromtimestamp(self.message.store_timestamp_ms / 1000, UTC)
+
+
+def copy_of(message: MessageExt, topic: str) -> SendSpec:
+    """Return a copy of a stored message for `topic`.
+
+    Raises:
+        AdminError: the body is still compressed, and consumers of a copy could not tell.
+    """
+    if message.unpack_error:
+        raise AdminError(
+            f"the message {message.msg_id} cannot be copied: {message.unpack_error}",
+            "If its compression library is missing here, install the extra lz4 or zstd",
+        )
+    properties = {k: v for k, v in message.properties.items() if k not in _NOT_COPIED}
+    return SendSpec(topic, message.body, properties, None, None, message.flag)
+
+
+async def redeliver(session: Session, letter: DeadLetter) -> Sent:
+    """Send a copy of a dead letter to the retry topic that its consumer group reads.
+
+    A consumer group that pops has one retry topic for each topic, and reads only its first queue.
+    """
+    dead, origin = letter.message, letter.topic
+    copy = copy_of(dead, RETRY + letter.group)
+    if not origin or origin.startswith(RETRY) or not await _was_popped(session, letter):
+        return await send(session, copy)
+    # Brokers tell by this property whose copy it is, if two consumer groups share the retry topic.
+    copy.properties.setdefault(PropertyName.FIRST_POP_TIME, str(dead.store_timestamp_ms))
+    copy = copy._replace(topic=f"{copy.topic}_{origin}")
+    return await _send_to_pop_retry(session, copy, dead.broker_name)
+
+
+async def _was_popped(session: Session, letter: DeadLetter) -> bool:
+    """Whether the consumer group pops. An ordered pop leaves no mark: it retries in place."""
+    group = letter.group
+    if PropertyName.FIRST_POP_TIME in letter.message.properties:
+        return True
+    if group in await groups_of(session, RETRY + group):
+        return False
+    if connections := await connections_of(session, group):
+        return connections[0].consume_type == "CONSUME_POP"
+    settings = await group_settings(session, group)
+    return settings is not None and settings.consume_message_orderly
+
+
+async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str) -> Sent:
+    """Send to a broker's retry topic, which does not exist before the first retry there."""
+    broker = (await session.cluster_info()).broker_addr_table.get(broker_name)
+    leader = broker and broker.broker_addrs.get(LEADER_ID)
+    if not leader:
+        raise AdminError(f"no leader: {broker_name}", "An election takes about a second. Try again")
+    code, asked = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=copy.topic)
+    known = await session.call_broker(leader, code, asked, accept={ResponseCode.TOPIC_NOT_EXIST})
+    if known.code == ResponseCode.TOPIC_NOT_EXIST:
+        header = CreateTopicRequest(
+            topic=copy.topic,
+            default_topic=DEFAULT_TOPIC,
+            read_queue_nums=1,
+            write_queue_nums=1,
+            perm=_READ_AND_WRITE,
+            topic_filter_type="SINGLE_TAG",
+        )
+        await session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+    return await send(session, copy, Target(broker_name, 0, leader))

@@ -1,0 +1,184 @@
+"""Reads stored messages through a `Session`; no consumer offsets are changed."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from dataclasses import dataclass
+
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
+from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
+from ledgermq.remoting.message import MessageExt, RecordError, decode_records
+
+from .session import Session, Unreachable, readable_address
+
+# A group that every broker has by default.
+TOOLS_GROUP = "TOOLS_CONSUMER"
+_PERM_READ = 4
+_PULL_BATCH = 32
+# PullMessageRequest.sys_flag: the request contains a subscription; the broker does not hold it.
+_CARRY_SUBSCRIPTION = 4
+_PULL_CODES = {
+    int(ResponseCode.SUCCESS),
+    int(ResponseCode.PULL_NOT_FOUND),
+    int(ResponseCode.PULL_RETRY_IMMEDIATELY),
+    int(ResponseCode.PULL_OFFSET_MOVED),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Queue:
+    """A queue and the address of the broker to read it from."""
+
+    topic: str
+    broker_name: str
+    queue_id: int
+    addr: str
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRange:
+    """Which messages of a queue to read, and for which group; times in ms since 1970."""
+
+    group: str
+    offset: int | None
+    begin_ms: int | None
+    end_ms: int | None
+    tags: str = "*"
+
+
+def readable_queues(
+    route: TopicRouteData, topic: str, broker_name: str | None, queue_id: int | None
+) -> list[Queue]:
+    """Return the readable queues of a topic, or of one broker name, or one queue.
+
+    A queue that a Java producer names may be of a write alias, such as RaftNode00@1.
+
+    Raises:
+        AdminError: there is none.
+    """
+    addresses = {b.broker_name: readable_address(b) for b in route.broker_datas}
+    if broker_name and broker_name not in addresses:
+        broker_name = broker_name.partition("@")[0]
+    found = [
+        Queue(topic, data.broker_name, number, addr)
+        for data in sorted(route.queue_datas, key=lambda q: q.broker_name)
+        for number in range(data.read_queue_nums)
+        if data.perm & _PERM_READ
+        and broker_name in (None, data.broker_name)
+        and queue_id in (None, number)
+        and (addr := addresses.get(data.broker_name))
+    ]
+    if not found:
+        names = ", ".join(sorted(q.broker_name for q in route.queue_datas)) or "none"
+        raise AdminError(
+            f"topic {topic} has no such readable queue", f"Brokers that have the topic: {names}."
+        )
+    return found
+
+
+async def read_messages(
+    session: Session, queue: Queue, read_range: ReadRange, limit: int
+) -> AsyncIterator[MessageExt]:
+    """Yield up to `limit` messages of one queue."""
+    if limit <= 0:
+        return
+    at, end = await bounds(session, queue, read_range)
+    left = limit
+    while at < end and left > 0:
+        answer = await _pull(session, queue, read_range, at, min(left, _PULL_BATCH, end - at))
+        header = PullMessageResponse.from_ext(answer.ext)
+        if answer.code == ResponseCode.SUCCESS:
+            for message in _decode(answer.body, queue, at):
+                if message.queue_offset < end and left > 0:
+                    message.broker_name = queue.broker_name
+                    left -= 1
+                    yield message
+        if header.next_begin_offset <= at:
+            return
+        at = header.next_begin_offset
+
+
+def _decode(records: bytes, queue: Queue, offset: int) -> list[MessageExt]:
+    try:
+        return decode_records(records)
+    except RecordError as e:
+        raise AdminError(
+            f"a message of {queue.broker_name} queue {queue.queue_id} at or after offset {offset}"
+            f" cannot be decoded: {e.remark}",
+            f"Continue behind it: -b {queue.broker_name} -i {queue.queue_id} -o OFFSET",
+        ) from e
+
+
+async def bounds(session: Session, queue: Queue, read_range: ReadRange) -> tuple[int, int]:
+    """Return the first offset to read and the one after the last."""
+    begin = await (
+        _offset(session, queue, RequestCode.GET_MIN_OFFSET)
+        if read_range.begin_ms is None
+        else session.offset_at(queue.addr, queue.topic, queue.queue_id, read_range.begin_ms)
+    )
+    end = await (
+        _offset(session, queue, RequestCode.GET_MAX_OFFSET)
+        if read_range.end_ms is None
+        else session.offset_at(queue.addr, queue.topic, queue.queue_id, read_range.end_ms)
+    )
+    return max(begin, read_range.offset or 0), end
+
+
+async def _offset(session: Session, queue: Queue, code: int) -> int:
+    header = QueueOffsetRequest(topic=queue.topic, queue_id=queue.queue_id)
+    answer = await session.call_broker(queue.addr, code, header)
+    return OffsetResponse.from_ext(answer.ext).offset
+
+
+async def _pull(
+    session: Session, queue: Queue, read_range: ReadRange, offset: int, count: int
+) -> RemotingCommand:
+    header = PullMessageRequest(
+        consumer_group=read_range.group,
+        topic=queue.topic,
+        queue_id=queue.queue_id,
+        queue_offset=offset,
+        max_msg_nums=count,
+        sys_flag=_CARRY_SUBSCRIPTION,
+        commit_offset=0,
+        suspend_timeout_millis=0,
+        sub_version=0,
+        subscription=read_range.tags,
+        expression_type="TAG",
+    )
+    try:
+        answer = await session.ask_broker(queue.addr, RequestCode.PULL_MESSAGE, header)
+    except Unreachable as e:
+        raise AdminError(
+            f"the broker {queue.addr} does not answer: {e}",
+            f"See which brokers run: mqadmin clusterList -n {session.name_server}",
+        ) from e
+    if answer.code not in _PULL_CODES:
+        raise AdminError(
+            f"the broker {queue.addr} refused: CODE: {answer.code}  DESC: {answer.remark}",
+            f"Check topic and group: mqadmin topicRoute -n {session.name_server} -t {queue.topic}",
+        )
+    return answer
+
+
+async def newest(
+    session: Session, topic: str, count: int, begin_ms: int | None, end_ms: int | None
+) -> list[MessageExt]:
+    """Return up to `count` messages that were stored in a time, the newest first."""
+
+    async def of(queue: Queue) -> list[MessageExt]:
+        first, end = await bounds(session, queue, ReadRange(TOOLS_GROUP, None, begin_ms, end_ms))
+        wanted = ReadRange(TOOLS_GROUP, max(first, end - count), begin_ms, end_ms)
+        return [message async for message in read_messages(session, queue, wanted, count)]
+
+    queues = readable_queues(await session.route(topic), topic, None, None)
+    found = [message for part in await asyncio.gather(*map(of, queues)) for message in part]
+    return newest_first(found)[:count]
+
+
+def newest_first(messages: Iterable[MessageExt]) -> list[MessageExt]:
+    """Sort messages by the time they were stored, descending."""
+    return sorted(messages, key=lambda m: (m.store_timestamp_ms, m.queue_offset), reverse=True)

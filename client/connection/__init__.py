@@ -1,0 +1,1 @@
+"""Connections to brokers and name servers: TLS, signatures, sharing between clients."""

@@ -1,0 +1,17 @@
+"""The keys with which a client signs its requests."""
+
+from ledgermq.client.errors import InvalidArgument
+from ledgermq.remoting.acl.credentials import Credentials, find_credentials
+from ledgermq.remoting.errors import CallerError
+
+
+def keys_of(access_key: str | None, secret_key: str | None) -> Credentials | None:
+    """Return the keys to sign with; None: there are none, see `find_credentials`.
+
+    Raises:
+        InvalidArgument: one of the two keys is missing, or the file with them is wrong.
+    """
+    try:
+        return find_credentials(access_key, secret_key)
+    except CallerError as e:
+        raise InvalidArgument(str(e), "Give the accessKey and secretKey of one account") from e

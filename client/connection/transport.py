@@ -1,0 +1,167 @@
+"""One client's use of connections, bound to one process and one event loop."""
+
+import asyncio
+import os
+from collections.abc import Callable, Collection, Coroutine
+from typing import Any, TypeVar
+
+from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.client import CONNECT_TIMEOUT_MS
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection, OnLate
+from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.tls.contexts import ClientTls
+
+from .shared_connections import Group, SharedConnections
+
+T = TypeVar("T")
+
+# On close, the time to write out one-way messages that are still buffered.
+_FLUSH_MS = 1000
+
+
+class Transport:
+    """The connections, with checks against use in a wrong process or event loop.
+
+    Args:
+        name: the client's name in errors, for example `Producer "pg"`.
+        registry, on_lost, keys, tls, groups, on_silent: see `SharedConnections`.
+
+    Attributes:
+        keys: the same; encoded requests need it.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        registry: ProcessorRegistry | None = None,
+        on_lost: Callable[[str], None] = lambda _address: None,
+        keys: Credentials | None = None,
+        *,
+        tls: ClientTls | None = None,
+        groups: Callable[[], Collection[Group]] | None = tuple,
+        on_silent: Callable[[str], None] = lambda _address: None,
+    ) -> None:
+        self.name = name
+        self.keys = keys
+        self._client = SharedConnections(
+            registry, groups=groups, on_lost=on_lost, on_silent=on_silent, keys=keys, tls=tls
+        )
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = 0
+        self._closed = False
+
+    def open(self) -> None:
+        """Bind the client to this process and to the running event loop.
+
+        Raises:
+            ClientClosed: a closed client cannot be opened again.
+        """
+        if self._closed:
+            raise ClientClosed(f"{self.name} is closed", "Create a new one; it cannot be reopened")
+        self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
+
+    def check(self) -> None:
+        """Raise if a call from here would hang or share sockets with another process.
+
+        Raises:
+            ClientClosed, ForkedClient, WrongLoop: see each.
+        """
+        loop = self._usable_loop()
+        if asyncio.get_running_loop() is not loop:
+            state = ", which is closed" if loop.is_closed() else ""
+            raise WrongLoop(
+                f"{self.name} was started in another event loop{state}",
+                "Use it inside the asyncio.run() that started it, or use ledgermq.sync",
+            )
+
+    def _usable_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the client's event loop, if it is open and belongs to this process."""
+        if self._closed:
+            raise ClientClosed(f"{self.name} is closed", "Create a new one and keep it open")
+        if self._loop is None:
+            raise ClientClosed(
+                f"{self.name} was not started", "Use `async with …:`, or await start() first"
+            )
+        if self._pid != os.getpid():
+            raise ForkedClient(
+                f"{self.name} was started in process {self._pid}, this is its fork {os.getpid()}",
+                "Start a new one in the child process, after the fork",
+            )
+        return self._loop
+
+    @property
+    def closed(self) -> bool:
+        """True once `close` was called."""
+        return self._closed
+
+    def peek(self, address: str) -> Connection | None:
+        """Return the open connection to `address`, if there is one."""
+        connection = self._client.peek(address)
+        return None if connection is None or connection.closed else connection
+
+    def connections(self) -> list[tuple[str, Connection]]:
+        """Return the open connections with their addresses."""
+        return self._client.connections()
+
+    def give_up(self, address: str, connection: Connection, reason: str) -> None:
+        """See `SharedConnections.give_up`."""
+        self._client.give_up(address, connection, reason)
+
+    async def connect(self, address: str, timeout_ms: int) -> Connection:
+        """Return the connection to `address`; open it if necessary.
+
+        Raises:
+            ConnectError: refused, unreachable, or not open in time.
+        """
+        return await self._client.connect(address, min(timeout_ms, CONNECT_TIMEOUT_MS))
+
+    async def request(
+        self,
+        address: str,
+        command: RemotingCommand,
+        timeout_ms: int,
+        on_late: OnLate | None = None,
+    ) -> RemotingCommand:
+        """Send a request and return the reply, whatever its code.
+
+        `on_late`: see `Connection.request`.
+
+        Raises:
+            ConnectError: the request was not sent.
+            ConnectionLostError, RequestTimeoutError: the server may have executed it.
+        """
+        return await self._client.request(address, command, timeout_ms, on_late)
+
+    async def oneway(self, address: str, command: RemotingCommand) -> None:
+        """Send a request that gets no reply.
+
+        Raises:
+            ConnectError: the request was not sent.
+        """
+        await self._client.oneway(address, command)
+
+    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T] | T:
+        """Return the work to await; in a thread without an event loop do it and return its result.
+
+        Raises:
+            ClientClosed, ForkedClient, WrongLoop: see `check`.
+        """
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            loop = self._usable_loop()
+            return asyncio.run_coroutine_threadsafe(work(), loop).result()
+        self.check()
+        return work()
+
+    async def drop_connections(self) -> None:
+        """Leave the connections to other clients, or close them; later requests open new ones."""
+        await self._client.close(_FLUSH_MS)
+
+    async def close(self) -> None:
+        """Close the client, and the connections that no other client uses."""
+        self._closed = True
+        await self.drop_connections()

@@ -1,0 +1,1 @@
+"""Consumers: group membership, pulls and pops, offsets, retries."""

@@ -1,0 +1,592 @@
+"""A member of a consumer group: gets its share of the queues, pulls them, commits offsets."""
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from time import monotonic
+from typing import NamedTuple
+
+from ledgermq.client.connection.encryption import Tls
+from ledgermq.client.errors import (
+    BrokerRefused,
+    ClientClosed,
+    ClientError,
+    InvalidArgument,
+    RequestFailed,
+)
+from ledgermq.client.outgoing import check_group
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
+from ledgermq.client.subscription import SQL, parse, retry_topic
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.bodies.consumer import (
+    CheckClientBody,
+    ConsumerIdList,
+    ConsumerRunningInfo,
+    ConsumerStatusBody,
+    ResetOffsetBody,
+)
+from ledgermq.remoting.bodies.heartbeat import ConsumerData
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.client import (
+    ConsumerListRequest,
+    ConsumerRunningInfoRequest,
+    NotifyConsumerIdsChangedRequest,
+)
+from ledgermq.remoting.headers.offset import ConsumerStatusRequest, ResetOffsetRequest
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.registry import ProcessorRegistry
+
+from .assignment import Assignment, Limits, Received
+from .key_order import KeyOf, KeyOrder
+from .process_queue import ProcessQueue
+from .queue_calls import Deserializer, QueueCalls
+from .queue_locks import QueueLocks
+from .rebalance import owners_of
+from .running_info import queue_table, thread_stacks
+from .same_topics import SameTopics
+from .start_offset import Start, StartOffsets, since_ms
+
+log = get_logger(__name__)
+
+REBALANCE_S = 20.0
+# Used while a broker does not list this member yet, or the member list is not available.
+_REBALANCE_RETRY_S = 1.0
+COMMIT_S = 5.0
+_MEMBERS_TIMEOUT_MS = 3000
+_CLOSE_COMMIT_TIMEOUT_MS = 1500
+# Brokers release a lock on a queue after this time.
+LOCK_LIFE_S = 60.0
+# A member commits and unlocks in this time after the last message of a queue.
+_HAND_OVER_GRACE_S = 5.0
+# A stop never moves a message to the dead-letter topic.
+_NO_LIMIT = 2**31 - 1
+
+
+class Options(NamedTuple):
+    """How a member consumes.
+
+    Attributes:
+        start: the start position in a queue without a committed offset.
+        limits: flow control of each queue.
+        auto_commit: commit acknowledged messages every 5 s, with each pull and at close.
+        active: the application polls for messages and does not send any back for redelivery.
+        sql: a SQL92 filter for all topics.
+        deserializer: see `MessageExt.value`.
+        tls: see `Producer`.
+        keys: sign the requests.
+        order_by: deliver the messages with the same key one after the other; None: in any order.
+        hand_over_s: how long a queue that another member gets waits for its messages in progress.
+    """
+
+    start: Start
+    limits: Limits
+    auto_commit: bool
+    active: bool
+    sql: str | None = None
+    order_by: KeyOf | None = None
+    hand_over_s: float = LOCK_LIFE_S
+    deserializer: Deserializer | None = None
+    tls: Tls = None
+    keys: Credentials | None = None
+
+
+class Member:
+    """One consumer in its group.
+
+    Attributes:
+        assignments: the queues assigned to this member.
+        calls: sends requests about queues.
+        registry: answers requests of brokers.
+        settled: set whenever the application has finished a message.
+        before_hand_over: called with a queue whose messages in progress are finished.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        group: str,
+        topics: str | Mapping[str, str],
+        nameserver: NameServer,
+        options: Options,
+    ) -> None:
+        check_group(group)
+        if min(options.limits) < 1:
+            raise InvalidArgument(
+                "no message may wait for the program",
+                "Give max_cached_messages= and max_cached_bytes= 1 or more",
+            )
+        self.group = group
+        self.subscriptions = parse(
+            topics, group, wall_ms(), retries=not options.active, sql=options.sql
+        )
+        self.assignments: dict[MessageQueue, Assignment] = {}
+        self._options = options
+        self._created_ms = wall_ms()
+        self._order = KeyOrder(options.order_by) if options.order_by else None
+        self._stopping = False
+        self._closing = asyncio.Lock()
+        self._ready: deque[Received] = deque()
+        self._arrived = asyncio.Event()
+        self.settled = asyncio.Event()
+        self.before_hand_over: Callable[[ProcessQueue], Awaitable[None]] | None = None
+        self._rebalance_due = asyncio.Event()
+        self._rebalancing: asyncio.Task[None] | None = None
+        self._has_share = asyncio.Event()
+        # The last offset sent per queue, to send each once. If a one-way commit is lost, the next
+        # progress, the next pull or `close` repeats it.
+        self._sent_offsets: dict[MessageQueue, int] = {}
+        self.registry = registry = ProcessorRegistry()
+        registry.add(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, self._members_changed)
+        registry.add(RequestCode.GET_CONSUMER_RUNNING_INFO, self._running_info)
+        registry.add(RequestCode.RESET_CONSUMER_CLIENT_OFFSET, self._reset_offsets)
+        registry.add(RequestCode.GET_CONSUMER_STATUS_FROM_CLIENT, self._offsets)
+        self.instance = Instance(
+            name,
+            nameserver,
+            consumer_data=self._consumer_data,
+            tls=options.tls,
+            registry=registry,
+            on_route=self._route_changed,
+            on_failure=self._arrived.set,
+            keys=options.keys,
+        )
+        self.calls = QueueCalls(self.instance, group, options.deserializer)
+        # Only messages that are acknowledged one by one can be waited for.
+        patience_s = None if options.order_by else options.hand_over_s + _HAND_OVER_GRACE_S
+        self._locks = QueueLocks(self.instance, group, patience_s) if options.auto_commit else None
+        self._leaving: dict[MessageQueue, asyncio.Task[None]] = {}
+        self._start_offsets = StartOffsets(self.calls, options.start)
+        self._same_topics = SameTopics(self.instance, group, self.subscriptions)
+        self._next_comparison_s = 0.0
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether messages with the same key are delivered one after the other."""
+        return self._order is not None
+
+    async def start(self, timeout_ms: int) -> None:
+        """Join the group and get a share of its queues; a second call does nothing.
+
+        Without an answer of the brokers the member gets its share later.
+
+        Raises:
+            NameServerUnreachable: none answered. Missing topics are consumed once they exist.
+            BrokerRefused: the SQL92 filter is invalid, or the broker does not serve any.
+        """
+        if self.instance.running:
+            return
+        await self.instance.start(self.subscriptions, timeout_ms)
+        async with self.instance.closed_on_error():
+            if self._options.sql is not None:
+                await self._check_filter(timeout_ms)
+            routes = [r for t in self.subscriptions if (r := self.instance.routes.cached(t))]
+            brokers = {a for route in routes for a in route.addresses(masters_only=True)}
+            await self._start_offsets.record_end_offsets(
+                q for route in routes for q in route.read_queues
+            )
+            # Brokers list a member from its first heartbeat on.
+            await self.instance.register_at(brokers, timeout_ms)
+            self._rebalance_due.set()
+            self._rebalancing = self.instance.spawn("rebalance", self._rebalance_loop())
+            if self._options.auto_commit:
+                self.instance.spawn("commit", self._commit_loop())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_ms / 1000):
+                    await self._has_share.wait()
+
+    async def _check_filter(self, timeout_ms: int) -> None:
+        """Ask the broker whether the filter is valid; later it would only refuse every pull."""
+        for topic, subscription in self.subscriptions.items():
+            route = self.instance.routes.cached(topic)
+            address = next(iter(route.addresses(masters_only=True)), None) if route else None
+            if address is None or subscription.kind != SQL:
+                continue
+            body = CheckClientBody(
+                client_id=self.instance.client_id,
+                group=self.group,
+                subscription_data=subscription.to_data(),
+            )
+            command = request(RequestCode.CHECK_CLIENT_CONFIG, body=body.encode())
+            try:
+                await self.instance.call("check of the filter", address, command, timeout_ms)
+            except RequestFailed as e:
+                log.debug("group %s: %s", self.group, e)
+            return
+
+    def stop_delivery(self) -> None:
+        """Deliver no further message; those that were delivered can still be acknowledged."""
+        self._stopping = True
+        for assignment in self.assignments.values():
+            assignment.pause()
+        self._arrived.set()
+
+    async def close(self) -> None:
+        """Commit the acknowledged messages if `auto_commit` is set, then leave the group.
+
+        A second call returns when the first one has finished.
+        """
+        async with self._closing:
+            if not self.instance.transport.closed:
+                await self._leave()
+
+    async def _leave(self) -> None:
+        self._stopping = True
+        if self._rebalancing is not None:
+            self._rebalancing.cancel()
+        mine = list(self.assignments.values())
+        self.assignments.clear()
+        try:
+            if self._leaving:
+                await asyncio.wait(self._leaving.values(), timeout=_CLOSE_COMMIT_TIMEOUT_MS / 1000)
+            if self._options.auto_commit:
+                await asyncio.gather(*(self._commit_at_close(a) for a in mine))
+            if self._locks is not None:
+                await self._locks.unlock(self._locks.held)
+        finally:
+            for assignment in mine:
+                assignment.revoke()
+            self.calls.close()
+            await self.instance.close()
+            self._arrived.set()
+
+    # --- messages -----------------------------------------------------------------------------
+
+    async def take(self) -> Received:
+        """Wait for the next message and return it.
+
+        Raises:
+            ClientClosed, BackgroundFailure …: see `Instance.check`.
+        """
+        while True:
+            self.instance.check()
+            if self._stopping:
+                raise ClientClosed("the consumer is closing", "Create a new one")
+            received = self.take_now()
+            if received is not None:
+                return received
+            self._arrived.clear()
+            await self._arrived.wait()
+
+    def take_now(self) -> Received | None:
+        """Return the next message if one is ready, else None."""
+        while self._ready and not self._stopping:
+            received = self._ready.popleft()
+            queue = received.process_queue
+            if queue.is_open(received.offset) and not queue.retired:
+                return received
+            self.end_turn(received)
+        return None
+
+    def deliver(self, received: Received) -> None:
+        """Queue a message for `take`, if it need not wait for an earlier one with its key."""
+        if self._order is None or self._order.enter(received):
+            self._ready.append(received)
+            self._arrived.set()
+
+    def acknowledge(self, received: Received) -> None:
+        """Record that a message needs no further delivery by this member."""
+        received.assignment.acknowledge(received)
+        self.end_turn(received)
+
+    def end_turn(self, received: Received) -> None:
+        """Deliver the next message with the same key; this one may be unacknowledged."""
+        if self._order is not None and (following := self._order.leave(received)):
+            self._ready.append(following)
+            self._arrived.set()
+
+    # --- rebalance ----------------------------------------------------------------------------
+
+    def _members_changed(self, _: Connection, command: RemotingCommand) -> None:
+        header = NotifyConsumerIdsChangedRequest.of(command)
+        if header.consumer_group == self.group:
+            self._rebalance_due.set()
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        if route.topic in self.subscriptions:
+            self._rebalance_due.set()
+
+    async def _rebalance_loop(self) -> None:
+        while True:
+            self._rebalance_due.clear()
+            complete = await self._rebalance()
+            try:
+                async with asyncio.timeout(REBALANCE_S if complete else _REBALANCE_RETRY_S):
+                    await self._rebalance_due.wait()
+            except TimeoutError:
+                pass
+
+    async def _rebalance(self) -> bool:
+        """Update the assigned queues; return False if a share could not be computed."""
+        complete = is_listed = True
+        for topic in self.subscriptions:
+            route = self.instance.routes.cached(topic)
+            if route is None:
+                continue
+            members = await self._members(route)
+            if self.instance.client_id not in members:
+                complete = is_listed = False
+            if members:
+                owners = owners_of(route.read_queues, members)
+                mine = {q for q, owner in owners.items() if owner == self.instance.client_id}
+                if self._locks is not None:
+                    taken = await self._locks.take(topic, owners, members, self.assignments)
+                    taken -= self._leaving.keys()
+                    complete &= taken == mine and taken <= self._locks.held
+                    mine = taken
+                await self._update_assignments(topic, mine)
+        if is_listed:
+            self._has_share.set()
+        return complete
+
+    async def _members(self, route: TopicRoute) -> list[str]:
+        """Return the client ids of the group's members; empty if no broker returns them."""
+        known = self.instance.routes
+        suspects = {a for a in route.addresses(masters_only=False) if known.is_suspect(a)}
+        groups = random.sample(sorted(route.brokers), len(route.brokers))
+        addresses = [a for group in groups if (a := route.address(group, MASTER_ID, suspects))]
+        ext = ConsumerListRequest(consumer_group=self.group).to_ext()
+        for address in sorted(addresses, key=suspects.__contains__):
+            command = request(RequestCode.GET_CONSUMER_LIST_BY_GROUP, ext)
+            try:
+                reply = await self.instance.call(
+                    "list of consumers", address, command, _MEMBERS_TIMEOUT_MS
+                )
+                members = ConsumerIdList.decode(reply.body).consumer_id_list
+                if len(members) > 1 and monotonic() >= self._next_comparison_s:
+                    self._next_comparison_s = monotonic() + REBALANCE_S
+                    self.instance.spawn("comparison", self._same_topics.check(address))
+                return members
+            except LedgerMQError as e:
+                log.debug("group %s: %s", self.group, e)
+                # A refusal is no failure: the broker may not have this member's heartbeat yet.
+                if not isinstance(e, BrokerRefused):
+                    known.suspect(address)
+        return []
+
+    async def _update_assignments(self, topic: str, mine: set[MessageQueue]) -> None:
+        held = {q for q in self.assignments if q.topic == topic}
+        for queue in held - mine:
+            self._release(self.assignments.pop(queue))
+        if self._stopping:
+            return
+        for queue in sorted(mine - held):
+            self.assignments[queue] = Assignment(
+                queue,
+                self.subscriptions[topic],
+                self.instance,
+                self.calls,
+                self._start_offsets,
+                self._options.limits,
+                self.deliver,
+                self._offset_for_pull,
+            )
+        if held != mine:
+            log.info("group %s: %s: now %d queues", self.group, topic, len(mine))
+
+    def _release(self, assignment: Assignment) -> None:
+        """Stop reading a queue that another member gets."""
+        self._sent_offsets.pop(assignment.queue, None)
+        if self._locks is None or self._order is not None:
+            assignment.revoke()
+        else:
+            assignment.retire()
+        if self._locks is not None:
+            handing_over = self._hand_over(self._locks, assignment)
+            self._leaving[assignment.queue] = self.instance.spawn("hand over", handing_over)
+
+    async def _hand_over(self, locks: QueueLocks, assignment: Assignment) -> None:
+        """Let another member have the queue once the messages in progress are finished."""
+        queue = assignment.process_queue
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._options.hand_over_s):
+                    while queue is not None and queue.in_progress:
+                        self.settled.clear()
+                        await self.settled.wait()
+            if self._order is None and queue is not None:
+                if self.before_hand_over is not None:
+                    await self.before_hand_over(queue)
+                await self._give_back_overtaken(assignment)
+            assignment.revoke()
+            await self._commit_released(assignment)
+            await locks.unlock([assignment.queue])
+        finally:
+            del self._leaving[assignment.queue]
+
+    async def _commit_released(self, assignment: Assignment) -> None:
+        if (offset := self._committable(assignment)) is not None:
+            await self.calls.commit_oneway(assignment.queue, offset)
+
+    # --- offsets ------------------------------------------------------------------------------
+
+    def _committable(self, assignment: Assignment) -> int | None:
+        return None if assignment.process_queue is None else assignment.process_queue.committable
+
+    def _offset_for_pull(self, assignment: Assignment) -> int | None:
+        """Return the offset to commit with the next pull."""
+        return self._committable(assignment) if self._options.auto_commit else None
+
+    async def _commit_loop(self) -> None:
+        while True:
+            await asyncio.sleep(COMMIT_S)
+            for queue, assignment in list(self.assignments.items()):
+                offset = self._committable(assignment)
+                if offset is None or self._sent_offsets.get(queue) == offset:
+                    continue
+                if await self.calls.commit_oneway(queue, offset):
+                    self._sent_offsets[queue] = offset
+
+    async def commit_all(self, timeout_ms: int) -> None:
+        """Commit the offsets of all assigned queues and wait until the brokers have stored them.
+
+        Raises:
+            NoLeader, BrokerRefused, RequestFailed: the first failure; other queues are committed.
+        """
+        self.instance.check()
+        outcomes = await asyncio.gather(
+            *(self._commit_one(a, timeout_ms) for a in self.assignments.values()),
+            return_exceptions=True,
+        )
+        for outcome in outcomes:
+            if outcome is not None:
+                raise outcome
+
+    async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
+        offset = self._committable(assignment)
+        if offset is not None and self._sent_offsets.get(assignment.queue) != offset:
+            await self.calls.commit(assignment.queue, offset, timeout_ms)
+            self._sent_offsets[assignment.queue] = offset
+
+    async def _commit_at_close(self, assignment: Assignment) -> None:
+        if self._order is None:
+            await self._give_back_overtaken(assignment)
+        offset = self._committable(assignment)
+        if offset is None:
+            return
+        try:
+            await self.calls.commit(assignment.queue, offset, _CLOSE_COMMIT_TIMEOUT_MS)
+        except (ClientError, PeerError) as e:
+            log.warning("%s: offset %d not committed: %s", assignment.queue, offset, e)
+
+    async def _give_back_overtaken(self, assignment: Assignment) -> None:
+        """Have the broker store again what is unfinished, so that the commit can pass it."""
+        queue = assignment.process_queue
+        if queue is None or queue.dropped or not (overtaken := queue.overtaken):
+            return
+
+        async def give_back(message: MessageExt) -> None:
+            await self.calls.send_back(message, _NO_LIMIT, _CLOSE_COMMIT_TIMEOUT_MS, failed=False)
+            queue.acknowledge(message.queue_offset)
+
+        try:
+            async with asyncio.timeout(_CLOSE_COMMIT_TIMEOUT_MS / 1000):
+                # Brokers drop what is sent back by a group without a queue for retries.
+                retries = await self.instance.routes.get(retry_topic(self.group))
+                if retries.read_queues:
+                    await asyncio.gather(*map(give_back, overtaken))
+        except (ClientError, TimeoutError) as e:
+            log.warning("%s: messages behind an unfinished one come again: %s", assignment.queue, e)
+
+    async def seek(self, to: Start, timeout_ms: int) -> None:
+        """Let the whole group continue at another time, in all its topics.
+
+        Each leader tells the members, this one included, their new offsets.
+
+        Raises:
+            InvalidArgument, NoLeader, BrokerRefused, RequestFailed: some queues may have moved.
+        """
+        self.instance.check()
+        timestamp_ms = {"latest": -1, "earliest": 0}.get(str(to), since_ms(to))
+        wanted = [
+            s.topic for s in self.subscriptions.values() if s.topic != retry_topic(self.group)
+        ]
+        for topic in wanted:
+            route = await self.instance.routes.get(topic, timeout_ms)
+            # A broker moves only groups that it knows.
+            await self.instance.register_at(route.addresses(masters_only=True), timeout_ms)
+            queues = {q.broker_name: q for q in route.read_queues}
+            await asyncio.gather(
+                *(self.calls.reset(q, timestamp_ms, timeout_ms) for q in queues.values())
+            )
+
+    async def seek_queue(self, queue: MessageQueue, to: Start, timeout_ms: int) -> None:
+        """Continue at another offset or time in one queue; see `PullConsumer.seek`."""
+        self.instance.check()
+        if isinstance(to, int):
+            offset = to
+        elif to == "earliest":
+            offset = await self.calls.min_offset(queue, timeout_ms)
+        elif to == "latest":
+            offset = await self.calls.max_offset(queue, timeout_ms)
+        else:
+            offset = await self.calls.search_offset(queue, since_ms(to), timeout_ms)
+        assignment = self.assignments.get(queue)
+        if assignment is None or offset < 0:
+            mine = ", ".join(map(str, sorted(self.assignments))) or "none"
+            raise InvalidArgument(
+                f"cannot continue at offset {offset} of {queue}",
+                f"Give an offset from 0 on and a queue of assigned(), now {mine}",
+            )
+        assignment.reset(offset)
+
+    def _reset_offsets(self, _: Connection, command: RemotingCommand) -> None:
+        if ResetOffsetRequest.of(command).group != self.group:
+            return
+        for key, offset in ResetOffsetBody.decode(command.body).offset_table.items():
+            queue = MessageQueue(key.topic, key.broker_name, key.queue_id)
+            if (assignment := self.assignments.get(queue)) is not None:
+                log.info("%s: moved to offset %d", queue, offset)
+                assignment.reset(offset)
+
+    # --- for brokers and operators --------------------------------------------------------------
+
+    def _offsets(self, _: Connection, command: RemotingCommand) -> RemotingCommand:
+        header = ConsumerStatusRequest.of(command)
+        table = {
+            queue: info.commit_offset
+            for queue, info in queue_table(self.assignments.values()).items()
+            if queue.topic == header.topic
+        }
+        return response(
+            ResponseCode.SUCCESS,
+            body=ConsumerStatusBody(message_queue_table=table).encode(standard=False),
+        )
+
+    @property
+    def _consume_type(self) -> str:
+        return "CONSUME_ACTIVELY" if self._options.active else "CONSUME_PASSIVELY"
+
+    def _running_info(self, _: Connection, command: RemotingCommand) -> RemotingCommand:
+        header = ConsumerRunningInfoRequest.of(command)
+        info = ConsumerRunningInfo(
+            properties={
+                "PROP_NAMESERVER_ADDR": self.instance.name_servers.text,
+                "PROP_CONSUME_TYPE": self._consume_type,
+                "PROP_CONSUMEORDERLY": "false" if self._order is None else "true",
+                "PROP_CONSUMER_START_TIMESTAMP": str(self._created_ms),
+            },
+            subscription_set=[s.to_data() for s in self.subscriptions.values()],
+            mq_table=queue_table(self.assignments.values()),
+            jstack=thread_stacks() if header.jstack_enable else None,
+        )
+        return response(ResponseCode.SUCCESS, body=info.encode(standard=False))
+
+    def _consumer_data(self) -> ConsumerData:
+        starts = {"latest": "CONSUME_FROM_LAST_OFFSET", "earliest": "CONSUME_FROM_FIRST_OFFSET"}
+        return ConsumerData(
+            group_name=self.group,
+            consume_type=self._consume_type,
+            message_model="CLUSTERING",
+            consume_from_where=starts.get(str(self._options.start), "CONSUME_FROM_TIMESTAMP"),
+            subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
+        )

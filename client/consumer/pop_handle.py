@@ -1,0 +1,122 @@
+"""How brokers know a popped message: the property POP_CK, and the replies that it comes from."""
+
+from typing import NamedTuple, Self
+
+import msgspec
+
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.pop import (
+    AckMessageRequest,
+    ChangeInvisibleTimeRequest,
+    ChangeInvisibleTimeResponse,
+    PopMessageResponse,
+)
+from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
+
+# The names of retry topics, by the kind in a handle. Source: KeyBuilder of RocketMQ.
+_RETRY_SEPARATORS = {"1": "_", "2": "+"}
+
+
+class PopHandle(NamedTuple):
+    """The property POP_CK of a received message; the broker knows the message by it."""
+
+    start: str
+    pop_time: int
+    invisible_time: int
+    revive_queue_id: int
+    retry: str
+    broker_name: str
+    queue_id: int
+    offset: int
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read a handle; ValueError for another text."""
+        start, pop_time, invisible_time, revive_id, retry, broker, queue_id, offset = text.split(
+            " "
+        )
+        return cls(
+            start,
+            int(pop_time),
+            int(invisible_time),
+            int(revive_id),
+            retry,
+            broker,
+            int(queue_id),
+            int(offset),
+        )
+
+    def text(self) -> str:
+        """Return the property's value."""
+        return " ".join(map(str, self))
+
+    def stored_topic(self, group: str, topic: str) -> str:
+        """Return the topic whose queue has the message: `topic`, or the group's retry topic."""
+        separator = _RETRY_SEPARATORS.get(self.retry)
+        return f"{RETRY_PREFIX}{group}{separator}{topic}" if separator else topic
+
+    def ack_request(self, group: str, topic: str) -> AckMessageRequest:
+        """Return the header that acknowledges the message, which was sent to `topic`."""
+        return AckMessageRequest(
+            consumer_group=group,
+            topic=self.stored_topic(group, topic),
+            queue_id=self.queue_id,
+            extra_info=self.text(),
+            offset=self.offset,
+        )
+
+    def hide_request(
+        self, group: str, topic: str, invisible_ms: int, *, failed: bool
+    ) -> ChangeInvisibleTimeRequest:
+        """Return the header that delivers the message again after a time from now.
+
+        `failed`: that delivery counts as one after a failure.
+        """
+        return ChangeInvisibleTimeRequest(
+            **msgspec.structs.asdict(self.ack_request(group, topic)),
+            invisible_time=invisible_ms,
+            suspend=None if failed else True,
+        )
+
+    def renewed(self, changed: ChangeInvisibleTimeResponse) -> Self:
+        """Return the handle after a change of the invisible time; this one is void then."""
+        return self._replace(
+            start=str(self.offset),
+            pop_time=changed.pop_time,
+            invisible_time=changed.invisible_time,
+            revive_queue_id=changed.revive_qid,
+        )
+
+
+def decode_popped(
+    reply: RemotingCommand, broker_name: str, topic: str
+) -> list[tuple[MessageExt, PopHandle]]:
+    """Return the messages in the reply to a pop of `topic`, with their handles.
+
+    Raises:
+        PeerError, ValueError, KeyError: the reply is malformed.
+    """
+    header = PopMessageResponse.from_ext(reply.ext)
+    rows = (row.split(" ") for row in header.start_offset_info.split(";") if row)
+    starts = {(retry, int(queue_id)): start for retry, queue_id, start in rows}
+    found: list[tuple[MessageExt, PopHandle]] = []
+    for message in decode_records(reply.body):
+        retry = str(int(message.topic.startswith(RETRY_PREFIX)))
+        # Java's brokers give the handles of messages that are delivered again.
+        if text := message.properties.get(PropertyName.POP_CK):
+            handle = PopHandle.parse(text)
+        else:
+            handle = PopHandle(
+                starts[retry, message.queue_id],
+                header.pop_time,
+                header.invisible_time,
+                header.revive_qid,
+                retry,
+                broker_name,
+                message.queue_id,
+                message.queue_offset,
+            )
+        message.broker_name, message.topic = broker_name, topic
+        found.append((message, handle))
+    return found

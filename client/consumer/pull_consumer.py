@@ -1,0 +1,174 @@
+"""The polling consumer: `poll` and `commit` as a group member, or `read` any queue."""
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Self
+
+from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
+from ledgermq.client.connection.encryption import Tls
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.result import MessageQueue, check_queue
+from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.stats import ConsumerStats
+from ledgermq.remoting.message import MessageExt
+
+from .assignment import Limits
+from .member import Member, Options
+from .queue_calls import Deserializer
+from .reader import DEFAULT_TIMEOUT_S, PULL_BATCH, QueueReads
+from .start_offset import Start
+
+MAX_CACHED_MESSAGES = 1000
+MAX_CACHED_BYTES = 16 << 20
+
+
+class PullConsumer(QueueReads):
+    """Reads topics as one member of a group; the application polls.
+
+    Example:
+        async with PullConsumer("audit", "Orders", start="earliest") as consumer:
+            messages = await consumer.poll(max=32, timeout=1)
+            await consumer.commit()
+
+    Messages that are not committed are delivered again after a restart or rebalance.
+
+    Args:
+        group, topics, nameserver, tls, start, max_cached_messages, max_cached_bytes, sql,
+            access_key, secret_key: see `Consumer`.
+        deserializer: turns the body into `message.value`, for example `json.loads`.
+        timeout: seconds for the start; also the default for commits and offset queries.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        topics: str | Mapping[str, str],
+        nameserver: NameServer = None,
+        *,
+        tls: Tls = None,
+        start: Start = "latest",
+        max_cached_messages: int = MAX_CACHED_MESSAGES,
+        max_cached_bytes: int = MAX_CACHED_BYTES,
+        timeout: Seconds = DEFAULT_TIMEOUT_S,
+        sql: str | None = None,
+        deserializer: Deserializer | None = None,
+        access_key: str | None = None,
+        secret_key: str | None = None,
+    ) -> None:
+        check_functions(deserializer=deserializer)
+        limits = Limits(max_cached_messages, max_cached_bytes, PULL_BATCH)
+        options = Options(
+            start,
+            limits,
+            auto_commit=False,
+            active=True,
+            tls=tls,
+            sql=sql,
+            deserializer=deserializer,
+            keys=keys_of(access_key, secret_key),
+        )
+        self.group = group
+        self._stats = ConsumerStats()
+        self._member = member = Member(
+            f'PullConsumer "{group}"', group, topics, nameserver, options
+        )
+        super().__init__(member.instance, member.calls, to_ms("timeout", timeout))
+
+    @property
+    def stats(self) -> ConsumerStats:
+        """What the consumer has done since its start; a copy. Acknowledged means committed."""
+        return replace(self._stats, in_progress=self._stats.delivered - self._stats.acknowledged)
+
+    async def start(self) -> Self:
+        """Join the group; `async with` calls this.
+
+        Raises:
+            NameServerUnreachable: none answered. Missing topics are consumed once they exist.
+            BrokerRefused: the filter `sql` is invalid.
+        """
+        await self._member.start(self._timeout_ms(None))
+        return self
+
+    async def close(self) -> None:
+        """Leave the group without committing; a second call does nothing."""
+        await self._member.close()
+
+    async def poll(
+        self,
+        max: int = PULL_BATCH,  # noqa: A002 (reads best at the call: poll(max=32, timeout=1))
+        timeout: Seconds | None = 1.0,
+    ) -> list[MessageExt]:
+        """Return up to `max` messages; wait up to `timeout` seconds for the first one.
+
+        With `timeout=None` it waits until there is one.
+
+        Raises:
+            BackgroundFailure: the consumer has failed and cannot continue.
+        """
+        if max < 1:
+            raise InvalidArgument(f"max={max}", "Give 1 or more")
+        timeout_s = None if timeout is None else to_seconds("timeout", timeout)
+        member = self._member
+        try:
+            async with asyncio.timeout(timeout_s):
+                received = await member.take()
+        except TimeoutError:
+            return []
+        messages = [received.message]
+        received.assignment.acknowledge(received)
+        while len(messages) < max:
+            following = member.take_now()
+            if following is None:
+                break
+            messages.append(following.message)
+            following.assignment.acknowledge(following)
+        self._stats.delivered += len(messages)
+        return messages
+
+    async def commit(self, *, timeout: Seconds | None = None) -> None:
+        """Commit all polled messages and wait until the brokers have stored the offsets.
+
+        Queues that were reassigned to another member in the meantime are not committed.
+
+        Raises:
+            NoLeader, BrokerRefused, RequestFailed: some queues may be committed, some not.
+        """
+        polled = self._stats.delivered
+        await self._member.commit_all(self._timeout_ms(timeout))
+        self._stats.acknowledged = polled
+
+    async def seek(self, queue: MessageQueue | Start, to: Start | None = None) -> None:
+        """Continue at another offset or time: `await consumer.seek(queue, 0)`.
+
+        Only this member moves, and `commit` stores its new offset. With a time instead of a queue
+        the whole group moves at once, in all its topics: `await consumer.seek("earliest")`.
+
+        Args:
+            queue: one of `assigned()`, or the time for the whole group.
+            to: an offset, "earliest", "latest" to skip the backlog, or a datetime. For the whole
+                group a number means ms since 1970.
+
+        Raises:
+            InvalidArgument: the queue is not assigned to this member.
+            NoLeader, BrokerRefused, RequestFailed: some queues may have moved, others not.
+        """
+        if not isinstance(queue, MessageQueue):
+            await self._member.seek(queue, self._timeout_ms(None))
+        elif to is None:
+            raise InvalidArgument("seek without a target", "Write seek(queue, offset)")
+        else:
+            await self._member.seek_queue(queue, to, self._timeout_ms(None))
+
+    # --- single queues ------------------------------------------------------------------------
+
+    def assigned(self) -> list[MessageQueue]:
+        """Return the queues that are assigned to this member."""
+        return sorted(self._member.assignments)
+
+    async def committed(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int | None:
+        """Return the group's committed offset; None if it has none."""
+        self._member.instance.check()
+        check_queue(queue)
+        return await self._calls.committed(queue, self._timeout_ms(timeout))

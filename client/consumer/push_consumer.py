@@ -1,0 +1,426 @@
+"""The push consumer: delivers messages to an `async for` loop or to a handler function."""
+
+import asyncio
+import sys
+import weakref
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from types import CodeType, TracebackType
+from typing import Any, Self
+
+from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
+from ledgermq.client.async_with import enter
+from ledgermq.client.connection.encryption import Tls
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.errors import ClientClosed, InvalidArgument
+from ledgermq.client.hooks import Hooks
+from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.stats import ConsumerStats
+from ledgermq.remoting.cancellation import current_task_cancelled
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.message import MessageExt
+
+from .assignment import Limits, Received
+from .direct import process_directly
+from .handler_watch import HandlerWatch
+from .key_order import KeyOf, sender_key
+from .loop_exit import exited_without_error
+from .member import LOCK_LIFE_S, Member, Options
+from .queue_calls import Deserializer
+from .settlement import Settlement
+from .start_offset import Start
+from .stop_signals import StopRequest, stop_on_signal
+from .work import Handler, Work, check_handler
+
+log = get_logger(__name__)
+
+DEFAULT_CONCURRENCY = 20
+DEFAULT_TIMEOUT_S = 3.0
+DEFAULT_DRAIN_TIMEOUT_S = 5.0
+# A queue that moves to another member stands still until its messages in progress are finished, but
+# not longer than this.
+MAX_HAND_OVER_S = 30.0
+# Upstream's maxReconsumeTimes: after so many failures a message goes to %DLQ%group.
+MAX_RETRIES = 16
+DEFAULT_RETRY_DELAY_S = 1.0
+MAX_CACHED_MESSAGES = 1000
+MAX_CACHED_BYTES = 16 << 20
+PULL_BATCH = 32
+
+
+class Consumer:
+    """Reads topics as one member of a group; messages are delivered as they arrive.
+
+    Example:
+        async with Consumer("stock", {"Orders": "paid || sent"}) as consumer:
+            async for message in consumer:
+                print(message.body)
+
+    Each message is delivered to one member of the group, at least once.
+
+    - If the loop body completes, or leaves the loop by `break` or `return`, the message is
+      acknowledged.
+    - If the body raises, the message is delivered again after `retry_delay` to any member of the
+      group; after `max_retries` further failures it goes to the topic `%DLQ%group`.
+
+    `run` calls a function instead, for up to `concurrency` messages at a time. The function can
+    also raise `Retry` or `Reject`. `serve` is `run` for a worker process: it also handles SIGINT
+    and SIGTERM.
+
+    Several tasks may iterate over one consumer. To iterate by hand, keep the iterator:
+    `it = aiter(consumer)`, then `await anext(it)`. Each `anext` acknowledges the previous message;
+    a normal exit of the `async with` acknowledges the last one.
+
+    `close`, the end of `async with` and the cancellation of `run` let messages under way finish for
+    `drain_timeout`. What is not finished then comes again, and does not count as failed.
+
+    Args:
+        group: the consumer group.
+        topics: a topic, or a mapping from topics to "*" or tags joined by "||".
+        nameserver, tls: see `Producer`.
+        concurrency: handlers that `run` runs at the same time.
+        start: where to start in a queue without a committed offset of the group: "latest" for
+            messages sent after the consumer has started, "earliest", a datetime or ms since 1970.
+            Brokers before RocketMQ 5 always start a recently created queue at its first message.
+        max_retries: further deliveries of a failing message before it goes to the dead-letter
+            topic: with 2 it is delivered three times.
+        retry_delay: seconds before the first redelivery of a failed message; doubles with each
+            further failure, up to 30. Other messages are delivered in the meantime, up to
+            `max_cached_messages`. `close` sends messages that still wait back without the delay.
+        max_cached_messages: per queue; pulling pauses at this many unacknowledged messages. It also
+            pauses when as many, and at least 1,000, are done behind an unfinished one: after a kill
+            they come again.
+        max_cached_bytes: likewise, for the bytes of their bodies.
+        timeout: seconds for the start and for sending messages back to the broker.
+        sql: a filter on the properties of the messages instead of tags, for example
+            "price > 5 AND region IN ('north', 'south')"; TAGS is the tag.
+        drain_timeout: seconds that messages under way get to finish when the consumer stops.
+        handler_timeout: seconds that a message may take. Then the handler of `run` is cancelled,
+            and the message counts as failed. A loop and a thread go on, so the message may be
+            processed twice; with `ordered` it stays with them. None: any time, but 15 minutes once
+            pulling pauses behind the message. A warning comes after 60 s.
+        ordered: deliver messages that were sent with the same `key` one after the other, and repeat
+            a failing one before the next; other keys go on. Messages without a key keep the order
+            of their queue.
+        order_by: the same with a key of your own: a function that gets the message.
+        deserializer: turns the body into `message.value`, for example `json.loads`.
+        hooks: run around each handler, see `Hooks`.
+        access_key, secret_key: see `Producer`.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        topics: str | Mapping[str, str],
+        nameserver: NameServer = None,
+        *,
+        tls: Tls = None,
+        concurrency: int = DEFAULT_CONCURRENCY,
+        start: Start = "latest",
+        max_retries: int = MAX_RETRIES,
+        retry_delay: Seconds = DEFAULT_RETRY_DELAY_S,
+        max_cached_messages: int = MAX_CACHED_MESSAGES,
+        max_cached_bytes: int = MAX_CACHED_BYTES,
+        timeout: Seconds = DEFAULT_TIMEOUT_S,
+        sql: str | None = None,
+        drain_timeout: Seconds = DEFAULT_DRAIN_TIMEOUT_S,
+        handler_timeout: Seconds | None = None,
+        ordered: bool = False,
+        order_by: KeyOf | None = None,
+        deserializer: Deserializer | None = None,
+        hooks: Iterable[Hooks] = (),
+        access_key: str | None = None,
+        secret_key: str | None = None,
+    ) -> None:
+        if concurrency < 1:
+            raise InvalidArgument(f"concurrency={concurrency}", "Give 1 or more")
+        pauses = {"retry_delay": retry_delay, "drain_timeout": drain_timeout}
+        pauses_s = {name: to_seconds(name, value) for name, value in pauses.items()}
+        for name, seconds in pauses_s.items():
+            if not seconds >= 0:
+                raise InvalidArgument(f"{name}={seconds}", "Give seconds, 0 or more")
+        check_functions(order_by=order_by, deserializer=deserializer)
+        if handler_timeout is not None:
+            handler_timeout = to_seconds("handler_timeout", handler_timeout)
+            if not handler_timeout > 0:
+                raise InvalidArgument(f"handler_timeout={handler_timeout}", "Give seconds above 0")
+        order_by = order_by or (sender_key if ordered else None)
+        limits = Limits(max_cached_messages, max_cached_bytes, PULL_BATCH)
+        options = Options(
+            start,
+            limits,
+            auto_commit=True,
+            tls=tls,
+            active=False,
+            sql=sql,
+            order_by=order_by,
+            hand_over_s=(
+                LOCK_LIFE_S if order_by else min(pauses_s["drain_timeout"], MAX_HAND_OVER_S)
+            ),
+            deserializer=deserializer,
+            keys=keys_of(access_key, secret_key),
+        )
+        self.group = group
+        self.concurrency = concurrency
+        self._timeout_ms = to_ms("timeout", timeout)
+        self._drain_timeout_s = pauses_s["drain_timeout"]
+        self._member = Member(f'Consumer "{group}"', group, topics, nameserver, options)
+        self._stats = ConsumerStats()
+        self._settlement = Settlement(
+            self._member,
+            max_retries,
+            pauses_s["retry_delay"],
+            self._timeout_ms,
+            self._stats,
+            in_place=order_by is not None,
+        )
+        self._started = False
+        self._work = Work(self._member, self._settlement, self._stats, hooks)
+        self._watch = HandlerWatch(self._member, self._work, self._settlement, handler_timeout)
+        self._runs: set[_Run] = set()
+        self._deserializer = deserializer
+        self._member.registry.add(RequestCode.CONSUME_MESSAGE_DIRECTLY, self._process_directly)
+        self._loops: weakref.WeakSet[_Loop] = weakref.WeakSet()
+
+    @property
+    def stats(self) -> ConsumerStats:
+        """What the consumer has done since its start; a copy."""
+        return replace(self._stats, in_progress=len(self._work.in_progress))
+
+    async def start(self) -> Self:
+        """Join the group; `async with` calls this.
+
+        Raises:
+            NameServerUnreachable: none answered. Missing topics are consumed once they exist.
+            BrokerRefused: the filter `sql` is invalid.
+        """
+        await self._member.start(self._timeout_ms)
+        if not self._started:
+            self._member.instance.spawn("watch over handlers", self._watch.run())
+        self._started = True
+        return self
+
+    async def close(self) -> None:
+        """Let messages under way finish, commit, and leave the group; a second call does nothing.
+
+        After `drain_timeout` the handlers of `run` are cancelled. A message that the calling task
+        itself processes is not waited for: leave its loop by `break` instead.
+        """
+        self._member.stop_delivery()
+        try:
+            await self._work.drain(self._drain_timeout_s)
+            for run in self._runs:
+                run.cancel()
+            await self._settlement.close()
+        finally:
+            await self._member.close()
+
+    __aenter__ = enter
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        try:
+            if exc is None or isinstance(exc, Exception):
+                for loop in list(self._loops):
+                    loop.finish(asyncio.current_task(), failed=exc is not None)
+                await self._work.settle_abandoned(exc)
+        finally:
+            await self.close()
+
+    def __aiter__(self) -> "_Loop":
+        loop = _Loop(self._work, sys._getframe(1).f_code)
+        self._loops.add(loop)
+        return loop
+
+    async def run(self, handler: Handler) -> None:
+        """Call `handler` for each message, `concurrency` at a time, until cancelled or closed.
+
+        The handler is a coroutine function, or a function that does not block. If it returns, the
+        message is acknowledged; if it raises, the message is delivered again later. `Retry` and
+        `Reject` decide otherwise. If the consumer is not started, `run` starts it and closes it at
+        the end.
+
+        Raises:
+            BackgroundFailure: the consumer has failed and cannot continue.
+        """
+        check_handler(handler)
+        if not self._started:
+            async with self:
+                await self.run(handler)
+            return
+        self._member.instance.check()
+        run = _Run(self._work, handler, self.concurrency)
+        self._runs.add(run)
+        try:
+            await run.finish(self._drain_timeout_s)
+        finally:
+            self._runs.discard(run)
+
+    async def serve(self, handler: Handler) -> None:
+        """Like `run`, until SIGINT or SIGTERM; then `close` the consumer and return.
+
+        Example:
+            asyncio.run(Consumer("stock", "Orders").serve(handle))
+
+        A second signal ends the process at once, with exit code 128 plus the signal's number. One
+        signal stops all consumers that serve in the process.
+
+        Raises:
+            WrongLoop: the caller is not the main thread.
+            BackgroundFailure: the consumer has failed and cannot continue.
+        """
+        check_handler(handler)
+        with stop_on_signal() as stop:
+            await self._run_until(stop, handler)
+
+    async def _run_until(self, stop: StopRequest, handler: Handler) -> None:
+        async def close_on_request() -> None:
+            await stop.wait()
+            log.info("consumer of %s is stopping; a second signal exits at once", self.group)
+            await self.close()
+
+        async with self:
+            closing = asyncio.create_task(close_on_request())
+            try:
+                await self.run(handler)
+            finally:
+                if stop.is_set:
+                    await closing
+                closing.cancel()
+
+    async def _process_directly(self, _: Connection, command: RemotingCommand) -> RemotingCommand:
+        """309: give the message in the request to the handler of `run`."""
+        handler = next((run.handler for run in self._runs), None)
+        if handler is None:
+            raise PeerError(
+                ResponseCode.SYSTEM_ERROR,
+                "this consumer reads messages in a loop; only one that calls a handler"
+                " (Consumer.run) can be given a message",
+            )
+
+        async def process(message: MessageExt) -> None:
+            if self._deserializer is not None:
+                message.deserializer = self._deserializer
+            await self._work.call(handler, message)
+
+        return await process_directly(command, process)
+
+    async def seek(self, to: Start) -> None:
+        """Let the whole group continue at another time, in all its topics.
+
+        Messages that were received before and are not acknowledged yet are left as they are.
+
+        Args:
+            to: "earliest", "latest" to skip the backlog, a datetime or ms since 1970.
+
+        Raises:
+            NoLeader, BrokerRefused, RequestFailed: some queues may have moved, others not.
+        """
+        await self._member.seek(to, self._timeout_ms)
+
+
+class _Run:
+    """The workers of one `run`; each calls the handler for one message at a time."""
+
+    def __init__(self, work: Work, handler: Handler, concurrency: int) -> None:
+        self._messages = work
+        self.handler = handler
+        self._stopping = False
+        self._idle: set[asyncio.Task[None]] = set()
+        create = asyncio.get_running_loop().create_task
+        self._workers = {create(self._work()) for _ in range(concurrency)}
+        work.workers.update(self._workers)
+
+    async def finish(self, drain_timeout_s: float) -> None:
+        """Wait for the workers; if this task is cancelled, let them finish their messages."""
+        try:
+            await asyncio.wait(self._workers, return_when=asyncio.FIRST_EXCEPTION)
+        except asyncio.CancelledError:
+            self._stopping = True
+            for worker in self._idle:
+                worker.cancel()
+            await asyncio.wait(self._workers, timeout=drain_timeout_s)
+            raise
+        finally:
+            self.cancel()
+            outcomes = await asyncio.gather(*self._workers, return_exceptions=True)
+        for outcome in outcomes:
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    def cancel(self) -> None:
+        """Cancel the handlers that still run, except one that calls this."""
+        for worker in self._workers - {asyncio.current_task()}:
+            worker.cancel()
+
+    async def _work(self) -> None:
+        worker = asyncio.current_task()
+        assert worker is not None
+        while not self._stopping:
+            received = self._messages.take_now(worker)
+            if received is None:
+                self._idle.add(worker)
+                try:
+                    received = await self._messages.take(worker)
+                except ClientClosed:
+                    return
+                finally:
+                    self._idle.discard(worker)
+            await self._messages.handle(received, self.handler)
+
+
+class _Loop:
+    """The iterator of one `async for` loop; has at most one unacknowledged message."""
+
+    def __init__(self, work: Work, loop_code: CodeType) -> None:
+        self._messages = work
+        self._loop_code = loop_code
+        self._received: Received | None = None
+        # The task that received the message.
+        self._task: asyncio.Task[Any] | None = None
+
+    def finish(self, task: asyncio.Task[Any] | None, *, failed: bool) -> None:
+        """Settle the message if `task` received it.
+
+        It may also have been received by a helper task that has returned, for example that of
+        `asyncio.wait_for(anext(…))`.
+        """
+        if self._received is not None and (self._task is task or _returned_normally(self._task)):
+            settle = self._messages.abandon if failed else self._messages.acknowledge
+            settle(self._received)
+            self._received = None
+
+    def __aiter__(self) -> "_Loop":
+        return self
+
+    async def __anext__(self) -> MessageExt:
+        self._task = asyncio.current_task()
+        received, self._received = self._received, None
+        # Try the fast path first: it saves a coroutine per message.
+        following = None if received is None else self._messages.advance_now(received, self._task)
+        if following is None:
+            following = await self._messages.advance(None, self._task)
+        self._received = following
+        if following is None:
+            raise StopAsyncIteration
+        return following.message
+
+    def __del__(self) -> None:
+        if self._received is None:
+            return
+        if exited_without_error(self._loop_code):
+            self._messages.acknowledge(self._received)
+        else:
+            self._messages.abandon(self._received, cancelled=current_task_cancelled())
+
+
+def _returned_normally(task: asyncio.Task[Any] | None) -> bool:
+    return task is not None and task.done() and not task.cancelled() and task.exception() is None

@@ -1,0 +1,361 @@
+"""A consumer's requests about one queue: pull, offsets, send back."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed
+from ledgermq.client.producer.delivery import Sender
+from ledgermq.client.producer.request_reply import send_reply
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.leader_calls import LeaderCalls
+from ledgermq.client.routing.route_table import MASTER_ID
+from ledgermq.client.subscription import RETRY_PREFIX, Subscription
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.offset import (
+    InvokeResetOffsetRequest,
+    OffsetResponse,
+    QueryConsumerOffsetRequest,
+    QueueOffsetRequest,
+    SearchOffsetRequest,
+    UpdateConsumerOffsetRequest,
+)
+from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
+from ledgermq.remoting.headers.send import SendBackRequest
+from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
+
+# How long a broker may hold a pull without messages, and how much later the reply may arrive.
+SUSPEND_MS = 15_000
+_PULL_GRACE_MS = 15_000
+_REPLY_TIMEOUT_MS = 3000
+# Concurrent requests that send a message back.
+_MAX_SEND_BACKS = 64
+_COMMIT_BIT, _SUSPEND_BIT, _SUBSCRIPTION_BIT = 1, 2, 4
+_PULL_CODES = frozenset(
+    {
+        ResponseCode.SUCCESS,
+        ResponseCode.PULL_NOT_FOUND,
+        ResponseCode.PULL_RETRY_IMMEDIATELY,
+        ResponseCode.PULL_OFFSET_MOVED,
+    }
+)
+
+
+Deserializer = Callable[[bytes], Any]
+
+
+class Pulled(NamedTuple):
+    """The result of `PullConsumer.read`; a tuple of its attributes.
+
+    Example:
+        pulled = await consumer.read(queue, 0)
+        while pulled.messages:
+            pulled = await consumer.read(queue, pulled.next_offset)
+
+    Attributes:
+        messages: the messages that match the subscription, in order.
+        next_offset: the offset to pull next.
+        moved: the requested offset does not exist, or no longer; continue at `next_offset`.
+        suggested_id: the broker id to pull from next.
+        min_offset: the oldest offset of the queue.
+        max_offset: the offset that the next message will get.
+    """
+
+    messages: list[MessageExt]
+    next_offset: int
+    moved: bool
+    suggested_id: int
+    min_offset: int
+    max_offset: int
+
+
+class PullReply(NamedTuple):
+    """The reply to one pull, its messages not decoded yet.
+
+    Attributes:
+        pulled: the result without the messages.
+        queue: the pulled queue.
+        subscription: filters the messages.
+        records: the messages in the broker's storage format; b"" for none.
+        replier: see `MessageExt.reply`.
+        deserializer: see `MessageExt.value`.
+    """
+
+    pulled: Pulled
+    queue: MessageQueue
+    subscription: Subscription
+    records: bytes
+    replier: Callable[[MessageExt, bytes | str], Any]
+    deserializer: Deserializer | None = None
+
+    def decode(self) -> Pulled:
+        """Return the result with the matching messages.
+
+        Raises:
+            PeerError: a message cannot be decoded.
+        """
+        try:
+            found = decode_records(self.records)
+        except PeerError as e:
+            where = f"{self.queue} before offset {self.pulled.next_offset}"
+            raise PeerError(e.code, f"a message of {where} cannot be decoded: {e.remark}") from e
+        messages = [m for m in found if self.subscription.wants(m.tag)]
+        for message in messages:
+            message.broker_name = self.queue.broker_name
+            message.replier = self.replier
+            if self.deserializer is not None:
+                message.deserializer = self.deserializer
+            # Show the original topic of a redelivered message, not the retry topic.
+            if message.topic.startswith(RETRY_PREFIX):
+                message.topic = message.properties.get(PropertyName.RETRY_TOPIC, message.topic)
+        return self.pulled._replace(messages=messages)
+
+
+class QueueCalls(LeaderCalls):
+    """Sends one group's requests about queues."""
+
+    def __init__(
+        self, instance: Instance, group: str, deserializer: Deserializer | None = None
+    ) -> None:
+        super().__init__(instance)
+        self._deserializer = deserializer
+        self._group = group
+        self._replies = Sender(instance)
+        self._send_back_slots = asyncio.Semaphore(_MAX_SEND_BACKS)
+
+    def close(self) -> None:
+        """Fail the replies in flight."""
+        self._replies.close()
+
+    # --- offsets ------------------------------------------------------------------------------
+
+    async def committed(self, queue: MessageQueue, timeout_ms: int) -> int | None:
+        """Return the group's committed offset; None if it has none."""
+        header = QueryConsumerOffsetRequest(
+            consumer_group=self._group,
+            topic=queue.topic,
+            queue_id=queue.queue_id,
+            # Otherwise brokers return 0 for a queue whose first message is recent.
+            set_zero_if_not_found=False,
+        )
+        try:
+            reply = await self.ask(
+                "query offset", queue, RequestCode.QUERY_CONSUMER_OFFSET, header, timeout_ms
+            )
+        except BrokerRefused as e:
+            if e.code == ResponseCode.QUERY_NOT_FOUND:
+                return None
+            raise
+        return _decode_offset(queue, reply)
+
+    async def commit(self, queue: MessageQueue, offset: int, timeout_ms: int) -> None:
+        """Commit the group's offset and wait until the broker has stored it."""
+        header = self._commit_header(queue, offset)
+        code = RequestCode.UPDATE_CONSUMER_OFFSET
+        await self.ask("commit offset", queue, code, header, timeout_ms)
+
+    async def commit_oneway(self, queue: MessageQueue, offset: int) -> bool:
+        """Commit the group's offset without a reply; return False if no leader is connected."""
+        route = self._instance.routes.cached(queue.topic)
+        address = self.find_with_offsets(route, queue.broker_name) if route else None
+        if address is None:
+            return False
+        ext = self._commit_header(queue, offset).to_ext()
+        try:
+            await self._instance.transport.oneway(
+                address, request(RequestCode.UPDATE_CONSUMER_OFFSET, ext)
+            )
+        except LedgerMQError:
+            return False
+        return True
+
+    async def min_offset(self, queue: MessageQueue, timeout_ms: int) -> int:
+        """Return the oldest offset of a queue."""
+        return await self._queue_offset(queue, RequestCode.GET_MIN_OFFSET, timeout_ms)
+
+    async def max_offset(self, queue: MessageQueue, timeout_ms: int) -> int:
+        """Return the offset that the next message of a queue will get."""
+        return await self._queue_offset(queue, RequestCode.GET_MAX_OFFSET, timeout_ms)
+
+    async def search_offset(self, queue: MessageQueue, timestamp_ms: int, timeout_ms: int) -> int:
+        """Return the first offset stored at `timestamp_ms` (since 1970) or later."""
+        header = SearchOffsetRequest(
+            topic=queue.topic, queue_id=queue.queue_id, timestamp=timestamp_ms
+        )
+        code = RequestCode.SEARCH_OFFSET_BY_TIMESTAMP
+        reply = await self.ask("search offset", queue, code, header, timeout_ms)
+        return _decode_offset(queue, reply)
+
+    async def reset(self, queue: MessageQueue, timestamp_ms: int, timeout_ms: int) -> None:
+        """Move the group in all queues of the topic and broker; -1: to their ends."""
+        header = InvokeResetOffsetRequest(
+            topic=queue.topic, group=self._group, timestamp=timestamp_ms, is_force=True
+        )
+        code = RequestCode.INVOKE_BROKER_TO_RESET_OFFSET
+        await self.ask("reset offsets", queue, code, header, timeout_ms)
+
+    # --- messages -----------------------------------------------------------------------------
+
+    async def pull(
+        self,
+        queue: MessageQueue,
+        offset: int,
+        subscription: Subscription,
+        *,
+        max_messages: int,
+        suspend_ms: int = SUSPEND_MS,
+        commit: int | None = None,
+        broker_id: int = MASTER_ID,
+    ) -> PullReply:
+        """Pull once, from the preferred broker id or else from any node of the group.
+
+        Args:
+            queue: the queue to pull.
+            offset: the first offset to return.
+            subscription: filters the messages.
+            max_messages: the maximum number of messages.
+            suspend_ms: how long the broker may wait for a message; 0 for an immediate reply.
+            commit: the group's offset to commit with this request.
+            broker_id: the preferred broker id.
+
+        Raises:
+            NoLeader: the route has no node of the group.
+            RequestFailed, BrokerRefused: see each.
+        """
+        routes = self._instance.routes
+        route = await routes.get(queue.topic)
+        avoid = [a for a in route.addresses(masters_only=False) if routes.is_suspect(a)]
+        address = route.address(queue.broker_name, broker_id, avoid)
+        if address is None:
+            names = self._instance.name_servers.text
+            detail = f"no node of {queue.broker_name} is registered"
+            raise NoLeader(queue.topic, 0, detail, nameserver=names)
+        # Only the leader stores offsets.
+        commit = commit if address == route.master(queue.broker_name) else None
+        header = self._pull_header(queue, offset, subscription, max_messages, suspend_ms, commit)
+        command = request(RequestCode.PULL_MESSAGE, header.to_ext())
+        try:
+            reply = await self._instance.request(address, command, suspend_ms + _PULL_GRACE_MS)
+        except LedgerMQError as e:
+            routes.suspect(address)
+            raise RequestFailed("pull", address, e) from e
+        if reply.code not in _PULL_CODES:
+            raise BrokerRefused(address, reply.code, reply.remark)
+        pulled = _pull_reply(queue, address, subscription, reply, self._reply)
+        return pulled._replace(deserializer=self._deserializer)
+
+    def _reply(self, message: MessageExt, body: bytes | str) -> Any:
+        return self._instance.transport.run(
+            lambda: send_reply(self._replies, self._group, message, body, _REPLY_TIMEOUT_MS)
+        )
+
+    async def send_back(
+        self,
+        message: MessageExt,
+        max_retries: int,
+        timeout_ms: int,
+        delay_level: int = 0,
+        *,
+        failed: bool = True,
+        error: str | None = None,
+    ) -> None:
+        """Ask the broker to store a message again, for any member of the group.
+
+        Args:
+            message: the message.
+            max_retries: after so many failures it goes to `%DLQ%group`.
+            timeout_ms: for all attempts.
+            delay_level: how long the broker keeps it; below 0: it goes to `%DLQ%group` at once.
+            failed: count this as a failure of the message.
+            error: why it failed; the broker stores it with a dead letter.
+        """
+        header = SendBackRequest(
+            offset=message.physical_offset,
+            group=self._group,
+            delay_level=delay_level,
+            origin_msg_id=message.msg_id,
+            origin_topic=message.topic,
+            max_reconsume_times=max_retries,
+            not_a_failure=None if failed else True,
+            error=error,
+            attempts=message.reconsume_times + 1 if delay_level < 0 else None,
+        )
+        queue = MessageQueue(message.topic, message.broker_name, message.queue_id)
+        code = RequestCode.CONSUMER_SEND_MSG_BACK
+        async with self._send_back_slots:
+            await self.ask("send back", queue, code, header, timeout_ms)
+
+    # --- internal -----------------------------------------------------------------------------
+
+    def _pull_header(
+        self,
+        queue: MessageQueue,
+        offset: int,
+        subscription: Subscription,
+        max_messages: int,
+        suspend_ms: int,
+        commit: int | None,
+    ) -> PullMessageRequest:
+        flags = _SUBSCRIPTION_BIT
+        flags |= _COMMIT_BIT if commit is not None else 0
+        flags |= _SUSPEND_BIT if suspend_ms else 0
+        return PullMessageRequest(
+            consumer_group=self._group,
+            topic=queue.topic,
+            queue_id=queue.queue_id,
+            queue_offset=offset,
+            max_msg_nums=max_messages,
+            sys_flag=flags,
+            commit_offset=commit or 0,
+            suspend_timeout_millis=suspend_ms,
+            sub_version=subscription.version,
+            subscription=subscription.expression,
+            expression_type=subscription.kind,
+        )
+
+    def _commit_header(self, queue: MessageQueue, offset: int) -> UpdateConsumerOffsetRequest:
+        return UpdateConsumerOffsetRequest(
+            consumer_group=self._group,
+            topic=queue.topic,
+            queue_id=queue.queue_id,
+            commit_offset=offset,
+        )
+
+    async def _queue_offset(self, queue: MessageQueue, code: int, timeout_ms: int) -> int:
+        header = QueueOffsetRequest(topic=queue.topic, queue_id=queue.queue_id)
+        reply = await self.ask("query queue offset", queue, code, header, timeout_ms)
+        return _decode_offset(queue, reply)
+
+
+def _decode_offset(queue: MessageQueue, reply: RemotingCommand) -> int:
+    try:
+        return OffsetResponse.from_ext(reply.ext).offset
+    except PeerError as e:
+        where = f"leader of {queue.broker_name}"
+        raise BrokerRefused(where, e.code, f"unreadable reply: {e.remark}") from e
+
+
+def _pull_reply(
+    queue: MessageQueue,
+    address: str,
+    subscription: Subscription,
+    reply: RemotingCommand,
+    replier: Callable[[MessageExt, bytes | str], Any],
+) -> PullReply:
+    try:
+        header = PullMessageResponse.from_ext(reply.ext)
+    except PeerError as e:
+        raise BrokerRefused(address, e.code, f"unreadable reply: {e.remark}") from e
+    pulled = Pulled(
+        [],
+        header.next_begin_offset,
+        reply.code == ResponseCode.PULL_OFFSET_MOVED,
+        header.suggest_which_broker_id,
+        header.min_offset,
+        header.max_offset,
+    )
+    records = reply.body if reply.code == ResponseCode.SUCCESS else b""
+    return PullReply(pulled, queue, subscription, records, replier)

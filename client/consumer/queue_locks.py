@@ -1,0 +1,131 @@
+"""Locks on queues, so that one member of a group at a time processes a queue.
+
+They are those of Java's orderly consumers. A broker releases a lock that is not renewed for 60 s.
+Source: RebalanceImpl.lockAll of RocketMQ.
+
+A consumer without an order uses them too: a member that gets a queue waits until the one before it
+has finished and committed its messages. It does not wait for ever, nor for a member that has left.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from time import monotonic
+
+from ledgermq.client.errors import BrokerRefused, ClientError
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
+from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.logger import get_logger
+
+log = get_logger(__name__)
+
+_TIMEOUT_MS = 1000
+
+
+class QueueLocks:
+    """The locks of one member.
+
+    Args:
+        instance: the client.
+        group: the consumer group.
+        patience_s: how long to wait for a lock before a queue is read without it; None: for ever.
+
+    Attributes:
+        held: the queues that this member has locked.
+    """
+
+    def __init__(self, instance: Instance, group: str, patience_s: float | None) -> None:
+        self._instance = instance
+        self._group = group
+        self._patience_s = patience_s
+        self.held: set[MessageQueue] = set()
+        # By topic: the owners of all queues at the last call of `take`, and since when this member
+        # waits for a lock.
+        self._owners: dict[str, dict[MessageQueue, str]] = {}
+        self._waiting: dict[str, dict[MessageQueue, float]] = {}
+
+    async def take(
+        self,
+        topic: str,
+        owners: dict[MessageQueue, str],
+        members: Collection[str],
+        mine: Collection[MessageQueue],
+    ) -> set[MessageQueue]:
+        """Lock the queues that belong to this member; return those that it may read.
+
+        Args:
+            topic: their topic.
+            owners: the member to which each queue of the topic belongs now.
+            members: all members.
+            mine: the queues that this member reads already.
+        """
+        me = self._instance.client_id
+        wanted = {queue for queue, owner in owners.items() if owner == me}
+        locked = await self.lock(wanted)
+        if self._patience_s is None:
+            return locked
+        before, self._owners[topic] = self._owners.get(topic, {}), owners
+        now_s, waiting = monotonic(), self._waiting.get(topic, {})
+        self._waiting[topic] = {q: waiting.get(q, now_s) for q in wanted - locked}
+        return locked | {
+            queue
+            for queue, since_s in self._waiting[topic].items()
+            if queue in mine
+            or set(members) == {me}
+            or before.get(queue, me) not in members
+            or now_s - since_s >= self._patience_s
+        }
+
+    async def lock(self, queues: Iterable[MessageQueue]) -> set[MessageQueue]:
+        """Lock queues or renew their locks; return those that this member holds now.
+
+        While a broker does not answer, its queues stay as they are.
+        """
+        wanted = set(queues)
+        answers = await asyncio.gather(
+            *(self._ask(RequestCode.LOCK_BATCH_MQ, part) for part in _by_broker(wanted))
+        )
+        self.held = (self.held - wanted).union(*answers)
+        return self.held & wanted
+
+    async def unlock(self, queues: Iterable[MessageQueue]) -> None:
+        """Let other members lock these queues."""
+        mine = self.held & set(queues)
+        self.held -= mine
+        await asyncio.gather(
+            *(self._ask(RequestCode.UNLOCK_BATCH_MQ, part) for part in _by_broker(mine))
+        )
+
+    async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue]:
+        before = self.held.intersection(queues)
+        route = self._instance.routes.cached(queues[0].topic)
+        address = route.master(queues[0].broker_name) if route else None
+        if address is None:
+            return before
+        keys = [
+            QueueKey(topic=q.topic, broker_name=q.broker_name, queue_id=q.queue_id) for q in queues
+        ]
+        body = LockBatchBody(
+            consumer_group=self._group, client_id=self._instance.client_id, mq_set=keys
+        )
+        command = request(code, body=body.encode())
+        try:
+            reply = await self._instance.call("lock of queues", address, command, _TIMEOUT_MS)
+        except ClientError as e:
+            log.debug("group %s: %s", self._group, e)
+            # Without an order, a broker that has no locks is no reason to wait.
+            is_free = isinstance(e, BrokerRefused) and self._patience_s is not None
+            return set(queues) if is_free else before
+        locked = LockOkBody.decode(reply.body).lock_ok_mq_set if reply.body else []
+        return {MessageQueue(k.topic, k.broker_name, k.queue_id) for k in locked}
+
+
+def _by_broker(queues: Iterable[MessageQueue]) -> list[list[MessageQueue]]:
+    parts: defaultdict[tuple[str, str], list[MessageQueue]] = defaultdict(list)
+    for queue in queues:
+        parts[queue.topic, queue.broker_name].append(queue)
+    return list(parts.values())

@@ -1,0 +1,148 @@
+"""Reads any queue from any offset, without a consumer group."""
+
+from abc import ABC, abstractmethod
+from typing import Self
+
+from ledgermq.client.arguments import Seconds, to_ms
+from ledgermq.client.async_with import enter, leave
+from ledgermq.client.connection.encryption import Tls
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.outgoing import check_topic
+from ledgermq.client.result import MessageQueue, check_queue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.subscription import SQL, TAG, Subscription
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.override import override
+
+from .queue_calls import Pulled, QueueCalls
+
+DEFAULT_TIMEOUT_S = 3.0
+PULL_BATCH = 32
+# Brokers have this group for tools that look at messages.
+_NO_GROUP = "TOOLS_CONSUMER"
+
+
+class QueueReads(ABC):
+    """The calls about single queues that a `Reader` and a `PullConsumer` have."""
+
+    def __init__(self, instance: Instance, calls: QueueCalls, timeout_ms: int) -> None:
+        self._instance = instance
+        self._calls = calls
+        self._default_timeout_ms = timeout_ms
+
+    @abstractmethod
+    async def start(self) -> Self:
+        """Connect; `async with` calls this."""
+
+    @abstractmethod
+    async def close(self) -> None:
+        """Close the connections; a second call does nothing."""
+
+    __aenter__, __aexit__ = enter, leave
+
+    async def queues(self, topic: str, *, timeout: Seconds | None = None) -> list[MessageQueue]:
+        """Return the readable queues of a topic.
+
+        Raises:
+            TopicNotFound, NameServerUnreachable: see each.
+        """
+        self._instance.check()
+        check_topic(topic)
+        route = await self._instance.routes.get(topic, self._timeout_ms(timeout))
+        return list(route.read_queues)
+
+    async def read(
+        self,
+        queue: MessageQueue,
+        offset: int,
+        *,
+        max: int = PULL_BATCH,  # noqa: A002 (as in `PullConsumer.poll`)
+        timeout: Seconds = 0.0,
+        tags: str = "*",
+        sql: str | None = None,
+    ) -> Pulled:
+        """Read any queue from any offset; committed offsets are not changed.
+
+        Args:
+            queue: the queue to read.
+            offset: the first offset; see `Pulled.moved` if it does not exist.
+            max: the maximum number of messages.
+            timeout: seconds to wait if there is no message.
+            tags: "*", or tags joined by "||".
+            sql: a filter instead of tags, see `Consumer`.
+
+        Raises:
+            NoLeader, BrokerRefused, RequestFailed: see each.
+        """
+        self._instance.check()
+        check_queue(queue)
+        suspend_ms = to_ms("timeout", timeout, least_ms=0)
+        expression, kind = (tags, TAG) if sql is None else (sql, SQL)
+        subscription = Subscription(queue.topic, expression, wall_ms(), kind)
+        reply = await self._calls.pull(
+            queue,
+            offset,
+            subscription,
+            max_messages=max,
+            suspend_ms=suspend_ms,
+        )
+        return reply.decode()
+
+    async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
+        """Return the oldest offset of a queue."""
+        self._instance.check()
+        check_queue(queue)
+        return await self._calls.min_offset(queue, self._timeout_ms(timeout))
+
+    async def max_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
+        """Return the offset that the next message of a queue will get."""
+        self._instance.check()
+        check_queue(queue)
+        return await self._calls.max_offset(queue, self._timeout_ms(timeout))
+
+    def _timeout_ms(self, timeout: Seconds | None) -> int:
+        return self._default_timeout_ms if timeout is None else to_ms("timeout", timeout)
+
+
+class Reader(QueueReads):
+    """Reads queues without a consumer group: brokers store nothing about it.
+
+    An account needs SUB for the topic, and for the group TOOLS_CONSUMER.
+
+    Example:
+        async with Reader() as reader:
+            for queue in await reader.queues("Orders"):
+                print((await reader.read(queue, 0)).messages)
+
+    Args:
+        nameserver, tls, access_key, secret_key: see `Producer`.
+        timeout: seconds for the start; also the default for questions about offsets.
+    """
+
+    def __init__(
+        self,
+        nameserver: NameServer = None,
+        *,
+        tls: Tls = None,
+        timeout: Seconds = DEFAULT_TIMEOUT_S,
+        access_key: str | None = None,
+        secret_key: str | None = None,
+    ) -> None:
+        keys = keys_of(access_key, secret_key)
+        instance = Instance("Reader", nameserver, tls=tls, keys=keys)
+        super().__init__(instance, QueueCalls(instance, _NO_GROUP), to_ms("timeout", timeout))
+
+    async def start(self) -> Self:
+        """Connect; `async with` calls this.
+
+        Raises:
+            NameServerUnreachable: none answered.
+        """
+        await self._instance.start(timeout_ms=self._default_timeout_ms)
+        return self
+
+    @override
+    async def close(self) -> None:
+        self._calls.close()
+        await self._instance.close()

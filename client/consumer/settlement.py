@@ -1,0 +1,230 @@
+"""Decides whether and when a failed message is delivered again."""
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import Callable
+from contextlib import suppress
+from time import monotonic
+from traceback import format_exception_only
+from typing import NamedTuple
+
+from ledgermq.client.decisions import DELAY_LEVELS_S, Reject, Retry
+from ledgermq.client.errors import ClientError
+from ledgermq.client.stats import ConsumerStats
+from ledgermq.remoting.logger import get_logger
+
+from .assignment import Received
+from .member import Member
+from .process_queue import ProcessQueue
+
+log = get_logger(__name__)
+
+# Up to this delay a message waits in this process, longer ones at the broker.
+MAX_LOCAL_DELAY_S = 30.0
+# Limits the power of two; after this many doublings every practical delay is over the maximum.
+_MAX_DOUBLINGS = 15
+# If a message cannot be sent back, this consumer delivers it again itself after this time.
+_REDELIVER_S = 5.0
+_DEAD_LETTER_LEVEL = -1
+_MAX_ERROR_CHARS = 300
+
+
+class _Plan(NamedTuple):
+    """What to do with a failed message.
+
+    Attributes:
+        delay_s: before the next delivery.
+        dead: there is none; the message goes to the dead-letter topic.
+    """
+
+    delay_s: float
+    dead: bool = False
+
+
+class Settlement:
+    """Sends the failed messages of a consumer back, each after its delay.
+
+    Args:
+        member: delivers and acknowledges.
+        max_retries: deliveries after the first one.
+        retry_delay_s: before the first of them; it doubles with each failure.
+        timeout_ms: for sending messages back.
+        in_place: deliver failed messages again here, so that later ones of their key wait.
+        stats: counts the outcomes.
+
+    Attributes:
+        sending: the number of messages that are being sent back.
+    """
+
+    def __init__(
+        self,
+        member: Member,
+        max_retries: int,
+        retry_delay_s: float,
+        timeout_ms: int,
+        stats: ConsumerStats,
+        *,
+        in_place: bool,
+    ) -> None:
+        self._member = member
+        self._max_retries = max_retries
+        self._retry_delay_s = retry_delay_s
+        self._timeout_ms = timeout_ms
+        self._in_place = in_place
+        self._stats = stats
+        self.sending = 0
+        self._timers: set[asyncio.TimerHandle] = set()
+        # Failed messages whose delay has not passed yet, and when it will have.
+        self._waiting: dict[int, tuple[Received, float]] = {}
+        member.before_hand_over = self.send_back_waiting
+
+    async def failed(self, received: Received, error: BaseException | None = None) -> None:
+        """Deliver a message again after its delay, or move it to the dead-letter topic.
+
+        Args:
+            received: the message.
+            error: what its handler raised, for the log; None if the application has it.
+        """
+        if not received.process_queue.is_open(received.offset):
+            if error is not None:
+                log.warning(
+                    "%s failed, which changes nothing, because it was acknowledged or given back"
+                    " before, or its queue has moved to another member",
+                    describe(received),
+                    exc_info=error,
+                )
+            self._member.end_turn(received)
+            return
+        plan = self._plan(received, error)
+        if error is not None:
+            self._log(received, error, plan)
+        if plan.dead:
+            await self._send_back(received, _DEAD_LETTER_LEVEL, _summary(error))
+        elif self._in_place:
+            self._redeliver_later(received, plan.delay_s)
+        elif plan.delay_s > MAX_LOCAL_DELAY_S:
+            await self._send_back(received, _level(plan.delay_s))
+        elif plan.delay_s > 0:
+            self._waiting[id(received)] = received, monotonic() + plan.delay_s
+            self._call_later(plan.delay_s, lambda: self._send_back_waiting(received))
+        else:
+            await self._send_back(received)
+
+    async def send_back_waiting(self, queue: ProcessQueue) -> None:
+        """Let the broker wait for the delays of a queue's messages: commits can pass them then."""
+        waiting = [w for w in self._waiting.values() if w[0].process_queue is queue]
+        for received, _ in waiting:
+            del self._waiting[id(received)]
+        now_s = monotonic()
+        await asyncio.gather(*(self._send_back(r, _level(due_s - now_s)) for r, due_s in waiting))
+
+    async def close(self) -> None:
+        """Send back the messages that wait for their delay."""
+        waiting, self._waiting = [received for received, _ in self._waiting.values()], {}
+        try:
+            # What is not sent back in time stays unacknowledged, and is delivered again too.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._timeout_ms / 1000):
+                    await asyncio.gather(*map(self._send_back, waiting))
+        finally:
+            for timer in self._timers:
+                timer.cancel()
+
+    def _plan(self, received: Received, error: BaseException | None) -> _Plan:
+        failures = received.message.reconsume_times
+        if isinstance(error, Reject) or failures >= self._max_retries:
+            return _Plan(0, dead=True)
+        if isinstance(error, Retry) and error.delay is not None:
+            return _Plan(error.delay)
+        delay_s = self._retry_delay_s * 2.0 ** min(failures, _MAX_DOUBLINGS)
+        return _Plan(min(delay_s, MAX_LOCAL_DELAY_S))
+
+    def _log(self, received: Received, error: BaseException, plan: _Plan) -> None:
+        following = f"the next one follows in {plan.delay_s:g} s"
+        if plan.dead:
+            following = f"it goes to the topic %DLQ%{self._member.group}"
+        text = "%s: delivery %d of %d ended with %r; %s"
+        deliveries = received.message.reconsume_times + 1, self._max_retries + 1
+        decided = isinstance(error, Retry | Reject)
+        log.log(
+            logging.INFO if isinstance(error, Retry) and not plan.dead else logging.WARNING,
+            text,
+            describe(received),
+            *deliveries,
+            error,
+            following,
+            exc_info=None if decided else error,
+        )
+
+    def _send_back_waiting(self, received: Received) -> None:
+        if self._waiting.pop(id(received), None) is not None:
+            self._member.instance.spawn("send back", self._send_back(received))
+
+    async def _send_back(
+        self, received: Received, delay_level: int = 0, error: str | None = None
+    ) -> None:
+        """Send a message back to the broker; if that fails, deliver it again here."""
+        queue = received.process_queue
+        if not queue.is_open(received.offset):
+            self._member.end_turn(received)
+            return
+        queue.in_progress += 1
+        self.sending += 1
+        try:
+            await self._member.calls.send_back(
+                received.message, self._max_retries, self._timeout_ms, delay_level, error=error
+            )
+        except asyncio.CancelledError:
+            self._member.deliver(received)
+            raise
+        except ClientError as e:
+            log.warning("%s not sent back, redelivering locally: %s", describe(received), e)
+            self._redeliver_later(received, _REDELIVER_S)
+        else:
+            if delay_level == _DEAD_LETTER_LEVEL:
+                self._stats.dead_lettered += 1
+            else:
+                self._stats.retried += 1
+            self._member.acknowledge(received)
+        finally:
+            queue.in_progress -= 1
+            self.sending -= 1
+            self._member.settled.set()
+
+    def _redeliver_later(self, received: Received, delay_s: float) -> None:
+        def redeliver() -> None:
+            received.message.reconsume_times += 1
+            self._stats.retried += 1
+            self._member.deliver(received)
+
+        self._call_later(delay_s, redeliver)
+
+    def _call_later(self, delay_s: float, action: Callable[[], None]) -> None:
+        """Call `action` after a delay, unless the consumer is closed before."""
+
+        def due() -> None:
+            self._timers.discard(timer)
+            action()
+
+        timer = asyncio.get_running_loop().call_later(delay_s, due)
+        self._timers.add(timer)
+
+
+def _level(delay_s: float) -> int:
+    """Return the first delay level that is not shorter than a delay."""
+    return bisect_left(DELAY_LEVELS_S, delay_s) + 1
+
+
+def _summary(error: BaseException | None) -> str | None:
+    """Return the type and the text of an error in one short line."""
+    if error is None:
+        return None
+    text = format_exception_only(error)[-1 if isinstance(error, SyntaxError) else 0]
+    line = " ".join(text.removeprefix(f"{type(error).__module__}.").split())
+    return line.encode(errors="replace").decode()[:_MAX_ERROR_CHARS]
+
+
+def describe(received: Received) -> str:
+    """Name a message and its queue for the log."""
+    return f"message {received.message.msg_id} of {received.assignment.queue}"

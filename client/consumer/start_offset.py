@@ -1,0 +1,89 @@
+"""The offset at which a consumer starts reading a queue."""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import datetime
+
+from ledgermq.client.arguments import checked_ms
+from ledgermq.client.errors import ClientError, InvalidArgument
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.clock import wall_ms
+
+from .queue_calls import QueueCalls
+
+Start = str | int | datetime
+
+_END_OFFSET_TIMEOUT_MS = 1000
+# For a queue created after the consumer started, "latest" is looked up by message time. This much
+# difference between the clocks of client and broker is tolerated.
+_MAX_CLOCK_SKEW_MS = 60_000
+
+
+def since_ms(start: Start) -> int:
+    """Return a start position as ms since 1970; 0 for "latest" and "earliest".
+
+    Raises:
+        InvalidArgument: not "latest", "earliest", a datetime, or ms since 1970.
+    """
+    if isinstance(start, datetime):
+        return int(start.timestamp() * 1000)
+    if isinstance(start, int | float) and start >= 0:
+        return checked_ms("start", start)
+    if start not in {"latest", "earliest"}:
+        raise InvalidArgument(
+            f"{start!r} is not a valid position",
+            'Use "latest", "earliest", a datetime, or milliseconds since 1970',
+        )
+    return 0
+
+
+class StartOffsets:
+    """Finds the first offset of each queue that is assigned to a consumer.
+
+    Args:
+        calls: sends the requests to the brokers.
+        start: the start position in a queue for which the group has no committed offset.
+    """
+
+    def __init__(self, calls: QueueCalls, start: Start) -> None:
+        self._calls = calls
+        self._start = start
+        self._since_ms = since_ms(start)
+        self._end_offsets: dict[MessageQueue, int] = {}
+
+    async def record_end_offsets(self, queues: Iterable[MessageQueue]) -> None:
+        """Record the end of each queue when the consumer starts, if its start is "latest".
+
+        Queues are assigned some time later; messages sent in between must be delivered.
+        """
+        if self._start == "latest":
+            self._since_ms = wall_ms() - _MAX_CLOCK_SKEW_MS
+            await asyncio.gather(*map(self._record_end_offset, queues))
+
+    async def _record_end_offset(self, queue: MessageQueue) -> None:
+        with suppress(ClientError):  # without a leader, `first_offset` searches by time instead
+            self._end_offsets[queue] = await self._calls.max_offset(queue, _END_OFFSET_TIMEOUT_MS)
+
+    async def first_offset(self, queue: MessageQueue, timeout_ms: int) -> int:
+        """Return the group's committed offset, or the start position if it has none.
+
+        Source: RebalancePushImpl.computePullFromWhere of RocketMQ 4.9. Retry topics start at 0.
+        For "latest" the offset is committed immediately. Otherwise a member that takes over the
+        queue before the first commit would start at a later "latest" and skip messages.
+        """
+        committed = await self._calls.committed(queue, timeout_ms)
+        if committed is not None:
+            return committed
+        if queue.topic.startswith(RETRY_PREFIX):
+            return 0
+        if self._start == "earliest":
+            return await self._calls.min_offset(queue, timeout_ms)
+        first = self._end_offsets.get(queue)
+        if first is None:
+            first = await self._calls.search_offset(queue, self._since_ms, timeout_ms)
+        if self._start == "latest":
+            with suppress(ClientError):  # the queue can be read without this commit
+                await self._calls.commit(queue, first, timeout_ms)
+        return first

@@ -1,0 +1,401 @@
+"""One send: choose a queue, write the request, retry until it is stored or fails.
+
+Normally no task is created: the request is written at once and the reply completes the send. Only a
+send that must wait for a route, a connection or a leader runs in a task.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import chain, count, repeat
+from typing import NamedTuple
+
+from ledgermq.client.errors import (
+    BackgroundFailure,
+    BrokerRefused,
+    ClientClosed,
+    ClientError,
+    NoLeader,
+    SendTimeout,
+    TopicNotFound,
+)
+from ledgermq.client.result import MessageQueue, RecallableResult, SendResult, SendStatus
+from ledgermq.client.routing.failure import Failure, Step, classify_outcome
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.route_table import QueuePicker, TopicRoute
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import LedgerMQError, PeerError, RequestTimeoutError
+from ledgermq.remoting.frame import EncodedRequest
+from ledgermq.remoting.headers.send import SendMessageResponse
+
+# Retries on another broker after a refusal (`Step.OTHER_BROKER`).
+MAX_OTHER_BROKER_RETRIES = 2
+# By response code; faster than SendStatus(code).
+_STATUSES = {int(status): status for status in SendStatus}
+
+
+class Stored(NamedTuple):
+    """A confirmed send: the queue, the status and the header of the broker's reply."""
+
+    queue: MessageQueue
+    status: SendStatus
+    header: SendMessageResponse
+
+    def result(self, msg_id: str) -> SendResult:
+        """Return the result of a single message."""
+        return self.results([msg_id])[0]
+
+    def results(self, msg_ids: Sequence[str]) -> list[SendResult]:
+        """Return one result for each message of a batch.
+
+        Their queue offsets are consecutive. If the broker returns fewer ids than messages, the
+        remaining `offset_msg_id` are empty.
+        """
+        header, queue = self.header, self.queue
+        if queue.queue_id != header.queue_id:  # the broker chose another queue
+            queue = queue._replace(queue_id=header.queue_id)
+        if len(msg_ids) == 1:
+            result = SendResult(self.status, msg_ids[0], header.msg_id, queue, header.queue_offset)
+            handle = header.recall_handle
+            return [RecallableResult.of(result, handle) if handle else result]
+        broker_ids = chain(header.msg_id.split(","), repeat(""))
+        offsets = count(header.queue_offset)
+        return [
+            SendResult(self.status, msg_id, broker_id, queue, offset)
+            for msg_id, broker_id, offset in zip(msg_ids, broker_ids, offsets, strict=False)
+        ]
+
+
+Outcome = Stored | ClientError
+BuildRequest = Callable[[MessageQueue], EncodedRequest]
+
+
+class Sender:
+    """What the sends of one producer share.
+
+    Attributes:
+        in_flight_sends: the sends without an outcome.
+        retries: attempts after the first one, of all sends.
+    """
+
+    def __init__(self, instance: Instance) -> None:
+        self.instance = instance
+        self.in_flight_sends: set[Delivery] = set()
+        self.retries = 0
+        self.closed = False
+        self._pickers: dict[str, QueuePicker] = {}
+
+    def pick(
+        self, route: TopicRoute, fixed: MessageQueue | None, avoid_broker: str | None
+    ) -> MessageQueue | None:
+        """Return the queue for the next attempt; None if no group of the topic has a leader."""
+        if fixed is not None:
+            return fixed if route.master(fixed.broker_name) else None
+        picker = self._pickers.get(route.topic)
+        if picker is None:
+            picker = self._pickers[route.topic] = QueuePicker(random.randrange(1 << 16))
+        return picker.pick(route, avoid_broker, self.instance.routes.is_suspect)
+
+    def close(self) -> None:
+        """Fail all sends in flight and all later ones."""
+        self.closed = True
+        for delivery in list(self.in_flight_sends):
+            delivery.settle(
+                ClientClosed(
+                    f"{self.instance.transport.name} was closed during a send",
+                    "Close it after all sends have returned",
+                    maybe_stored=True,
+                )
+            )
+
+
+class Delivery:
+    """One send with its retries.
+
+    Args:
+        sender: the producer's sender.
+        topic: the topic of the message.
+        build: builds the request for the chosen queue; called once per attempt.
+        timeout_ms: for all attempts together.
+        done: called once with the outcome.
+        queue: the only queue to use; None for any.
+        key: determines the queue; "" for any. It waits for the leader of that queue.
+        oneway: the request asks for no reply; the send succeeds once it is written.
+    """
+
+    __slots__ = (
+        "_address",
+        "_avoid_broker",
+        "_build",
+        "_deadline_ms",
+        "_done",
+        "_fixed_queue",
+        "_key",
+        "_maybe_stored",
+        "_oneway",
+        "_queue",
+        "_refusals",
+        "_sender",
+        "_settled",
+        "_timeout_ms",
+        "_topic",
+    )
+
+    def __init__(
+        self,
+        sender: Sender,
+        topic: str,
+        build: BuildRequest,
+        timeout_ms: int,
+        done: Callable[[Outcome], None],
+        queue: MessageQueue | None = None,
+        *,
+        key: str = "",
+        oneway: bool = False,
+    ) -> None:
+        self._sender = sender
+        self._topic = topic
+        self._build = build
+        self._timeout_ms = timeout_ms
+        self._deadline_ms = mono_ms() + timeout_ms
+        self._done = done
+        self._fixed_queue = queue
+        self._key = "" if queue is not None else key
+        self._oneway = oneway
+        self._queue: MessageQueue | None = None
+        self._address = ""
+        self._avoid_broker: str | None = None
+        self._maybe_stored = False
+        self._refusals = 0
+        self._settled = False
+
+    def start(self) -> None:
+        """Write the request if route and connection exist, else start a task that gets them."""
+        instance = self._sender.instance
+        if self._sender.closed:
+            name = instance.transport.name
+            self.settle(ClientClosed(f"{name} is closed", "Create a new one and keep it open"))
+            return
+        self._sender.in_flight_sends.add(self)
+        route = instance.routes.cached(self._topic)
+        if route is not None:
+            queue = self._pick(route)
+            address = route.master(queue.broker_name) if queue else None
+            connection = instance.transport.peek(address) if address else None
+            if self._oneway and connection and not connection.has_room:
+                connection = None
+            if queue and address and connection and not instance.routes.is_suspect(address):
+                # No time has passed: the whole timeout remains.
+                self._write(connection, queue, address, self._timeout_ms)
+                return
+        instance.spawn("send", self._run_attempts(None))
+
+    def abandon(self) -> None:
+        """Stop the send without reporting an outcome."""
+        self._settled = True
+        self._sender.in_flight_sends.discard(self)
+
+    def settle(self, outcome: Outcome) -> None:
+        """End the send and report its outcome; later outcomes are ignored."""
+        if self._settled:
+            return
+        self._settled = True
+        self._sender.in_flight_sends.discard(self)
+        self._done(outcome)
+
+    def _pick(self, route: TopicRoute) -> MessageQueue | None:
+        """Return the queue for the next attempt; None if it has no leader."""
+        if self._key:  # from the present route: the topic may have other queues by now
+            self._fixed_queue = route.queue_of(self._key)
+        return self._sender.pick(route, self._fixed_queue, self._avoid_broker)
+
+    def _remaining_ms(self) -> int:
+        return self._deadline_ms - mono_ms()
+
+    def _write(
+        self, connection: Connection, queue: MessageQueue, address: str, left_ms: int
+    ) -> None:
+        self._queue, self._address = queue, address
+        request = self._build(queue)
+        if (keys := self._sender.instance.transport.keys) is not None:
+            request = request._replace(data=keys.sign_frame(request.data))
+        if not self._oneway:
+            connection.call_encoded(request, left_ms, self._replied, reads_fields=True)
+            return
+        connection.send_bytes(request.data)
+        no_reply = SendMessageResponse(msg_id="", queue_id=queue.queue_id, queue_offset=-1)
+        self.settle(Stored(queue, SendStatus.SEND_OK, no_reply))
+
+    def _replied(self, outcome: RemotingCommand | Exception) -> None:
+        if self._settled:
+            return
+        failure = classify_outcome(self._address, outcome)
+        if failure is not None:
+            self._sender.instance.spawn("send", self._run_attempts(failure))
+        elif self._queue is not None and isinstance(outcome, RemotingCommand):
+            self.settle(_decode_reply(self._address, self._queue, outcome))
+
+    async def _run_attempts(self, failure: Failure | None) -> None:
+        """Repeat the send after `failure` until a request is written or the send has failed."""
+        try:
+            while not self._settled:
+                if failure is not None:
+                    await self._prepare_retry(failure)
+                failure = await self._try_once()
+                if failure is None:
+                    return
+        except ClientError as e:
+            # An earlier attempt may have stored the message. Do not set `maybe_stored` on `e`
+            # itself: other sends that wait for the same route may share the exception.
+            needs_flag = self._maybe_stored and not e.maybe_stored
+            self.settle(self._timeout_error(str(e)) if needs_flag else e)
+        except Exception as e:
+            self.settle(BackgroundFailure("send", e))
+            raise
+
+    async def _try_once(self) -> Failure | None:
+        instance = self._sender.instance
+        left_ms = self._remaining_ms()
+        if left_ms <= 0:
+            raise self._timeout_error("no time left")
+        route = await instance.routes.get(self._topic, left_ms, create=True)
+        queue = self._pick(route)
+        address = route.master(queue.broker_name) if queue else None
+        if address is not None and instance.routes.is_suspect(address):
+            # This leader has just failed and the route has no other: a new one may be registered.
+            with suppress(ClientError):
+                wait_ms = max(left_ms // 2, 1)
+                route = await instance.routes.refresh(self._topic, wait_ms, create=True)
+            address = route.master(queue.broker_name) if queue else None
+        is_silent = address is not None and instance.routes.is_silent(address)
+        if queue is None or address is None or is_silent:
+            self._queue = None
+            error = self._why_no_leader(route, address)
+            return Failure(Step.FOLLOW_LEADER, error, maybe_stored=False)
+        self._queue, self._address = queue, address
+        try:
+            connection = await instance.connect(address, max(self._remaining_ms(), 1))
+            if self._oneway:
+                await connection.wait_for_room(max(self._remaining_ms(), 1))
+        except LedgerMQError as e:
+            return classify_outcome(address, e)
+        if not self._settled:
+            self._write(connection, queue, address, max(self._remaining_ms(), 1))
+        return None
+
+    def _why_no_leader(self, route: TopicRoute, silent: str | None) -> LedgerMQError:
+        if silent is not None:
+            return LedgerMQError(f"the leader {silent} does not answer")
+        if not route.write_queues:
+            remark = f"no broker takes messages for topic {self._topic}"
+            names = self._sender.instance.name_servers.text
+            return BrokerRefused(names, ResponseCode.NO_PERMISSION, remark)
+        return LedgerMQError(f"the route has no leader of {', '.join(sorted(route.brokers))}")
+
+    async def _prepare_retry(self, failure: Failure) -> None:
+        """Wait until a retry can succeed.
+
+        Raises:
+            ClientError: no retry; the error is the outcome of the send.
+        """
+        routes = self._sender.instance.routes
+        self._maybe_stored |= failure.maybe_stored
+        if self._queue is not None:
+            self._avoid_broker = self._queue.broker_name
+        # The client chose the queue, so the topic now has fewer queues than in the cached route.
+        chosen = self._fixed_queue is None or bool(self._key)
+        is_old_route = chosen and _code(failure) == ResponseCode.INVALID_PARAMETER
+        if failure.step is Step.GIVE_UP and not is_old_route:
+            self._suspect_silent_leader(failure.error)
+            raise self._final_error(failure)
+        self._sender.retries += 1
+        if failure.step is Step.OTHER_BROKER or is_old_route:
+            self._refusals += 1
+            if self._refusals > MAX_OTHER_BROKER_RETRIES or self._remaining_ms() <= 0:
+                raise self._final_error(failure)
+            if is_old_route or _code(failure) == ResponseCode.TOPIC_NOT_EXIST:
+                routes.forget(self._topic)
+            return
+        if self._queue is not None:
+            routes.suspect(self._address)
+        broker = self._fixed_queue.broker_name if self._fixed_queue else None
+        left_ms = self._remaining_ms()
+        detail = str(failure.error)
+        if left_ms > 0:
+            status = await routes.wait_for_leader(self._topic, broker, left_ms)
+            if status is None:
+                return
+            detail = f"{detail}; {status}"
+        if isinstance(failure.error, BrokerRefused) and not self._maybe_stored:
+            raise failure.error
+        raise self._timeout_error(detail)
+
+    def _suspect_silent_leader(self, error: Exception) -> None:
+        """After a timeout, refresh the route: the leader's machine may have failed silently."""
+        if isinstance(error, RequestTimeoutError):
+            routes = self._sender.instance.routes
+            routes.suspect(self._address)
+            routes.refresh_in_background(self._topic)
+
+    def _timeout_error(self, detail: str) -> ClientError:
+        if self._maybe_stored:
+            return SendTimeout(self._topic, self._timeout_ms, detail, maybe_stored=True)
+        names = self._sender.instance.name_servers.text
+        return NoLeader(self._topic, self._timeout_ms, detail, nameserver=names)
+
+    def _final_error(self, failure: Failure) -> ClientError:
+        if not isinstance(failure.error, BrokerRefused):
+            return self._timeout_error(str(failure.error))
+        if failure.error.code == ResponseCode.TOPIC_NOT_EXIST:
+            return TopicNotFound(self._topic, str(failure.error))
+        failure.error.maybe_stored = self._maybe_stored
+        return failure.error
+
+
+async def deliver(
+    sender: Sender,
+    topic: str,
+    build: BuildRequest,
+    timeout_ms: int,
+    queue: MessageQueue | None = None,
+    *,
+    key: str = "",
+    oneway: bool = False,
+) -> Stored:
+    """Send and wait for the outcome; see `Delivery`.
+
+    Raises:
+        ClientError: the send failed.
+    """
+    future: asyncio.Future[Stored] = asyncio.get_running_loop().create_future()
+
+    def done(outcome: Outcome) -> None:
+        if future.done():
+            return
+        if isinstance(outcome, Stored):
+            future.set_result(outcome)
+        else:
+            future.set_exception(outcome)
+
+    delivery = Delivery(sender, topic, build, timeout_ms, done, queue, key=key, oneway=oneway)
+    try:
+        delivery.start()
+        return await future
+    finally:
+        delivery.abandon()
+
+
+def _decode_reply(address: str, queue: MessageQueue, reply: RemotingCommand) -> Outcome:
+    try:
+        header = SendMessageResponse.of(reply)
+    except PeerError as e:
+        return BrokerRefused(address, e.code, f"unreadable reply: {e.remark}", maybe_stored=True)
+    return Stored(queue, _STATUSES[reply.code], header)
+
+
+def _code(failure: Failure) -> int | None:
+    return failure.error.code if isinstance(failure.error, BrokerRefused) else None

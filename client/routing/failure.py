@@ -1,0 +1,87 @@
+"""Classifies the outcome of a request: success, or how to retry. Pure."""
+
+import re
+from enum import Enum
+from typing import NamedTuple
+
+from ledgermq.client.errors import BrokerRefused
+from ledgermq.client.result import SendStatus
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.errors import ConnectError, LedgerMQError, RequestTimeoutError
+
+_NO_BUYER_ID, _NOT_IN_CURRENT_UNIT = 204, 205
+
+STORED_CODES = frozenset(int(status) for status in SendStatus)
+# The broker is busy or not the leader; it or another node of the group will accept the request.
+_FOLLOW_LEADER_CODES = frozenset(
+    {ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.GO_AWAY}
+)
+# Remarks of temporary refusals with code 1: the leader changes, replicas are missing, a queue or
+# the page cache is full, the broker has just started. Source: SendMessageProcessor of RocketMQ 4.9
+# and 5.3; for a message that is sent back (36), the remark is the name of a PutMessageStatus.
+_TEMPORARY_REMARK = re.compile(
+    r"leader|no master|busy|flow control|unable to service|in.sync.replicas.not.enough"
+    r"|service.not.available|create.mapp?ed.?file|unknown_error",
+    re.IGNORECASE,
+)
+# Another broker may accept the request. Source: DefaultMQProducer.retryResponseCodes of RocketMQ 5.
+_OTHER_BROKER_CODES = frozenset(
+    {
+        ResponseCode.SYSTEM_ERROR,
+        ResponseCode.TOPIC_NOT_EXIST,
+        ResponseCode.NO_PERMISSION,
+        _NO_BUYER_ID,
+        _NOT_IN_CURRENT_UNIT,
+    }
+)
+# The message may be in the log of a leader that has stepped down, and may still be committed.
+_MAYBE_STORED_CODES = frozenset({ResponseCode.SYSTEM_ERROR, ResponseCode.SERVICE_NOT_AVAILABLE})
+
+
+class Step(Enum):
+    """What to do after a failed attempt."""
+
+    FOLLOW_LEADER = "refresh the route and retry until the timeout"
+    OTHER_BROKER = "retry on another broker, a few times"
+    GIVE_UP = "do not retry"
+
+
+class Failure(NamedTuple):
+    """One failed attempt.
+
+    Attributes:
+        step: how to continue.
+        error: the cause.
+        maybe_stored: the message may have been stored nevertheless.
+    """
+
+    step: Step
+    error: LedgerMQError
+    maybe_stored: bool
+
+
+def classify_outcome(address: str, outcome: RemotingCommand | Exception) -> Failure | None:
+    """Return the failure, or None if the outcome is a success."""
+    if isinstance(outcome, RemotingCommand):
+        return None if outcome.code in STORED_CODES else _classify_refusal(address, outcome)
+    error = outcome if isinstance(outcome, LedgerMQError) else LedgerMQError(str(outcome))
+    if isinstance(error, ConnectError):
+        return Failure(Step.FOLLOW_LEADER, error, maybe_stored=False)
+    # No reply: the message may be stored. It is sent again after a lost connection, which can store
+    # a duplicate, as with upstream's clients.
+    step = Step.GIVE_UP if isinstance(error, RequestTimeoutError) else Step.FOLLOW_LEADER
+    return Failure(step, error, maybe_stored=True)
+
+
+def _classify_refusal(address: str, reply: RemotingCommand) -> Failure:
+    maybe_stored = reply.code in _MAYBE_STORED_CODES
+    error = BrokerRefused(address, reply.code, reply.remark, maybe_stored=maybe_stored)
+    step = Step.GIVE_UP
+    if reply.code in _FOLLOW_LEADER_CODES or (
+        reply.code == ResponseCode.SYSTEM_ERROR and _TEMPORARY_REMARK.search(reply.remark or "")
+    ):
+        step = Step.FOLLOW_LEADER
+    elif reply.code in _OTHER_BROKER_CODES:
+        step = Step.OTHER_BROKER
+    return Failure(step, error, maybe_stored)

@@ -1,0 +1,465 @@
+"""The part that producers and consumers share: connections, routes, heartbeats, background jobs."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable
+from contextlib import asynccontextmanager, suppress
+from itertools import count
+from typing import Any, NamedTuple
+
+from ledgermq.client.connection.encryption import Tls, encryption
+from ledgermq.client.connection.shared_connections import Group
+from ledgermq.client.connection.transport import Transport
+from ledgermq.client.errors import (
+    BackgroundFailure,
+    BrokerRefused,
+    ClientError,
+    RequestFailed,
+    TopicNotFound,
+)
+from ledgermq.client.ids import client_id
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, ProducerData
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.connection import Connection, OnLate
+from ledgermq.remoting.errors import ConnectError, LedgerMQError
+from ledgermq.remoting.headers.client import UnregisterClientRequest
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.tls.contexts import ClientTls
+
+from .nameservers import NameServer, NameServers
+from .route_table import TopicRoute
+from .routes import DEFAULT_TOPIC, Routes
+from .silence import SilenceWatch
+
+log = get_logger(__name__)
+
+HEARTBEAT_S = 30.0
+ROUTE_REFRESH_S = 30.0
+# Missing and provisional topics are looked up more often, because the application waits for them.
+MISSING_REFRESH_S = 1.0
+# A broker that missed a heartbeat does not know this client; repeat the heartbeat soon.
+_HEARTBEAT_RETRY_S = 2.0
+# A silent broker is avoided until it answers a heartbeat.
+_SILENT_RETRY_S = 0.2
+# Short, so that an unreachable broker does not use up the timeout of a request.
+CONNECT_TIMEOUT_MS = 1000
+_HEARTBEAT_TIMEOUT_MS = 3000
+_UNREGISTER_TIMEOUT_MS = 1000
+
+
+class Identity(NamedTuple):
+    """How a client appears at the brokers; `language` is one of RocketMQ's names, as "JAVA"."""
+
+    client_id: str
+    language: str
+
+
+class Instance:
+    """One client, as registered at the brokers.
+
+    Args:
+        name: the client's name in errors, for example `Producer "pg"`.
+        nameserver: see `NameServers`.
+        tls: see `Producer`.
+        producer_groups: returns the producer groups for heartbeats.
+        consumer_data: returns the consumer's part of a heartbeat; None for a producer.
+        registry: the handlers for requests from brokers.
+        on_route: called with each new or changed route.
+        on_failure: called when a background job has failed.
+        keys: sign the requests.
+        identity: registers another program's client instead of this one; it has connections of its
+            own.
+
+    Attributes:
+        client_id: empty until started, unless `identity` gives it.
+        local_ip: the local address of the connection to the name server.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        nameserver: NameServer,
+        *,
+        tls: Tls | ClientTls = None,
+        producer_groups: Callable[[], Collection[str]] = tuple,
+        consumer_data: Callable[[], ConsumerData] | None = None,
+        registry: ProcessorRegistry | None = None,
+        on_route: Callable[[TopicRoute], None] = lambda _route: None,
+        on_failure: Callable[[], None] = lambda: None,
+        keys: Credentials | None = None,
+        identity: Identity | None = None,
+    ) -> None:
+        self._identity = identity
+        self.client_id = identity.client_id if identity else ""
+        self.local_ip = "127.0.0.1"
+        self.transport = Transport(
+            name,
+            registry,
+            self._connection_lost,
+            keys,
+            tls=encryption(tls),
+            groups=None if identity else self._groups,
+            on_silent=self._fell_silent,
+        )
+        self.name_servers = NameServers(self.transport, nameserver)
+        self.routes = Routes(self.name_servers, self._route_changed)
+        self._producer_groups = producer_groups
+        self._consumer_data = consumer_data
+        self._on_route = on_route
+        self._on_failure = on_failure
+        self._topics: set[str] = set()
+        self._jobs: set[asyncio.Task[None]] = set()
+        self._failure: BackgroundFailure | None = None
+        self._heartbeat_due: set[str] = set()
+        self._heartbeat_wake = asyncio.Event()
+        self._heartbeat_sent: set[str] = set()
+        self._heartbeat_retries: dict[str, asyncio.TimerHandle] = {}
+        # The brokers that may know this client, even if they have not answered its heartbeat.
+        self._known_at: set[str] = set()
+
+    def _groups(self) -> list[Group]:
+        groups: list[Group] = [("producer", name) for name in self._producer_groups()]
+        if self._consumer_data:
+            groups.append(("consumer", self._consumer_data().group_name))
+        return groups
+
+    # --- life ---------------------------------------------------------------------------------
+
+    @property
+    def running(self) -> bool:
+        """True if it was started in this event loop and is not closed."""
+        loop = asyncio.get_running_loop()
+        return not self.transport.closed and any(job.get_loop() is loop for job in self._jobs)
+
+    async def start(self, topics: Iterable[str] = (), timeout_ms: int = 3000) -> None:
+        """Connect to a name server, fetch the routes of `topics`, start the background jobs.
+
+        A second call does nothing.
+
+        Raises:
+            NameServerUnreachable: none answered in time. A missing topic is not an error here.
+        """
+        if self.running:
+            return
+        self.transport.open()
+        self._topics = set(topics)
+        try:
+            await self._fetch_route(DEFAULT_TOPIC, timeout_ms)
+            for topic in self._topics:
+                await self._fetch_route(topic, timeout_ms)
+        except BaseException:
+            await self.transport.drop_connections()
+            raise
+        for topic in sorted(self._topics):
+            if self.routes.cached(topic) is None and not topic.startswith(RETRY_PREFIX):
+                log.warning(
+                    "%s waits for topic %s, which does not exist yet", self.transport.name, topic
+                )
+        self.local_ip = self._find_local_ip()
+        self.client_id = self.client_id or client_id(self.local_ip)
+        self.spawn("heartbeats", self._heartbeat_loop())
+        self.spawn("route refresh", self._route_refresh_loop())
+        watch = SilenceWatch(
+            self.transport,
+            self.routes,
+            self._queue_heartbeat,
+            masters_only=self._consumer_data is None,
+        )
+        self.spawn("watch for silent brokers", watch.run())
+        self.send_heartbeats()
+
+    @asynccontextmanager
+    async def closed_on_error(self) -> AsyncIterator[None]:
+        """Close the client if the rest of its start fails or is cancelled.
+
+        Otherwise its heartbeats would keep a member in the group that reads nothing.
+        """
+        try:
+            yield
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> None:
+        """Stop the background jobs, unregister from the brokers, leave the connections."""
+        if self.transport.closed:
+            return
+        jobs = [job for job in self._jobs if job is not asyncio.current_task()]
+        for job in jobs:
+            job.cancel()
+        try:
+            await asyncio.gather(*jobs, return_exceptions=True)
+            await self.routes.close()
+            await asyncio.gather(*map(self._unregister_at, self._heartbeat_sent))
+        finally:
+            # A connection that other clients keep open would keep this one in its group.
+            for address in self._known_at:
+                if connection := self.transport.peek(address):
+                    connection.oneway(self._unregister_request())
+            await self.transport.close()
+
+    @property
+    def healthy(self) -> bool:
+        """True unless closed or failed."""
+        return self._failure is None and not self.transport.closed
+
+    def check(self) -> None:
+        """Raise if the client cannot be used here, or if a background job has failed.
+
+        Raises:
+            ClientClosed, ForkedClient, WrongLoop, BackgroundFailure: see each.
+        """
+        self.transport.check()
+        if self._failure is not None:
+            raise self._failure
+
+    def spawn(self, job: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a background job; if it fails, `check` raises its error from then on."""
+        task = asyncio.get_running_loop().create_task(work, name=f"{self.transport.name}: {job}")
+        self._jobs.add(task)
+        task.add_done_callback(lambda t: self._job_done(job, t))
+        return task
+
+    def _job_done(self, job: str, task: asyncio.Task[None]) -> None:
+        self._jobs.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if error is None:
+            return
+        log.error("%s: job '%s' failed", self.transport.name, job, exc_info=error)
+        if self._failure is None:
+            self._failure = BackgroundFailure(job, error)
+            self._failure.__cause__ = error
+            self._on_failure()
+
+    # --- requests -----------------------------------------------------------------------------
+
+    async def connect(self, address: str, timeout_ms: int) -> Connection:
+        """Return the connection to a broker; one that does not react is avoided until it answers.
+
+        Raises:
+            ConnectError: refused, unreachable, or not open within a second.
+        """
+        deadline_ms = mono_ms() + CONNECT_TIMEOUT_MS
+        try:
+            return await self.transport.connect(address, min(timeout_ms, CONNECT_TIMEOUT_MS))
+        except ConnectError:
+            if mono_ms() >= deadline_ms:
+                self.routes.avoid_silent(address)
+            raise
+
+    async def request(
+        self,
+        address: str,
+        command: RemotingCommand,
+        timeout_ms: int,
+        on_late: OnLate | None = None,
+    ) -> RemotingCommand:
+        """Send a request to a broker and return the reply, whatever its code.
+
+        `on_late`: see `Connection.request`.
+
+        Raises:
+            ConnectError: the request was not sent.
+            ConnectionLostError, RequestTimeoutError: the broker may have executed it.
+        """
+        deadline_ms = mono_ms() + timeout_ms
+        await self.connect(address, timeout_ms)
+        left_ms = max(deadline_ms - mono_ms(), 1)
+        return await self.transport.request(address, command, left_ms, on_late)
+
+    async def call(
+        self, what: str, address: str, command: RemotingCommand, timeout_ms: int
+    ) -> RemotingCommand:
+        """Send a request to a broker and return its successful reply.
+
+        Args:
+            what: the request's name in errors, for example "query offset".
+            address: "host:port".
+            command: the request.
+            timeout_ms: until the reply.
+
+        Raises:
+            RequestFailed: no connection, or no reply in time.
+            BrokerRefused: the response code is not 0.
+        """
+        try:
+            reply = await self.request(address, command, timeout_ms)
+        except LedgerMQError as e:
+            raise RequestFailed(what, address, e) from e
+        if reply.code != ResponseCode.SUCCESS:
+            raise BrokerRefused(address, reply.code, reply.remark)
+        return reply
+
+    # --- routes -------------------------------------------------------------------------------
+
+    async def _fetch_route(self, topic: str, timeout_ms: int) -> None:
+        try:
+            await self.routes.fetch(topic, timeout_ms)
+        except TopicNotFound as e:
+            log.debug("%s", e)
+
+    async def _route_refresh_loop(self) -> None:
+        ticks_per_round = int(ROUTE_REFRESH_S / MISSING_REFRESH_S)
+        for tick in count(1):
+            await asyncio.sleep(MISSING_REFRESH_S)
+            known = {r.topic: r for r in self.routes.all()}
+            topics = {t for t, r in known.items() if r.provisional}
+            topics |= self._topics - known.keys()
+            if tick % ticks_per_round == 0:
+                topics |= known.keys()
+            for topic in topics:
+                create = topic in known and known[topic].provisional
+                try:
+                    await self.routes.refresh(topic, create=create)
+                except TopicNotFound as e:
+                    log.debug("%s", e)
+                except ClientError as e:
+                    log.warning("%s: routes not refreshed: %s", self.transport.name, e)
+                    break
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        addresses = route.addresses(masters_only=self._consumer_data is None)
+        new = addresses - self._heartbeat_sent - self._heartbeat_due
+        if new:
+            self._heartbeat_due |= new
+            self._heartbeat_wake.set()
+        self._on_route(route)
+
+    # --- heartbeats ---------------------------------------------------------------------------
+
+    def send_heartbeats(self) -> None:
+        """Send a heartbeat to every broker now."""
+        self._heartbeat_due |= self._heartbeat_targets()
+        self._heartbeat_wake.set()
+
+    async def register_at(self, addresses: set[str], timeout_ms: int) -> None:
+        """Send a heartbeat to those of these brokers that have had none, and wait for it."""
+        beats = (self._send_heartbeat(a) for a in addresses - self._heartbeat_sent)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ms / 1000):
+                await asyncio.gather(*beats)
+
+    def _heartbeat_targets(self) -> set[str]:
+        targets: set[str] = set()
+        for route in self.routes.all():
+            targets |= route.addresses(masters_only=self._consumer_data is None)
+        return targets
+
+    async def _heartbeat_loop(self) -> None:
+        loop = asyncio.get_running_loop()
+        # A fixed time: retries for a dead broker must not postpone the heartbeats to the others.
+        next_round_s = loop.time() + HEARTBEAT_S
+        async with asyncio.TaskGroup() as group:
+            sending: dict[str, asyncio.Task[None]] = {}
+            while True:
+                sending = {address: task for address, task in sending.items() if not task.done()}
+                for address in (self._heartbeat_due & self._heartbeat_targets()) - sending.keys():
+                    sending[address] = group.create_task(self._send_heartbeat(address))
+                self._heartbeat_due.clear()
+                self._heartbeat_wake.clear()
+                try:
+                    async with asyncio.timeout_at(next_round_s):
+                        await self._heartbeat_wake.wait()
+                except TimeoutError:
+                    next_round_s = loop.time() + HEARTBEAT_S
+                    self._heartbeat_due |= self._heartbeat_targets()
+
+    async def _send_heartbeat(self, address: str) -> None:
+        data = HeartbeatData(
+            client_id=self.client_id,
+            producer_data_set=[ProducerData(group_name=g) for g in self._producer_groups()],
+            consumer_data_set=[self._consumer_data()] if self._consumer_data else [],
+        )
+        command = request(RequestCode.HEART_BEAT, body=data.encode())
+        if self._identity:
+            command.language = self._identity.language
+        self._known_at.add(address)
+        try:
+            await self.call("heartbeat", address, command, _HEARTBEAT_TIMEOUT_MS)
+        except ClientError as e:
+            log.debug("%s", e)
+            self._heartbeat_sent.discard(address)
+            if isinstance(e, BrokerRefused):
+                self.routes.answered(address)
+            else:
+                self._look_for_successor(address)
+            self._retry_heartbeat(address)
+        else:
+            self.routes.answered(address)
+            if self.transport.peek(address) is None:  # lost right after the response
+                self._retry_heartbeat(address)
+            else:
+                self._heartbeat_sent.add(address)
+
+    def _retry_heartbeat(self, address: str) -> None:
+        """Repeat the heartbeat after a pause; each broker has at most one such timer."""
+
+        def retry() -> None:
+            del self._heartbeat_retries[address]
+            self._queue_heartbeat(address)
+
+        if earlier := self._heartbeat_retries.get(address):
+            earlier.cancel()
+        pause_s = _SILENT_RETRY_S if self.routes.is_silent(address) else _HEARTBEAT_RETRY_S
+        self._heartbeat_retries[address] = asyncio.get_running_loop().call_later(pause_s, retry)
+
+    def _look_for_successor(self, address: str) -> None:
+        """Look for the leader after the one at `address`; its route then causes a heartbeat.
+
+        Brokers push questions and replies to clients that send nothing themselves.
+        """
+        self.routes.suspect(address)
+        for route in self.routes.all():
+            for broker_name in route.brokers:
+                if route.master(broker_name) == address:
+                    self.spawn("search for a leader", self._find_leader(route.topic, broker_name))
+                    return
+
+    async def _find_leader(self, topic: str, broker_name: str) -> None:
+        with suppress(ClientError):
+            await self.routes.wait_for_leader(topic, broker_name, int(HEARTBEAT_S * 1000))
+
+    def _queue_heartbeat(self, address: str) -> None:
+        if address in self._heartbeat_targets():
+            self._heartbeat_due.add(address)
+            self._heartbeat_wake.set()
+
+    def _connection_lost(self, address: str) -> None:
+        # A broker forgets the clients of a closed connection.
+        if address in self._heartbeat_sent and not self.transport.closed:
+            self._heartbeat_sent.discard(address)
+            self._queue_heartbeat(address)
+
+    def _fell_silent(self, address: str) -> None:
+        self.routes.avoid_silent(address)
+
+    def _unregister_request(self) -> RemotingCommand:
+        consumer = self._consumer_data() if self._consumer_data else None
+        header = UnregisterClientRequest(
+            client_id=self.client_id,
+            # Only a client with connections of its own has more groups; closing them ends those.
+            producer_group=next(iter(self._producer_groups()), None),
+            consumer_group=consumer.group_name if consumer else None,
+        )
+        return request(RequestCode.UNREGISTER_CLIENT, header.to_ext())
+
+    async def _unregister_at(self, address: str) -> None:
+        if self.transport.peek(address) is None:
+            return
+        self._known_at.discard(address)
+        command = self._unregister_request()
+        try:
+            await self.call("unregister", address, command, _UNREGISTER_TIMEOUT_MS)
+        except ClientError as e:
+            log.debug("%s", e)
+
+    def _find_local_ip(self) -> str:
+        for address in self.name_servers.known:
+            connection = self.transport.peek(address)
+            if connection is not None:
+                return connection.local.rpartition(":")[0]
+        return self.local_ip

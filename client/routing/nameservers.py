@@ -1,0 +1,244 @@
+"""The name servers' addresses, and route requests to the first server that answers."""
+
+import asyncio
+import http.client
+import os
+import random
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import aclosing, suppress
+
+from ledgermq.client.arguments import name_servers
+from ledgermq.client.connection.transport import Transport
+from ledgermq.client.errors import (
+    BrokerRefused,
+    InvalidArgument,
+    NameServerUnreachable,
+    TopicNotFound,
+    WrongType,
+)
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.headers.namesrv import RouteRequest
+from ledgermq.remoting.in_turn import PATIENCE_S, ask_in_turn
+from ledgermq.remoting.logger import get_logger
+
+from .no_group import why_no_leader
+
+log = get_logger(__name__)
+
+DEFAULT_ADDRESS = "localhost:9876"
+ENVIRONMENT_KEY = "NAMESRV_ADDR"
+# Upstream's defaults for an endpoint that is given without port or path.
+_ENDPOINT_PORT, _ENDPOINT_PATH = 8080, "/rocketmq/nsaddr"
+_ENDPOINT_REFRESH_MS = 120_000
+_ENDPOINT_LIMIT_BYTES = 64 * 1024
+# While a leader is missing every moment counts: the next server is asked after this silence.
+_HURRY_S = 0.05
+# A server that was silent while another one answered is asked last for this long.
+_SILENT_MS = 10_000
+# Timeout of each request that looks for the cause of an error; the minimum applies at a deadline.
+_EXPLAIN_MIN_MS, _EXPLAIN_MAX_MS = 200, 1000
+
+
+# What `nameserver=` takes, see `Producer`.
+NameServer = str | Iterable[str] | None
+
+
+def _joined(configured: str | Iterable[str]) -> str:
+    """Return one text for a list of addresses."""
+    if isinstance(configured, str):
+        return configured
+    addresses = list(configured) if isinstance(configured, Iterable) else [configured]
+    if not all(isinstance(address, str) for address in addresses):
+        raise WrongType(f"nameserver={configured!r}", 'Give "host:port", or a list of such texts')
+    return ";".join(addresses)
+
+
+def endpoint_url(text: str) -> str:
+    """Return the full URL of an HTTP endpoint; port and path default to upstream's."""
+    parts = urllib.parse.urlsplit(text)
+    if not parts.hostname:
+        raise InvalidArgument(f"{text!r} has no host", "Write http://host:8080/rocketmq/nsaddr")
+    if parts.path.strip("/"):
+        return text
+    host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
+    port = parts.port or _ENDPOINT_PORT
+    return f"{parts.scheme}://{host}:{port}{_ENDPOINT_PATH}"
+
+
+def _reason(failure: LedgerMQError) -> str:
+    if (
+        isinstance(failure, BrokerRefused)
+        and failure.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+    ):
+        return f"{failure.address} is a broker"
+    return str(failure)
+
+
+class NameServers:
+    """Asks the name server that answered last; if it fails or is silent, the others in turn.
+
+    Attributes:
+        known: the addresses in use; none before the first answer of an endpoint.
+        source: where they are from, for errors.
+
+    Args:
+        transport: sends the requests.
+        configured: "host:port;…", a list of addresses, or the "http://…" URL of an endpoint that
+            returns such a text; None means $NAMESRV_ADDR, else localhost:9876.
+        fetch: returns the text at a URL within a timeout in seconds; runs in a thread.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        configured: NameServer,
+        *,
+        fetch: Callable[[str, float], str] | None = None,
+    ) -> None:
+        self._transport = transport
+        self._fetch = fetch or fetch_text
+        if configured is not None:
+            text, self.source = _joined(configured), "nameserver="
+        elif os.environ.get(ENVIRONMENT_KEY):
+            text, self.source = os.environ[ENVIRONMENT_KEY], f"${ENVIRONMENT_KEY}"
+        else:
+            text = DEFAULT_ADDRESS
+            self.source = f"the default: neither nameserver= nor ${ENVIRONMENT_KEY} is set"
+        self._endpoint: str | None = None
+        self.known: list[str] = []
+        self._refresh_after_ms = 0
+        if text.startswith(("http://", "https://")):
+            self._endpoint = endpoint_url(text)
+        else:
+            self.known = name_servers(text, self.source)
+        self._silent_until_ms: dict[str, int] = {}
+        # A random first server spreads the clients over the name servers.
+        self._current = random.randrange(1 << 16)
+
+    @property
+    def text(self) -> str:
+        """The addresses in use, in the format of mqadmin's `-n`; before the first, the endpoint."""
+        return ";".join(self.known) or self._endpoint or ""
+
+    async def addresses(self, timeout_ms: int) -> list[str]:
+        """Return the addresses of all name servers.
+
+        Raises:
+            NameServerUnreachable: the endpoint that lists them does not answer.
+        """
+        await self._refresh_endpoint(timeout_ms)
+        return list(self.known)
+
+    async def route(self, topic: str, timeout_ms: int, *, rotate: bool = False) -> bytes:
+        """Return the route of a topic as JSON.
+
+        A topic counts as missing only if no name server that is not silent has it: one that has
+        just started does not know the topics yet.
+
+        Args:
+            topic: the topic's name.
+            timeout_ms: for all name servers together.
+            rotate: for a failover: start with the server after the last one, and hurry. A server
+                that the brokers cannot reach would otherwise return the old leader forever.
+
+        Raises:
+            TopicNotFound: no name server that answered has the topic.
+            NameServerUnreachable: none answered.
+        """
+        deadline_ms = mono_ms() + timeout_ms
+        await self._refresh_endpoint(timeout_ms)
+        # Local to this call: concurrent calls keep their own order.
+        addresses = self.known
+        first = (self._current + rotate) % len(addresses)
+        order = sorted(addresses[first:] + addresses[:first], key=self._is_silent)
+        failures: list[LedgerMQError] = []
+        missing = ""
+        ext = RouteRequest(topic=topic, accept_standard_json_only=True).to_ext()
+        silent = set(order)
+        asked = ask_in_turn(
+            order,
+            lambda a: self._ask(a, ext, max(deadline_ms - mono_ms(), 1)),
+            _HURRY_S if rotate else PATIENCE_S,
+        )
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit, aclosing(asked) as outcomes:
+                async for address, reply in outcomes:
+                    silent.discard(address)
+                    if isinstance(reply, LedgerMQError):
+                        failures.append(reply)
+                        continue
+                    self._current = addresses.index(address)
+                    if reply.code == ResponseCode.SUCCESS:
+                        self._ask_last(silent.intersection(order[: order.index(address)]))
+                        return reply.body
+                    missing = reply.remark or f"unknown to {address}"
+                    limit.reschedule(asyncio.get_running_loop().time() + PATIENCE_S * len(silent))
+        if missing:
+            self._ask_last(silent)
+            raise TopicNotFound(topic, missing)
+        is_refused = any(isinstance(failure, BrokerRefused) for failure in failures)
+        reasons = "; ".join(map(_reason, failures))
+        raise NameServerUnreachable(reasons, self.source, is_refused=is_refused)
+
+    def _ask_last(self, silent: Iterable[str]) -> None:
+        self._silent_until_ms |= dict.fromkeys(silent, mono_ms() + _SILENT_MS)
+
+    def _is_silent(self, address: str) -> bool:
+        return mono_ms() < self._silent_until_ms.get(address, 0)
+
+    async def explained(
+        self, missing: TopicNotFound, left_ms: int = _EXPLAIN_MAX_MS
+    ) -> TopicNotFound:
+        """Return the error for a missing topic, with the cause if no broker leads."""
+        deadline_ms = mono_ms() + left_ms
+
+        def ask(address: str, command: RemotingCommand) -> Awaitable[RemotingCommand]:
+            timeout_ms = min(max(deadline_ms - mono_ms(), _EXPLAIN_MIN_MS), _EXPLAIN_MAX_MS)
+            return self._transport.request(address, command, timeout_ms)
+
+        cause = await why_no_leader(ask, self.known[self._current % len(self.known)])
+        return TopicNotFound(missing.topic, *cause) if cause else missing
+
+    async def _ask(self, address: str, ext: dict[str, str], timeout_ms: int) -> RemotingCommand:
+        command = request(RequestCode.GET_ROUTEINFO_BY_TOPIC, ext)
+        reply = await self._transport.request(address, command, timeout_ms)
+        if reply.code not in {ResponseCode.SUCCESS, ResponseCode.TOPIC_NOT_EXIST}:
+            raise BrokerRefused(address, reply.code, reply.remark)
+        return reply
+
+    async def _refresh_endpoint(self, timeout_ms: int) -> None:
+        if self._endpoint is None or (self.known and mono_ms() < self._refresh_after_ms):
+            return
+        self._refresh_after_ms = mono_ms() + _ENDPOINT_REFRESH_MS
+        try:
+            # urllib's timeout covers neither the name lookup nor a response that trickles in.
+            async with asyncio.timeout(timeout_ms / 1000):
+                text = await asyncio.to_thread(self._fetch, self._endpoint, timeout_ms / 1000)
+            self.known = name_servers(text, self._endpoint)
+        except (OSError, ValueError, InvalidArgument) as e:
+            reason = f"{self._endpoint}: {str(e) or f'no response within {timeout_ms} ms'}"
+            if not self.known:
+                raise NameServerUnreachable(reason, self.source) from e
+            log.warning("name server list not refreshed from %s", reason)
+
+
+def fetch_text(url: str, timeout_s: float) -> str:
+    """Return the text at a URL; blocking.
+
+    Raises:
+        OSError, ValueError: no reply, an error status, or not UTF-8 text.
+    """
+    try:
+        with urllib.request.urlopen(url, timeout=timeout_s) as reply:
+            body: bytes = reply.read(_ENDPOINT_LIMIT_BYTES)
+            if reply.length and len(body) < _ENDPOINT_LIMIT_BYTES:
+                raise OSError(f"the connection closed after {len(body)} bytes of the reply")
+    except http.client.HTTPException as e:
+        raise OSError(f"invalid HTTP reply: {e!r}") from e
+    return body.decode("utf-8").strip()

@@ -1,0 +1,163 @@
+"""The route of a topic (its brokers, their addresses, its queues) and the queue selection. Pure."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+from hashlib import blake2b
+
+from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.route import TopicRouteData
+
+MASTER_ID = 0
+_PERM_READ = 4
+_PERM_WRITE = 2
+
+
+class TopicRoute:
+    """The route of one topic, from a name server.
+
+    Attributes:
+        topic: the topic's name.
+        brokers: broker name -> broker id -> "host:port".
+        write_queues: the writable queues, also those of groups without a leader.
+        read_queues: the readable queues.
+        provisional: True if the topic does not exist yet; the first send creates it.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        brokers: Mapping[str, Mapping[int, str]],
+        write_queues: tuple[MessageQueue, ...],
+        read_queues: tuple[MessageQueue, ...],
+        *,
+        provisional: bool = False,
+    ) -> None:
+        self.topic = topic
+        self.brokers = brokers
+        self.write_queues = write_queues
+        self.read_queues = read_queues
+        self.provisional = provisional
+        self._writable = Counter(queue.broker_name for queue in write_queues)
+
+    @classmethod
+    def from_data(
+        cls, topic: str, data: TopicRouteData, *, provisional_queues: int = 0
+    ) -> "TopicRoute":
+        """Build the route from a name server's reply.
+
+        Args:
+            topic: the requested topic.
+            data: the reply; with `provisional_queues`, the reply for the default topic.
+            provisional_queues: if > 0, the topic does not exist yet, and a broker creates it with
+                at most this many queues.
+
+        Source: topicRouteData2TopicPublishInfo of RocketMQ 4.9 (min of both numbers).
+        """
+        brokers = {
+            b.broker_name: {int(i): a for i, a in b.broker_addrs.items()} for b in data.broker_datas
+        }
+        write: list[MessageQueue] = []
+        read: list[MessageQueue] = []
+        for q in sorted(data.queue_datas, key=lambda q: q.broker_name):
+            if q.broker_name not in brokers:
+                continue
+            count = q.write_queue_nums
+            if provisional_queues:
+                count = min(provisional_queues, q.read_queue_nums)
+            if q.perm & _PERM_WRITE:
+                write += [MessageQueue(topic, q.broker_name, i) for i in range(count)]
+            if q.perm & _PERM_READ and not provisional_queues:
+                read += [MessageQueue(topic, q.broker_name, i) for i in range(q.read_queue_nums)]
+        return cls(topic, brokers, tuple(write), tuple(read), provisional=bool(provisional_queues))
+
+    def master(self, broker_name: str) -> str | None:
+        """Return the address of the group's leader, or None if it has none."""
+        return self.brokers.get(broker_name, {}).get(MASTER_ID)
+
+    def queue_of(self, key: str) -> MessageQueue | None:
+        """Return the queue for all messages with this key; None if the topic cannot be written.
+
+        It depends on the key and the queues only, not on the leaders. If a topic with n queues gets
+        another one, one key in n + 1 moves there; all other keys stay.
+        """
+        if not self._writable:
+            return None
+        scores = {name: _hash(f"{name}\0{key}") for name in self._writable}
+        name = max(scores, key=lambda name: scores[name])
+        return MessageQueue(self.topic, name, jump_hash(scores[name], self._writable[name]))
+
+    def address(self, broker_name: str, broker_id: int, avoid: Collection[str] = ()) -> str | None:
+        """Return an address to read from: that of `broker_id`, else of the next id, else any.
+
+        Addresses in `avoid` come last. Source: findBrokerAddressInSubscribe of RocketMQ 4.9.
+        """
+        known = self.brokers.get(broker_name, {})
+        order = sorted(known, key=lambda i: (i != broker_id, i != broker_id + 1, i))
+        addresses = [known[i] for i in order]
+        return next((a for a in addresses if a not in avoid), addresses[0] if addresses else None)
+
+    def addresses(self, *, masters_only: bool) -> set[str]:
+        """Return the addresses of the topic's brokers."""
+        return {
+            address
+            for ids in self.brokers.values()
+            for broker_id, address in ids.items()
+            if broker_id == MASTER_ID or not masters_only
+        }
+
+    def same_as(self, other: "TopicRoute | None") -> bool:
+        """Return True if brokers and queues are the same."""
+        return (
+            other is not None
+            and self.brokers == other.brokers
+            and self.write_queues == other.write_queues
+            and self.read_queues == other.read_queues
+        )
+
+
+def _hash(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest())
+
+
+def jump_hash(key: int, buckets: int) -> int:
+    """Return a bucket from 0 on; if there is one more, few keys move.
+
+    Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm.
+    """
+    bucket, following = 0, 0
+    while following < buckets:
+        bucket = following
+        key = (key * 2862933555777941757 + 1) % (1 << 64)
+        following = int((bucket + 1) * (1 << 31) / ((key >> 33) + 1))
+    return bucket
+
+
+class QueuePicker:
+    """Chooses the queue for each send, round robin."""
+
+    def __init__(self, start: int) -> None:
+        self._next = start
+
+    def pick(
+        self,
+        route: TopicRoute,
+        avoid_broker: str | None = None,
+        suspect: Callable[[str], bool] = lambda _address: False,
+    ) -> MessageQueue | None:
+        """Return the next queue whose group has a leader, or None if there is none.
+
+        Queues of `avoid_broker` and of suspect leaders are used only if there is no other.
+        """
+        queues = route.write_queues
+        fallback: MessageQueue | None = None
+        for step in range(len(queues)):
+            queue = queues[(self._next + step) % len(queues)]
+            master = route.master(queue.broker_name)
+            if master is None:
+                continue
+            if queue.broker_name != avoid_broker and not suspect(master):
+                self._next += step + 1
+                return queue
+            fallback = fallback or queue
+        self._next += 1
+        return fallback

@@ -1,0 +1,339 @@
+"""The route cache: concurrent callers share one request, and one poll while a leader is missing."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar
+
+from ledgermq.client.errors import (
+    BrokerRefused,
+    ClientClosed,
+    ClientError,
+    NameServerUnreachable,
+    TopicNotFound,
+)
+from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.cancellation import current_task_cancelled
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.shared_tasks import SharedTasks
+
+from .nameservers import NameServers
+from .route_table import TopicRoute
+
+T = TypeVar("T")
+
+DEFAULT_TOPIC = "TBW102"
+# Queues per broker of an automatically created topic, unless the default topic has fewer.
+DEFAULT_TOPIC_QUEUES = 4
+# While there is no leader, the name servers are polled; the interval doubles up to the maximum.
+POLL_FIRST_MS, POLL_MAX_MS = 50, 100
+# A broker registers an automatically created topic at the name servers only after it has replied to
+# the send. Retry a missing topic for this long: another client may just have created it.
+_NEW_TOPIC_WAIT_MS = 200
+# A leader that has failed is avoided for this long if there is another one.
+_SUSPECT_MS = 200
+_FETCH_TIMEOUT_MS = 3000
+# Bounds on a route: each queue costs an object, each broker also a connection.
+_MAX_QUEUES, _MAX_BROKERS = 65_536, 4096
+
+
+class Routes:
+    """The route cache.
+
+    Args:
+        name_servers: the source of the routes.
+        on_change: called with each new or changed route.
+    """
+
+    def __init__(self, name_servers: NameServers, on_change: Callable[[TopicRoute], None]) -> None:
+        self.name_servers = name_servers
+        self._on_change = on_change
+        self._routes: dict[str, TopicRoute] = {}
+        self._fetching: SharedTasks[tuple[str, bool], TopicRoute] = SharedTasks()
+        self._polling: SharedTasks[tuple[str, str | None], None] = SharedTasks()
+        self._polls: dict[tuple[str, str | None], _LeaderPoll] = {}
+        self._suspects: dict[str, int] = {}
+        self._silent: set[str] = set()
+        self._closed = False
+
+    def cached(self, topic: str) -> TopicRoute | None:
+        """Return the cached route, if any."""
+        return self._routes.get(topic)
+
+    def forget(self, topic: str) -> None:
+        """Drop a route that a broker's reply has shown to be outdated."""
+        self._routes.pop(topic, None)
+
+    def all(self) -> list[TopicRoute]:
+        """Return all cached routes."""
+        return list(self._routes.values())
+
+    async def get(
+        self, topic: str, timeout_ms: int = _FETCH_TIMEOUT_MS, *, create: bool = False
+    ) -> TopicRoute:
+        """Return the route of a topic; fetch it if it is not cached.
+
+        Args:
+            topic: the topic's name.
+            timeout_ms: for the name servers.
+            create: if the topic does not exist, return a provisional route to the brokers that
+                create topics automatically.
+
+        Raises:
+            TopicNotFound: also if no broker leads within the timeout, and none can have topics.
+            NameServerUnreachable: none answered within the timeout.
+        """
+        route = self._routes.get(topic)
+        if route is not None and (create or not route.provisional):
+            return route
+        # A provisional route is cached, so this client has sent to the topic: it will exist soon.
+        retry_ms = timeout_ms if route is not None else min(timeout_ms, _NEW_TOPIC_WAIT_MS)
+        retry_until_ms, deadline_ms = mono_ms() + retry_ms, mono_ms() + timeout_ms
+        while True:
+            try:
+                return await self.fetch(topic, max(deadline_ms - mono_ms(), 1), create=create)
+            except TopicNotFound as e:
+                if mono_ms() >= retry_until_ms:
+                    explained = await self.name_servers.explained(e, deadline_ms - mono_ms())
+                    if explained is e or mono_ms() >= deadline_ms:
+                        raise explained from None
+            await asyncio.sleep(POLL_FIRST_MS / 1000)
+
+    async def fetch(self, topic: str, timeout_ms: int, *, create: bool = False) -> TopicRoute:
+        """Fetch the route now; while no name server runs, wait for one.
+
+        Raises:
+            TopicNotFound, NameServerUnreachable: see `get`.
+        """
+        deadline_ms = mono_ms() + timeout_ms
+        while True:
+            try:
+                return await self.refresh(topic, max(deadline_ms - mono_ms(), 1), create=create)
+            except NameServerUnreachable as e:
+                if e.is_refused or mono_ms() + POLL_MAX_MS >= deadline_ms:
+                    raise
+            await asyncio.sleep(POLL_MAX_MS / 1000)
+
+    async def refresh(
+        self,
+        topic: str,
+        timeout_ms: int = _FETCH_TIMEOUT_MS,
+        *,
+        create: bool = False,
+        rotate: bool = False,
+    ) -> TopicRoute:
+        """Fetch the route now; concurrent calls for the same topic share the request."""
+        deadline_ms = mono_ms() + timeout_ms
+        while (running := self._fetching.running((topic, create))) is not None:
+            try:
+                async with asyncio.timeout(timeout_ms / 1000):
+                    return await _await_shared(running)
+            except TimeoutError:
+                reason = f"{self.name_servers.text}: no answer within {timeout_ms} ms"
+                raise NameServerUnreachable(reason, self.name_servers.source) from None
+            except NameServerUnreachable:
+                # The shared request may have had a shorter timeout than this call: try again.
+                timeout_ms = deadline_ms - mono_ms()
+                if timeout_ms <= 0:
+                    raise
+        return await _await_shared(
+            self._start_fetch(topic, timeout_ms, create=create, rotate=rotate)
+        )
+
+    def refresh_in_background(self, topic: str) -> None:
+        """Fetch the route in the background, from the next name server."""
+        if not self._closed:
+            self._start_fetch(topic, _FETCH_TIMEOUT_MS, create=False, rotate=True)
+
+    def _start_fetch(
+        self, topic: str, timeout_ms: int, *, create: bool, rotate: bool
+    ) -> "asyncio.Task[TopicRoute]":
+        if self._closed:
+            raise _closed()
+        key = (topic, create)
+        return self._fetching.running(key) or self._fetching.start(
+            key, self._fetch(topic, timeout_ms, create=create, rotate=rotate)
+        )
+
+    def suspect(self, address: str) -> None:
+        """Record that the leader at `address` has just failed."""
+        self._suspects[address] = mono_ms() + _SUSPECT_MS
+
+    def avoid_silent(self, address: str) -> None:
+        """Suspect a broker whose host does not react, until it answers."""
+        self._silent.add(address)
+
+    def answered(self, address: str) -> None:
+        """Record that a broker has answered."""
+        self._silent.discard(address)
+
+    def is_silent(self, address: str) -> bool:
+        """Return whether the broker has fallen silent and has not answered since."""
+        return address in self._silent
+
+    def is_suspect(self, address: str) -> bool:
+        """Return True for a short time after a failure; prefer other addresses then."""
+        if address in self._silent:
+            return True
+        until_ms = self._suspects.get(address)
+        if until_ms is None:
+            return False
+        if mono_ms() < until_ms:
+            return True
+        del self._suspects[address]
+        return False
+
+    async def wait_for_leader(
+        self, topic: str, broker_name: str | None, timeout_ms: int
+    ) -> str | None:
+        """Wait for a leader that has not just failed; concurrent callers share one poll.
+
+        Args:
+            topic: the topic; its route is refreshed immediately, then repeatedly.
+            broker_name: the group whose leader is needed; None for any group of the topic.
+            timeout_ms: the longest wait.
+
+        Returns:
+            None if there is a leader; after the timeout, the result of the last poll as text.
+        """
+        if self._closed:
+            raise _closed()
+        key = (topic, broker_name)
+        poll = self._polls.setdefault(key, _LeaderPoll())
+        task = self._polling.running(key) or self._polling.start(key, self._poll(*key))
+        poll.waiting += 1
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                await _await_shared(task)
+        except TimeoutError:
+            return poll.status
+        finally:
+            poll.waiting -= 1
+            if not poll.waiting:
+                del self._polls[key]
+        return None
+
+    async def close(self) -> None:
+        """Cancel all requests and polls; later calls raise `ClientClosed`."""
+        self._closed = True
+        tasks = [*self._polling.cancel(), *self._fetching.cancel()]
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _poll(self, topic: str, broker_name: str | None) -> None:
+        pause_ms = POLL_FIRST_MS
+        while poll := self._polls.get((topic, broker_name)):
+            try:
+                route = await self.refresh(topic, create=True, rotate=True)
+            except ClientError as e:
+                poll.status = str(e)
+                # The cached route may still name a usable leader, for example of another group.
+                cached = self._routes.get(topic)
+                if cached is not None and self._why_no_leader(cached, broker_name) is None:
+                    return
+            else:
+                problem = self._why_no_leader(route, broker_name)
+                if problem is None:
+                    return
+                poll.status = problem
+            await asyncio.sleep(pause_ms / 1000)
+            pause_ms = min(2 * pause_ms, POLL_MAX_MS)
+
+    def _why_no_leader(self, route: TopicRoute, broker_name: str | None) -> str | None:
+        """Return the reason why the route has no usable leader, or None if it has one."""
+        any_group = {q.broker_name for q in route.write_queues}
+        groups = {broker_name} if broker_name else any_group
+        masters = [route.master(group) for group in groups]
+        if any(m and not self.is_suspect(m) for m in masters):
+            return None
+        named = ", ".join(m for m in masters if m)
+        if named:
+            return f"the route still names {named}"
+        return f"the route names no leader of {', '.join(sorted(groups))}"
+
+    async def _fetch(
+        self, topic: str, timeout_ms: int, *, create: bool, rotate: bool
+    ) -> TopicRoute:
+        deadline_ms = mono_ms() + timeout_ms
+        try:
+            body = await self.name_servers.route(topic, timeout_ms, rotate=rotate)
+        except TopicNotFound as e:
+            cached = self._routes.get(topic)
+            if cached is not None and not cached.provisional:
+                # The brokers may be between two registrations. If the topic was deleted, they
+                # refuse the requests.
+                return cached
+            if not create:
+                raise
+            left_ms = max(deadline_ms - mono_ms(), 1)
+            return self._store(await self._provisional(topic, left_ms, e))
+        return self._store(TopicRoute.from_data(topic, self._decode(body)))
+
+    async def _provisional(self, topic: str, timeout_ms: int, missing: TopicNotFound) -> TopicRoute:
+        try:
+            body = await self.name_servers.route(DEFAULT_TOPIC, timeout_ms)
+        except TopicNotFound:
+            raise missing from None
+        return TopicRoute.from_data(
+            topic, self._decode(body), provisional_queues=DEFAULT_TOPIC_QUEUES
+        )
+
+    def _decode(self, body: bytes) -> TopicRouteData:
+        try:
+            data = TopicRouteData.decode(body)
+            _check_size(data)
+        except PeerError as e:
+            raise BrokerRefused(f"name server of {self.name_servers.text}", e.code, e.remark) from e
+        return data
+
+    def _store(self, route: TopicRoute) -> TopicRoute:
+        old = self._routes.get(route.topic)
+        self._routes[route.topic] = route
+        if not route.same_as(old):
+            self._on_change(route)
+        return route
+
+
+async def _await_shared(task: "asyncio.Task[T]") -> T:
+    """Await a shared task; cancelling the caller does not cancel the task.
+
+    Raises:
+        ClientClosed: the task was cancelled by `Routes.close`.
+    """
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        if current_task_cancelled():
+            raise
+        raise _closed() from None
+
+
+def _closed() -> ClientClosed:
+    return ClientClosed(
+        "the client was closed while it looked for a leader", "Close it after all calls returned"
+    )
+
+
+def _check_size(data: TopicRouteData) -> None:
+    queues = sum(max(q.read_queue_nums, q.write_queue_nums, 0) for q in data.queue_datas)
+    brokers = sum(len(b.broker_addrs) for b in data.broker_datas)
+    if queues > _MAX_QUEUES or brokers > _MAX_BROKERS:
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR,
+            f"a route of {queues} queues and {brokers} brokers is over the limits of {_MAX_QUEUES}"
+            f" and {_MAX_BROKERS}",
+        )
+
+
+@dataclass
+class _LeaderPoll:
+    """The callers that wait for one leader.
+
+    Attributes:
+        waiting: their number; the poll ends with the last one.
+        status: the result of the last request, as text.
+    """
+
+    waiting: int = 0
+    status: str = "no answer from a name server yet"

@@ -1,0 +1,97 @@
+"""Finds brokers that have fallen silent: they neither answer nor close their connections."""
+
+import asyncio
+from collections.abc import Callable
+
+from ledgermq.client.connection.transport import Transport
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.connection import Connection
+
+from .routes import Routes
+
+_TICK_S = 0.25
+# A later tick means that this process was busy or suspended, so that replies may be unread.
+_LATE_TICK_MS = 500
+# The kernel of the broker's host acknowledges data and keepalive probes even if the broker is busy.
+UNACKNOWLEDGED_MS = 750
+# Without any byte although a request waits: after the first time look for a new leader, after the
+# second give the connection up. A busy broker still answers the heartbeat sent at the first time.
+SLOW_MS, SILENT_MS = 1000, 2000
+# While a broker only holds requests, ask it this long after its last byte.
+IDLE_MS = 5000
+# A broker may hold these requests until it has a message.
+_HELD = frozenset(
+    {RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE, RequestCode.POP_MESSAGE}
+)
+
+
+class SilenceWatch:
+    """Closes the connections to silent brokers, so that their requests are sent elsewhere.
+
+    The connection is closed before a send is repeated, because a leader recognises a repeated send
+    only if the first connection is lost.
+    """
+
+    def __init__(
+        self,
+        transport: Transport,
+        routes: Routes,
+        ask: Callable[[str], None],
+        *,
+        masters_only: bool,
+    ) -> None:
+        """`ask` sends a broker a request that it answers at once; producers use masters only."""
+        self._masters_only = masters_only
+        self._transport = transport
+        self._routes = routes
+        self._ask = ask
+        # Since when the host of a connection owes an acknowledgement.
+        self._owing_since_ms: dict[Connection, int] = {}
+        self._awake_since_ms = 0
+
+    async def run(self) -> None:
+        """Check all connections to brokers until cancelled."""
+        last_ms = mono_ms()
+        while True:
+            await asyncio.sleep(_TICK_S)
+            now_ms = mono_ms()
+            if now_ms - last_ms > _LATE_TICK_MS:
+                self._awake_since_ms = now_ms
+            last_ms = now_ms
+            self._check_all(now_ms)
+
+    def _check_all(self, now_ms: int) -> None:
+        servers = self._routes.name_servers.known
+        owing = self._owing_since_ms
+        self._owing_since_ms = {}
+        for address, connection in self._transport.connections():
+            if address in servers or not connection.has_calls:
+                continue
+            ack_age_ms = connection.unacknowledged_ms()
+            if ack_age_ms is None:
+                self._check_answers(address, connection, now_ms)
+                continue
+            # Requests are still on their way: over a slow network, or to a broker that is busy.
+            since_ms = max(owing.get(connection, now_ms), now_ms - ack_age_ms)
+            self._owing_since_ms[connection] = since_ms
+            if now_ms - since_ms >= UNACKNOWLEDGED_MS:
+                self._transport.give_up(address, connection, "its host does not react")
+
+    def _check_answers(self, address: str, connection: Connection, now_ms: int) -> None:
+        asked_ms = connection.oldest_call_ms(_HELD)
+        if asked_ms is None:
+            if now_ms - connection.last_activity_ms >= IDLE_MS:
+                self._ask(address)
+            return
+        silent_ms = now_ms - max(asked_ms, connection.last_activity_ms, self._awake_since_ms)
+        if silent_ms < SLOW_MS:
+            return
+        only = self._masters_only
+        routes = [r for r in self._routes.all() if address in r.addresses(masters_only=only)]
+        if silent_ms >= SILENT_MS or not routes:
+            self._transport.give_up(address, connection, f"no answer for {silent_ms} ms")
+            return
+        self._routes.suspect(address)
+        self._routes.refresh_in_background(routes[0].topic)
+        self._ask(address)

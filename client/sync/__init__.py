@@ -1,0 +1,3 @@
+"""Blocking clients, which run the asyncio clients in a thread."""
+
+from .clients import *  # noqa: F403

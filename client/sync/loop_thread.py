@@ -1,0 +1,97 @@
+"""An event loop in a thread of its own, for callers that block."""
+
+import asyncio
+import concurrent.futures
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
+
+from .green_threads import new_event_loop
+
+_JOIN_S = 10.0
+
+T = TypeVar("T")
+
+
+class LoopThread:
+    """An event loop in a thread; `call` runs a coroutine there and waits for it."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._pid = os.getpid()
+        self._loop = new_event_loop()
+        # Each call reaches the loop before the loop is told to stop, or it would wait for ever.
+        # An RLock, because a signal handler may close the client.
+        self._lock = threading.RLock()
+        self._is_stopped = False
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    @property
+    def running(self) -> bool:
+        """False once stopped, and in a fork."""
+        return self._pid == os.getpid() and not self._is_stopped
+
+    def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine, wait for its result; Ctrl-C cancels it.
+
+        Raises:
+            ClientClosed, ForkedClient, WrongLoop: the call could never return.
+        """
+        if self._pid != os.getpid():
+            raise ForkedClient(
+                f"{self._name} was started in process {self._pid}, this is its fork {os.getpid()}",
+                "Start a new one in the child process, after the fork",
+            )
+        if threading.current_thread() is self._thread:
+            raise WrongLoop(
+                f"{self._name} is called from its own event loop", "Use the asyncio class there"
+            )
+        with self._lock:
+            if self._is_stopped:
+                raise ClientClosed(f"{self._name} is closed", "Create a new one and keep it open")
+            future = asyncio.run_coroutine_threadsafe(work(), self._loop)
+        try:
+            return future.result()
+        except concurrent.futures.CancelledError:
+            raise ClientClosed(
+                f"{self._name} was closed by another thread", "Close it after all calls returned"
+            ) from None
+        except BaseException:
+            future.cancel()
+            raise
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        """Run a callback in the loop's thread, if the loop is still running."""
+        if not self.running:  # a fork must not wait for the lock
+            return
+        with self._lock:
+            if not self._is_stopped:
+                self._loop.call_soon_threadsafe(callback)
+
+    def stop(self) -> None:
+        """End the loop and its thread; a second call does nothing."""
+        if self._pid != os.getpid():
+            return
+        with self._lock:
+            if not self._is_stopped:
+                self._is_stopped = True
+                self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join(_JOIN_S)
+
+    def _run(self) -> None:
+        asyncio.set_event_loop(self._loop)
+        try:
+            self._loop.run_forever()
+        finally:
+            # Cancel the remaining calls, so that the threads that wait for them return.
+            tasks = asyncio.all_tasks(self._loop)
+            for task in tasks:
+                task.cancel()
+            self._loop.run_until_complete(asyncio.wait(tasks) if tasks else asyncio.sleep(0))
+            self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+            self._loop.run_until_complete(self._loop.shutdown_default_executor())
+            self._loop.close()

@@ -1,0 +1,541 @@
+"""`mqadmin doctor`: looks for the usual causes of trouble in a cluster.
+
+The checks are functions from what the servers answered to findings; upstream has no such command.
+"""
+
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.client.admin.session import LEADER_ID, RUNTIME_INFO_TIMEOUT_MS, Session, Unreachable
+from ledgermq.client.errors import AdminError
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.addresses import join_address, split_address
+from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.bodies.route import (
+    ADDRESS_HOLDER,
+    ADDRESS_PROBLEM,
+    ADDRESS_UNUSED,
+    GROUP_ADDRESS,
+    LOAD_BALANCER,
+    MISSING_COPIES,
+    NODE,
+    ROLE,
+    UNREACHABLE,
+    WAITING_FOR,
+    BrokerData,
+    ClusterInfo,
+    TopicRouteData,
+)
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+
+from .connections import consumers_of
+from .group_progress import groups_in_use, running_info
+
+_PERM_READ, _PERM_WRITE = 4, 2
+# Above it, brokers remove old files at any hour (diskMaxUsedSpaceRatio).
+_DISK_USED = 0.75
+_BEHIND_BYTES = 64 << 20
+_SKEW_MS = 5000
+_RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
+
+# In a broker's report about missing nodes.
+_MOVED = re.compile(r"mqadmin (replacePeer -b \S+ -i \S+ -p \S+)")
+
+
+class Finding(NamedTuple):
+    """Something that is wrong, why, how it shows, and what repairs it."""
+
+    problem: str
+    cause: str
+    evidence: str
+    repair: str
+
+
+@dataclass(slots=True)
+class Facts:
+    """What the servers answered.
+
+    Attributes:
+        infos: the brokers that each name server has.
+        silent: name servers that do not answer.
+        figures: of each broker, or its error (28).
+        at_group_address: the same for the node that responds at each group address.
+        vip: brokers whose port for old clients does not answer.
+        routes: of the topics to check; None for a topic that is not there.
+        consumers: by group and client id.
+        now_ms: this machine's time, ms since 1970, when the brokers answered.
+    """
+
+    infos: Mapping[str, ClusterInfo] = field(default_factory=dict)
+    silent: Mapping[str, LedgerMQError] = field(default_factory=dict)
+    figures: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
+    at_group_address: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
+    vip: Mapping[str, LedgerMQError] = field(default_factory=dict)
+    routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
+    consumers: dict[str, dict[str, ConsumerRunningInfo]] = field(default_factory=dict)
+    now_ms: int = 0
+
+    def groups(self) -> list[BrokerData]:
+        """The broker groups of all name servers, each once."""
+        found = {n: b for info in self.infos.values() for n, b in info.broker_addr_table.items()}
+        return [broker for _, broker in sorted(found.items())]
+
+    def command(self, words: str) -> str:
+        """A subcommand of `mqadmin` as it can be typed."""
+        return f"mqadmin {words} -n {next(iter(self.infos), '<name server>')}"
+
+    def dead_machines(self) -> dict[str, dict[str, LedgerMQError]]:
+        """Host -> server -> error, for hosts with a silent server and none that responds.
+
+        Silent brokers alone may have a wrong brokerIP1, so a host counts only with more evidence:
+        a name server and another server are silent, or a leader cannot reach its node there.
+        """
+        servers = {f"name server {a}": (a, self.silent.get(a)) for a in (*self.infos, *self.silent)}
+        errors = {a: f for a, f in self.figures.items() if isinstance(f, LedgerMQError)}
+        servers |= {f"broker {a}": (a, errors.get(a)) for a in self.figures}
+        silent: dict[str, dict[str, LedgerMQError]] = {}
+        alive = set()
+        for server, (address, error) in servers.items():
+            if error is None or isinstance(error, PeerError):
+                alive.add(_host(address))
+            else:
+                silent.setdefault(_host(address), {})[server] = error
+        lost = {_host(node) for group in self.groups() for node in _dead_nodes(self.answers(group))}
+        lost |= {host for host in map(_host, self.silent) if len(silent.get(host, ())) > 1}
+        return {host: found for host, found in silent.items() if host in lost - alive}
+
+    def answers(self, broker: BrokerData) -> dict[int, Mapping[str, str]]:
+        """The figures of a group's nodes that answered, by broker id."""
+        found = {n: self.figures.get(addr) for n, addr in sorted(broker.broker_addrs.items())}
+        return {n: f for n, f in found.items() if isinstance(f, Mapping)}
+
+
+# --- checks ---------------------------------------------------------------------------------------
+
+
+def _host(place: str) -> str:
+    """The host of "host:port", or of a node: "n1 at host:port"."""
+    parts = split_address(place.rpartition(" ")[2])
+    return parts[0] if parts else place
+
+
+def dead_machines(facts: Facts) -> Iterator[Finding]:
+    """Machines on which no server responds; the other checks omit their servers."""
+    for host, errors in facts.dead_machines().items():
+        evidence = [f"{server}: {error}" for server, error in errors.items()]
+        for group in facts.groups():
+            nodes = [node for node in _dead_nodes(facts.answers(group)) if _host(node) == host]
+            evidence += [f"{group.broker_name} lacks {node}" for node in nodes]
+        yield Finding(
+            f"no server on the machine {host} responds",
+            "The machine is down, its servers are stopped, or the network to it is cut",
+            "; ".join(evidence),
+            "Start the machine and its servers. If it is lost, replace its brokers: mqadmin help"
+            " replacePeer",
+        )
+
+
+def name_servers(facts: Facts) -> Iterator[Finding]:
+    """Name servers that are silent, or know other brokers than the first."""
+    dead = facts.dead_machines()
+    for address, error in facts.silent.items():
+        if _host(address) in dead:
+            continue
+        if _wants_account(error):
+            yield _without_account("name server", address, error)
+            continue
+        yield Finding(
+            f"the name server {address} does not answer",
+            "It is down, or a firewall is between. Clients wait for it at each start",
+            str(error),
+            "Start it: mqnamesrv. Or remove its address from all clients and brokers",
+        )
+    known = {address: _addresses(info) for address, info in facts.infos.items()}
+    for address, brokers in known.items():
+        if missing := {a for a in set().union(*known.values()) - brokers if _host(a) not in dead}:
+            yield Finding(
+                f"the name server {address} does not know all brokers",
+                "These brokers have another namesrvAddr, or cannot reach it",
+                f"missing: {', '.join(sorted(missing))}",
+                f"Name all name servers in namesrvAddr of these brokers, {address} included",
+            )
+    if known and not any(known.values()):
+        yield Finding(
+            "no broker is registered",
+            "None runs, or they have another namesrvAddr. Java clients report 'No route info of"
+            " this topic'",
+            f"the name server {next(iter(known))} has no brokers",
+            f"Start one: mqbroker -n {next(iter(known))}",
+        )
+
+
+def _wants_account(error: LedgerMQError) -> bool:
+    return isinstance(error, PeerError) and error.code == ResponseCode.NO_PERMISSION
+
+
+def _without_account(kind: str, address: str, error: LedgerMQError) -> Finding:
+    return Finding(
+        f"the {kind} {address} refuses this program",
+        "It serves only accounts (aclEnable=true), and this program has no keys, or wrong ones",
+        str(error),
+        "Set LEDGERMQ_ACCESS_KEY and LEDGERMQ_SECRET_KEY to the keys of an account",
+    )
+
+
+def _addresses(info: ClusterInfo) -> set[str]:
+    return {a for broker in info.broker_addr_table.values() for a in broker.broker_addrs.values()}
+
+
+def unreachable_brokers(facts: Facts) -> Iterator[Finding]:
+    """Brokers whose address, or whose port for old clients, cannot be reached."""
+    dead = facts.dead_machines()
+    for address, figures in facts.figures.items():
+        if _host(address) in dead:
+            continue
+        if isinstance(figures, LedgerMQError) and _wants_account(figures):
+            yield _without_account("broker", address, figures)
+        elif isinstance(figures, LedgerMQError):
+            yield Finding(
+                f"the broker address {address} cannot be reached",
+                "The broker is down, or its brokerIP1 is an address that clients cannot reach, such"
+                " as that of a container. Java clients report 'sendDefaultImpl call timeout'",
+                str(figures),
+                "If the broker is down, start it. If it runs, set brokerIP1 in its file to an"
+                " address of this network, and restart it",
+            )
+    for address, error in facts.vip.items():
+        yield Finding(
+            f"the VIP port of the broker {address} cannot be reached",
+            "Old Java clients send to the broker's port - 2, which a firewall or a container keeps",
+            str(error),
+            "Open that port, or start clients with -Dcom.rocketmq.sendMessageWithVIPChannel=false",
+        )
+
+
+def broker_groups(facts: Facts) -> Iterator[Finding]:
+    """Groups without a leader or with missing nodes, followers that are behind."""
+    down = facts.dead_machines()
+    for broker in facts.groups():
+        name, answers = broker.broker_name, facts.answers(broker)
+        waits = next((f[WAITING_FOR] for f in answers.values() if f.get(WAITING_FOR)), None)
+        missing = next((f[MISSING_COPIES] for f in answers.values() if f.get(MISSING_COPIES)), None)
+        dead = _dead_nodes(answers)
+        if dead and not missing:
+            missing = f"neither the leader nor this program reaches {', '.join(dead)}"
+        is_reported = bool(dead) and all(_host(node) in down for node in dead)
+        repair = "Start the missing nodes: mqbroker -c <broker.conf>"
+        known = f"registered ids: {sorted(broker.broker_addrs)}"
+        has_leader = LEADER_ID in broker.broker_addrs
+        if not has_leader and answers and not any(ROLE in f for f in answers.values()):
+            yield Finding(
+                f"the master {name} is away, its slaves are there",
+                "It is down. Consumers read from its slave, and producers send to other masters",
+                known,
+                "Start it: mqbroker -c <broker.conf>",
+            )
+        elif not has_leader:
+            yield Finding(
+                f"the group {name} has no leader",
+                "A new group starts when all its nodes are up; later it needs a majority",
+                f"waits for {waits}" if waits else missing or known,
+                repair,
+            )
+        elif missing and not is_reported:
+            moved = _MOVED.search(missing)
+            yield Finding(
+                f"the group {name} lacks nodes",
+                "They run, but not at the address that the group has, or their port is closed"
+                if moved
+                else "They are down, or the network between the nodes is cut",
+                missing,
+                f"Open the port, or name the address: {facts.command(moved[1])}"
+                if moved
+                else repair,
+            )
+        ends = {n: int(f.get("commitLogMaxOffset", 0)) for n, f in answers.items()}
+        for broker_id, end in ends.items():
+            if ends.get(LEADER_ID, 0) - end > _BEHIND_BYTES:
+                yield Finding(
+                    f"the follower {broker.broker_addrs[broker_id]} of {name} is behind",
+                    "It was down and catches up, or its disk or network is too slow",
+                    f"{ends[LEADER_ID] - end} bytes behind the leader",
+                    "Wait, and look again; then check its disk and its broker.log",
+                )
+
+
+def _dead_nodes(answers: Mapping[int, Mapping[str, str]]) -> list[str]:
+    """The nodes that neither the leader reaches nor this program; brokers name them after 10 s."""
+    unreachable = answers.get(LEADER_ID, {}).get(UNREACHABLE, "")
+    answering = {figures.get(NODE) for figures in answers.values()}
+    return [node for node in unreachable.split(", ") if node and node.split()[0] not in answering]
+
+
+def group_addresses(facts: Facts) -> Iterator[Finding]:
+    """Group addresses that clients do not get, cannot reach, or that lead to the wrong node."""
+    for broker in facts.groups():
+        name, nodes = broker.broker_name, facts.answers(broker)
+        named = {f.get(NODE, "?"): f.get(GROUP_ADDRESS, "none") for f in nodes.values()}
+        if len(set(named.values())) > 1:
+            yield Finding(
+                f"the nodes of {name} disagree about their group address",
+                "Clients get the nodes' own addresses until all nodes have the same groupAddress",
+                ", ".join(f"{node}: {address}" for node, address in sorted(named.items())),
+                "Set the same groupAddress in the file of each node, and restart them one by one",
+            )
+        elif GROUP_ADDRESS in nodes.get(LEADER_ID, {}):
+            yield from _group_address(facts, name, nodes)
+
+
+def _group_address(
+    facts: Facts, name: str, nodes: Mapping[int, Mapping[str, str]]
+) -> Iterator[Finding]:
+    leader = nodes[LEADER_ID]
+    address, holder = leader[GROUP_ADDRESS], facts.at_group_address[leader[GROUP_ADDRESS]]
+    for node in (f for f in nodes.values() if ADDRESS_PROBLEM in f):
+        yield Finding(
+            f"the node {node[NODE]} of {name} cannot take or release the group address {address}",
+            "Clients reach no node, or the wrong one, after a failover",
+            node[ADDRESS_PROBLEM],
+            "Run groupAddressCommand by hand as the broker's user, or restart the stalled node",
+        )
+    if ADDRESS_UNUSED in leader:
+        yield Finding(
+            f"a name server does not give clients the group address {address} of {name}",
+            "It is Java's, or of a release without group addresses",
+            f"name servers: {leader[ADDRESS_UNUSED]}",
+            "Replace it by mqnamesrv of this release",
+        )
+    if isinstance(holder, LedgerMQError):
+        yield Finding(
+            f"the group address {address} of {name} cannot be reached",
+            "Java, Go and C++ clients dial it, so their sends and pulls fail",
+            str(holder),
+            "Check the load balancer or floating IP, and open or publish the address's port",
+        )
+        return
+    # The start time tells this group's node from another group's with the same id.
+    members = {(f[NODE], f.get("bootTimestamp")): number for number, f in nodes.items()}
+    number = members.get((holder.get(NODE, ""), holder.get("bootTimestamp")))
+    if number is None or (number != LEADER_ID and leader[ADDRESS_HOLDER] != LOAD_BALANCER):
+        is_foreign = number is None
+        yield Finding(
+            f"the group address {address} of {name} is held by the wrong node",
+            "Another broker group responds there, so messages go to the wrong group"
+            if is_foreign
+            else "A former leader has kept it. It forwards sends, but its death stops all clients",
+            f"{holder.get(NODE, 'a master')} responds there; {leader[NODE]} leads {name}",
+            "Give each broker group an address of its own"
+            if is_foreign
+            else f"Run groupAddressCommand with `down` on the machine of {holder[NODE]}",
+        )
+
+
+def machines(facts: Facts) -> Iterator[Finding]:
+    """Disks that are nearly full, clocks that differ."""
+    for address, figures in facts.figures.items():
+        if isinstance(figures, LedgerMQError):
+            continue
+        used = float(figures.get("commitLogDiskRatio", 0))
+        if used > _DISK_USED:
+            yield Finding(
+                f"the disk of the broker {address} is nearly full",
+                "Old messages are removed early, and at 90 % sends are refused",
+                f"{used:.0%} used",
+                "Enlarge the disk, or keep messages for a day only: "
+                + facts.command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24"),
+            )
+        if found := _RUNTIME.search(figures.get("runtime", "")):
+            days, hours, minutes, seconds = map(int, found.groups())
+            up_s = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
+            skew_ms = int(figures.get("bootTimestamp", 0)) + up_s * 1000 - facts.now_ms
+            if abs(skew_ms) > _SKEW_MS:
+                yield Finding(
+                    f"the clock of the broker {address} differs from this machine's",
+                    "Delayed messages, resets by time and the age of files depend on the clock",
+                    f"{skew_ms / 1000:+.0f} s",
+                    "Synchronise the clocks of all machines: chronyc makestep",
+                )
+
+
+def topics(facts: Facts) -> Iterator[Finding]:
+    """Topics that are missing, or that clients may not use."""
+    clusters = [name for info in facts.infos.values() for name in info.cluster_addr_table]
+    cluster = next(iter(clusters), "<cluster>")
+    for topic, route in facts.routes.items():
+        if route is None:
+            yield Finding(
+                f"the topic {topic} does not exist",
+                "Nobody created it, and autoCreateTopicEnable is false or its first message is not"
+                " sent yet. Java clients report 'No route info of this topic'",
+                "the name server has no route",
+                facts.command(f"updateTopic -c {cluster} -t {topic}"),
+            )
+            continue
+        for queues in route.queue_datas:
+            for bit, who in ((_PERM_WRITE, "producers"), (_PERM_READ, "consumers")):
+                if not queues.perm & bit:
+                    yield Finding(
+                        f"{who} may not use the topic {topic} on {queues.broker_name}",
+                        "Its permission was changed, or wipeWritePerm was called for the broker",
+                        f"permission {queues.perm}",
+                        facts.command(f"updateTopicPerm -c {cluster} -t {topic} -p 6")
+                        + f", or {facts.command(f'addWritePerm -b {queues.broker_name}')}",
+                    )
+
+
+def consumer_groups(facts: Facts) -> Iterator[Finding]:
+    """Consumers of one group that subscribe differently, queues that none of them reads."""
+    for group, clients in facts.consumers.items():
+        subscribed = {
+            client: {
+                s.topic: s.sub_string
+                for s in info.subscription_set
+                if not s.topic.startswith(RETRY_PREFIX)
+            }
+            for client, info in clients.items()
+        }
+        reads = {
+            client: ", ".join(f"{topic} ({tags})" for topic, tags in sorted(one.items()))
+            for client, one in sorted(subscribed.items())
+        }
+        if len(set(reads.values())) > 1:
+            yield Finding(
+                f"the consumers of the group {group} subscribe differently",
+                "All members share the queues, so each loses the messages that another one gets",
+                "; ".join(f"{client} reads {text}" for client, text in reads.items()),
+                "Give each kind of consumer a group of its own",
+            )
+        read = {(q.topic, q.broker_name, q.queue_id) for i in clients.values() for q in i.mq_table}
+        for topic in sorted({topic for one in subscribed.values() for topic in one}):
+            route = facts.routes.get(topic)
+            idle = [
+                f"{data.broker_name} {number}"
+                for data in (route.queue_datas if route else ())
+                for number in range(data.read_queue_nums if data.perm & _PERM_READ else 0)
+                if (topic, data.broker_name, number) not in read
+            ]
+            if idle:
+                yield Finding(
+                    f"the group {group} does not read all queues of {topic}",
+                    "Members disagree about the group, for example because two have the same"
+                    " client id or a name server lacks a broker",
+                    f"queues without a consumer: {', '.join(idle)}",
+                    "Restart one consumer, then see which one has which queue: "
+                    + facts.command(f"consumerProgress -g {group} -s true"),
+                )
+
+
+CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
+    dead_machines,
+    name_servers,
+    unreachable_brokers,
+    broker_groups,
+    group_addresses,
+    machines,
+    topics,
+    consumer_groups,
+)
+
+
+# --- the command ----------------------------------------------------------------------------------
+
+
+@subcommand(
+    "doctor",
+    help_text="Look for the usual causes of trouble. The exit code is 1 if there is a finding.",
+    examples="""
+        mqadmin doctor -n 127.0.0.1:9876
+        mqadmin doctor -n 127.0.0.1:9876 -t Orders -g stock   also this topic, only this group
+    """,
+)
+@click.option("-t", "--topic", help="Check that clients can use this topic.")
+@click.option("-g", "--groupName", "group", help="Only this consumer group.")
+async def doctor(common: CommonOptions, topic: str | None, group: str | None) -> None:
+    """Ask all name servers (106), brokers (28) and consumers (307), then apply the checks."""
+    async with common.session() as session:
+        facts = await _examine(session, topic, group)
+    found = [finding for check in CHECKS for finding in check(facts)]
+    if common.as_json:
+        output.show_json([finding._asdict() for finding in found])
+    elif not found:
+        output.print_line("No problem found.")
+    for number, f in enumerate(() if common.as_json else found, 1):
+        output.print_line(
+            f"{number}. {f.problem}",
+            f"   Cause:    {f.cause}",
+            f"   Evidence: {f.evidence}",
+            f"   Repair:   {f.repair}",
+        )
+    if found:
+        sys.exit(1)
+
+
+async def _examine(session: Session, topic: str | None, group: str | None) -> Facts:
+    answers, silent = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
+    facts = Facts({a: ClusterInfo.decode(answer.body) for a, answer in answers.items()}, silent)
+    if not answers:
+        return facts
+    addresses = sorted(set().union(*map(_addresses, facts.infos.values())))
+    facts.figures, facts.now_ms = await session.runtime_infos(addresses), wall_ms()
+    named = {f.get(GROUP_ADDRESS) for f in facts.figures.values() if isinstance(f, Mapping)}
+    facts.at_group_address = await session.runtime_infos(sorted(filter(None, named)))
+    facts.vip = await _silent_vip_ports(session, facts.figures)
+    if topic is not None:
+        await _add_route(session, facts, topic.strip())
+    try:
+        names = [group.strip()] if group else await groups_in_use(session)
+        for name in names:
+            facts.consumers[name] = await _consumers(session, name)
+    except AdminError as e:  # of a cluster without a leader, which is a finding of its own
+        output.warn(f"the consumer groups were not checked: {e}")
+    for clients in list(facts.consumers.values()):
+        for info in clients.values():
+            for subscription in info.subscription_set:
+                if subscription.topic not in facts.routes:
+                    await _add_route(session, facts, subscription.topic)
+    return facts
+
+
+async def _add_route(session: Session, facts: Facts, topic: str) -> None:
+    try:
+        facts.routes[topic] = await session.route(topic)
+    except AdminError:
+        facts.routes[topic] = None
+
+
+async def _silent_vip_ports(
+    session: Session, figures: Mapping[str, object]
+) -> dict[str, LedgerMQError]:
+    silent: dict[str, LedgerMQError] = {}
+    for address, answer in figures.items():
+        parts = split_address(address)
+        if parts is None or isinstance(answer, LedgerMQError):
+            continue
+        vip = join_address(parts[0], parts[1] - 2)
+        try:
+            code = RequestCode.GET_BROKER_RUNTIME_INFO
+            await session.ask_broker(vip, code, timeout_ms=RUNTIME_INFO_TIMEOUT_MS)
+        except Unreachable as e:
+            silent[address] = e
+    return silent
+
+
+async def _consumers(session: Session, group: str) -> dict[str, ConsumerRunningInfo]:
+    """Return the state of each member; nothing if one does not tell it, or chooses its queues."""
+    try:
+        known = await consumers_of(session, group)
+        if known.consume_type != "CONSUME_PASSIVELY":
+            return {}
+        ids = [client.client_id for client in known.connection_set]
+        return {client_id: await running_info(session, group, client_id) for client_id in ids}
+    except AdminError:
+        return {}

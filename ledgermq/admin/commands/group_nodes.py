@@ -1,0 +1,121 @@
+"""`mqadmin groupStatus`, `transferLeader`: the nodes of a group. Upstream has no such commands."""
+
+import asyncio
+from collections.abc import Mapping
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import BROKER_NAME
+from ledgermq.admin.output import Columns
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.route import (
+    COMMIT_INDEX,
+    LAST_INDEX,
+    NODE,
+    TERM,
+    BrokerData,
+    match_indexes,
+    role_in_group,
+)
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.headers.broker import TransferLeadershipRequest
+
+_NODES = Columns(
+    "%-24s  %-5s  %-22s  %-9s  %-6s  %-12s  %-12s  %-12s  %s",
+    {
+        "#Broker Name": "brokerName",
+        "#Node": "node",
+        "#Addr": "addr",
+        "#Role": "role",
+        "#Term": "term",
+        "#Last Index": "lastIndex",
+        "#Commit Index": "commitIndex",
+        "#Match Index": "matchIndex",
+        "#Behind": "behind",
+    },
+)
+_TRANSFER_S = 10.0
+_POLL_S = 0.1
+
+
+async def _states(session: Session, broker: BrokerData) -> dict[str, Mapping[str, str]]:
+    """Return the figures (28) of each node by address, without nodes that do not answer."""
+    found = await session.runtime_infos(list(broker.broker_addrs.values()))
+    for address, answer in found.items():
+        if isinstance(answer, LedgerMQError):
+            output.warn(f"{address} does not answer: {answer}")
+    return {a: answer for a, answer in found.items() if not isinstance(answer, LedgerMQError)}
+
+
+@subcommand(
+    "groupStatus",
+    help_text="Show the role of each node of a group, and how far its log is behind the leader's.",
+    examples="""
+        mqadmin groupStatus -n 127.0.0.1:9876
+        mqadmin groupStatus -n 127.0.0.1:9876 -b RaftNode00 --watch 1
+    """,
+)
+@click.option("-b", "--brokerName", "broker_name", help="Only this group.")
+async def group_status(common: CommonOptions, broker_name: str | None) -> None:
+    """Ask every node (28); the leader knows up to where each log is equal to its own."""
+    rows = []
+    async with common.session() as session:
+        table = (await session.cluster_info()).broker_addr_table
+        for name in sorted(table) if broker_name is None else [broker_name.strip()]:
+            if name not in table:
+                raise AdminError(f"there is no group {name}", f"Groups: {', '.join(sorted(table))}")
+            states = await _states(session, table[name])
+            leader = states.get(table[name].broker_addrs.get(LEADER_ID, ""), {})
+            matches = match_indexes(leader)
+            for address, state in states.items():
+                if NODE not in state:
+                    continue  # a master
+                last, match = int(state[LAST_INDEX]), matches.get(state[NODE])
+                # A follower that was asked later than the leader may have more by then.
+                behind = max(int(leader[LAST_INDEX]) - last, 0) if leader else None
+                indexes = (last, int(state[COMMIT_INDEX]), match, behind)
+                role, term = role_in_group(state, leader), int(state[TERM])
+                rows.append((name, state[NODE], address, role, term, *indexes))
+    output.show(_NODES.table(rows), as_json=common.as_json)
+
+
+@subcommand(
+    "transferLeader",
+    help_text="Let another node lead a group, for example before maintenance. No message is lost.",
+    examples="mqadmin transferLeader -n 127.0.0.1:9876 -b RaftNode00 -i n1",
+    modifies=True,
+)
+@BROKER_NAME
+@click.option("-i", "--node", required=True, help="dLegerSelfId of the next leader.")
+async def transfer_leader(common: CommonOptions, broker_name: str, node: str) -> None:
+    """Ask the leader (77002), and wait until the name server has the new one."""
+    broker_name, node = broker_name.strip(), node.strip()
+    async with common.session() as session:
+        asked = False
+        try:
+            async with asyncio.timeout(_TRANSFER_S):
+                while True:
+                    broker = (await session.cluster_info()).broker_addr_table.get(broker_name)
+                    if broker is None:
+                        raise AdminError(f"there is no group {broker_name}", "See clusterList")
+                    leader = broker.broker_addrs.get(LEADER_ID)
+                    if leader and not asked:
+                        header = TransferLeadershipRequest(node=node)
+                        await session.call_broker(leader, RequestCode.TRANSFER_LEADERSHIP, header)
+                        asked = True
+                    if leader and (await _states(session, broker))[leader].get(NODE) == node:
+                        break
+                    await asyncio.sleep(_POLL_S)
+        except TimeoutError:
+            raise AdminError(
+                f"{node} does not lead {broker_name} yet",
+                "It must be up and have the whole log: mqadmin groupStatus",
+            ) from None
+    if common.as_json:
+        output.show_json({"brokerName": broker_name, "node": node, "addr": leader})
+    else:
+        output.print_line(f"{node} leads {broker_name} at {leader}.")

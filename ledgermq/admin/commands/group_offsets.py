@@ -1,0 +1,160 @@
+"""`mqadmin resetOffsetByTime`, `skipAccumulatedMessage`, `cloneGroupOffset`: move groups.
+
+Flags and texts: the subcommands of the same names of RocketMQ 4.9.
+"""
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, timestamp
+from ledgermq.admin.output import Columns
+from ledgermq.client.admin.session import LEADER_ID
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.consumer import ResetOffsetBody
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.offset import CloneOffsetsRequest, InvokeResetOffsetRequest
+
+if TYPE_CHECKING:
+    from ledgermq.client.consumer.start_offset import Start
+
+_GROUP = click.option("-g", "--group", required=True, help="Consumer group.")
+_FORCE = click.option(
+    "-f", "--force", type=bool, default=True, help="false: go back only, skip no message."
+)
+_OFFSETS = Columns(
+    "%-40s  %-40s  %-40s",
+    {"#brokerName": "brokerName", "#queueId": "queueId", "#offset": "offset"},
+)
+
+
+@subcommand(
+    "resetOffsetByTime",
+    help_text="Let a consumer group continue at another time in a topic. Consumers may run.",
+    examples="""
+        mqadmin resetOffsetByTime -n 127.0.0.1:9876 -g stock -t Orders -s 2025-11-21#09:30:00:000
+        mqadmin resetOffsetByTime -n 127.0.0.1:9876 -g stock -t Orders -s now   skip the backlog
+        mqadmin resetOffsetByTime -n 127.0.0.1:9876 -g stock -t Orders -b 127.0.0.1:30911 -q 0 -o 7
+    """,
+    modifies=True,
+    question="Move the consumer group {group} in the topic {topic}?",
+)
+@_GROUP
+@TOPIC
+@click.option("-s", "--timestamp", "at", help="now, ms, or yyyy-MM-dd#HH:mm:ss:SSS.")
+@_FORCE
+@click.option(
+    "-c",
+    "--cplus",
+    "--cluster",
+    is_flag=False,
+    flag_value="",
+    expose_value=False,
+    help="Of no effect, with a value as in RocketMQ 5 or without.",
+)
+@click.option("-b", "--broker", "broker_addr", help="With -q and -o: host:port of the leader.")
+@click.option("-q", "--queue", "queue_id", type=click.IntRange(0), help="Only this queue.")
+@click.option("-o", "--offset", type=click.IntRange(0), help="To this queue offset.")
+async def reset_offset_by_time(
+    common: CommonOptions,
+    group: str,
+    topic: str,
+    at: str | None,
+    force: bool,
+    broker_addr: str | None,
+    queue_id: int | None,
+    offset: int | None,
+) -> None:
+    """Tell the leaders to move the group (222), or commit its offsets if it has no consumer."""
+    if broker_addr is not None and queue_id is not None and offset is not None:
+        await _reset_queue(common, group.strip(), topic.strip(), broker_addr, queue_id, offset)
+        return
+    if at is None or (broker_addr, queue_id, offset) != (None, None, None):
+        raise AdminError("it is not clear where to continue", "Give -s, or -b with -q and -o")
+    at = at.strip()
+    at_ms = -1 if at == "now" else timestamp(at)
+    if not common.as_json:
+        output.print_line(
+            f"rollback consumer offset by specified group[{group}], topic[{topic}],"
+            f" force[{str(force).lower()}], timestamp(string)[{at}], timestamp(long)[{at_ms}]"
+        )
+    start: Start = "latest" if at_ms == -1 else datetime.fromtimestamp((at_ms or 0) / 1000, UTC)
+    await _reset(common, group, topic, start, force=force)
+
+
+@subcommand(
+    "skipAccumulatedMessage",
+    help_text="Let a consumer group skip all messages of a topic that it has not consumed.",
+    examples="mqadmin skipAccumulatedMessage -n 127.0.0.1:9876 -g stock -t Orders",
+    modifies=True,
+    question="Let the consumer group {group} skip its backlog in the topic {topic}?",
+)
+@_GROUP
+@TOPIC
+@ROUTE_CLUSTER
+@_FORCE
+async def skip_accumulated_message(
+    common: CommonOptions, group: str, topic: str, force: bool
+) -> None:
+    """Like `resetOffsetByTime -s now`."""
+    await _reset(common, group, topic, "latest", force=force)
+
+
+async def _reset_queue(
+    common: CommonOptions, group: str, topic: str, broker_addr: str, queue_id: int, offset: int
+) -> None:
+    header = InvokeResetOffsetRequest(
+        topic=topic, group=group, timestamp=-1, is_force=True, queue_id=queue_id, offset=offset
+    )
+    async with common.session() as session:
+        code = RequestCode.INVOKE_BROKER_TO_RESET_OFFSET
+        answer = await session.call_broker(broker_addr.strip(), code, header)
+    moved = ResetOffsetBody.decode(answer.body).offset_table
+    rows = [(q.broker_name, q.queue_id, at) for q, at in sorted(moved.items())]
+    output.show(_OFFSETS.table(rows), as_json=common.as_json)
+
+
+async def _reset(
+    common: CommonOptions, group: str, topic: str, to: "Start", *, force: bool
+) -> None:
+    async with common.admin() as admin:
+        moved = await admin.reset(group.strip(), topic.strip(), to, skip=force)
+    rows = [(q.broker_name, q.queue_id, offset) for q, offset in sorted(moved.items())]
+    output.show(_OFFSETS.table(rows), as_json=common.as_json)
+
+
+@subcommand(
+    "cloneGroupOffset",
+    help_text="Give a consumer group the offsets of another one.",
+    examples="mqadmin cloneGroupOffset -n 127.0.0.1:9876 -s stock -d stock2 -t Orders",
+    modifies=True,
+    question="Replace the offsets of the consumer group {target} in the topic {topic}?",
+)
+@click.option("-s", "--srcGroup", "source", required=True, help="Group to copy from.")
+@click.option("-d", "--destGroup", "target", required=True, help="Group to change.")
+@TOPIC
+@click.option(
+    "-o", "--offline", type=bool, default=False, help="true: also if the source reads it no more."
+)
+async def clone_group_offset(
+    common: CommonOptions, source: str, target: str, topic: str, offline: bool
+) -> None:
+    """Ask the leaders that have the topic to copy (314)."""
+    source, target, topic = source.strip(), target.strip(), topic.strip()
+    header = CloneOffsetsRequest(src_group=source, dest_group=target, topic=topic, offline=offline)
+    async with common.session() as session:
+        brokers = (await session.route(topic)).broker_datas
+        leaders = [addr for b in brokers if (addr := b.broker_addrs.get(LEADER_ID))]
+        if len(leaders) < len(brokers):
+            raise AdminError("a broker group of the topic has no leader", "Try again in a second")
+        for addr in leaders:
+            await session.call_broker(addr, RequestCode.CLONE_GROUP_OFFSET, header)
+    if common.as_json:
+        output.show_json({"srcGroup": source, "destGroup": target, "topic": topic})
+        return
+    output.print_line(
+        f"clone group offset success. srcGroup[{source}], destGroup=[{target}], topic[{topic}]"
+    )

@@ -1,0 +1,249 @@
+"""`mqadmin updateSubGroup`, `deleteSubGroup`, `getConsumerConfig`, `setConsumeMode`.
+
+Flags and texts: the subcommands of the same names of RocketMQ 4.9 and 5.3.
+"""
+
+from collections.abc import Container
+from typing import Any
+
+import click
+import msgspec
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
+from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.consumer import GroupList
+from ledgermq.remoting.bodies.group import (
+    GroupRetryPolicy,
+    SubscriptionGroupConfig,
+    SubscriptionGroupTable,
+)
+from ledgermq.remoting.bodies.pop import POP_MODE, PULL_MODE, RequestMode
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
+from ledgermq.remoting.headers.topic import TopicRequest
+
+from .connections import consumers_of
+from .group_progress import running_info
+
+_GROUP = click.option("-g", "--groupName", "group", required=True, help="Consumer group.")
+
+
+@subcommand(
+    "updateSubGroup",
+    help_text="Create a consumer group, or change it. Settings without an option get the default.",
+    examples="""
+        mqadmin updateSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock
+        mqadmin updateSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock -r 3   three retries
+        mqadmin updateSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock -s false   may not consume
+    """,
+    modifies=True,
+)
+@BROKER
+@CLUSTER
+@_GROUP
+@click.option("-s", "--consumeEnable", "consume_enable", type=bool, help="true or false.")
+@click.option("-m", "--consumeFromMinEnable", "consume_from_min_enable", type=bool, default=False)
+@click.option(
+    "-d", "--consumeBroadcastEnable", "consume_broadcast_enable", type=bool, default=False
+)
+@click.option("-o", "--consumeMessageOrderly", "consume_message_orderly", type=bool)
+@click.option("-q", "--retryQueueNums", "retry_queue_nums", type=click.IntRange(0))
+@click.option("-r", "--retryMaxTimes", "retry_max_times", type=int, help="Retries of a message.")
+@click.option("-p", "--groupRetryPolicy", "policy", help="Pauses of retries, as JSON.")
+@click.option("-i", "--brokerId", "broker_id", type=click.IntRange(0))
+@click.option("-w", "--whichBrokerWhenConsumeSlowly", "which_broker_when_consume_slowly", type=int)
+@click.option("-a", "--notifyConsumerIdsChanged", "notify_consumer_ids_changed_enable", type=bool)
+@click.option("--attributes", help="Changes of attributes, as +a=b,-c. RocketMQ 5.3 has none.")
+async def update_sub_group(
+    common: CommonOptions,
+    broker_addr: str | None,
+    cluster: str | None,
+    group: str,
+    policy: str | None,
+    attributes: str | None,
+    **settings: Any,
+) -> None:
+    """Send the group's settings to the leaders (200)."""
+    given = {name: value for name, value in settings.items() if value is not None}
+    config = SubscriptionGroupConfig(group_name=group.strip(), **given)
+    for change in filter(None, (attributes or "").strip().split(",")):
+        name, _, value = change.partition("=")
+        config.attributes[name] = value
+    if policy is not None:
+        try:
+            config.group_retry_policy = GroupRetryPolicy.decode(policy.encode())
+        except PeerError as e:
+            example = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,5000]}}'
+            raise AdminError(
+                f"-p is not a retry policy: {e.remark}", f"Write e.g. {example}"
+            ) from e
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        for addr in leaders:
+            code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+            await session.call_broker(addr, code, body=config.encode())
+            if not common.as_json:
+                output.print_line(f"create subscription group to {addr} success.")
+    if common.as_json:
+        output.show_json({"group": config.group_name, "brokers": leaders})
+    else:
+        output.print_line(f"SubscriptionGroupConfig [{output.one_line(config)}]")
+
+
+@subcommand(
+    "deleteSubGroup",
+    help_text="Delete a consumer group; with -c also its retry and dead-letter topics.",
+    examples="""
+        mqadmin deleteSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock -r true
+    """,
+    modifies=True,
+    question="Delete the consumer group {group}?",
+)
+@BROKER
+@CLUSTER
+@_GROUP
+@click.option("-r", "--removeOffset", "remove", type=bool, default=False, help="true: its offsets.")
+async def delete_sub_group(
+    common: CommonOptions, broker_addr: str | None, cluster: str | None, group: str, remove: bool
+) -> None:
+    """Delete the group at the leaders (207), then its topics (215, 216)."""
+    group = group.strip()
+    header = DeleteSubscriptionGroupRequest(
+        group_name=group, clean_offset=remove, remove_offset=remove
+    )
+    where = f" in cluster [{cluster}]" if cluster else ""
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        for addr in leaders:
+            await session.call_broker(addr, RequestCode.DELETE_SUBSCRIPTIONGROUP, header)
+            if not common.as_json:
+                output.print_line(
+                    f"delete subscription group [{group}] from broker [{addr}]{where} success."
+                )
+        known = await session.topics() if cluster else []
+        for topic in {f"%RETRY%{group}", f"%DLQ%{group}"}.intersection(known):
+            if topic.startswith("%RETRY%") and (other := await _popper(session, group, known)):
+                if not common.as_json:
+                    output.print_line(f"topic [{topic}] stays: it has the retries of {other}.")
+                continue
+            await session.delete_topic(topic, cluster or "", await session.leaders(cluster or ""))
+            if not common.as_json:
+                output.print_line(f"delete topic [{topic}] from cluster [{cluster}] success.")
+    if common.as_json:
+        output.show_json({"group": group, "brokers": leaders})
+
+
+async def _popper(session: Session, group: str, known: Container[str]) -> str | None:
+    """Find another user of a group's retry topic: group `a` that pops `b` uses that of `a_b`."""
+    for at, char in enumerate(group):
+        other, topic = group[:at], group[at + 1 :]
+        if char == "_" and topic in known:
+            code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
+            answers = await session.ask_leaders(code, TopicRequest(topic=topic))
+            if any(other in GroupList.decode(a.body).group_list for a in answers.values()):
+                return f"group [{other}] in topic [{topic}]"
+    return None
+
+
+@subcommand(
+    "getConsumerConfig",
+    help_text="Show the settings of a consumer group on every broker group.",
+    examples="mqadmin getConsumerConfig -n 127.0.0.1:9876 -g stock",
+)
+@_GROUP
+async def get_consumer_config(common: CommonOptions, group: str) -> None:
+    """Ask every leader for its groups (201)."""
+    async with common.session() as session:
+        info = await session.cluster_info()
+        answers = await session.ask_leaders(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+    sections = {}
+    for name, answer in answers.items():
+        groups = SubscriptionGroupTable.decode(answer.body).subscription_group_table
+        if known := groups.get(group.strip()):
+            cluster = info.broker_addr_table[name].cluster
+            sections[f"{cluster}:{name}"] = msgspec.json.decode(known.encode())
+    if not sections:
+        raise AdminError(
+            f"no broker has the consumer group {group}",
+            "Create it: mqadmin updateSubGroup -c <cluster> -g <group>",
+        )
+    output.show_sections(sections, as_json=common.as_json, rule="=" * 29, width=40)
+
+
+@subcommand(
+    "setConsumeMode",
+    help_text="Let the consumers of a group pull a topic, or pop from it, so that several share a"
+    " queue. For Java clients of 5.x with setClientRebalance(false).",
+    examples="""
+        mqadmin setConsumeMode -n 127.0.0.1:9876 -c RaftCluster -t Payments -g stock -m POP
+    """,
+    modifies=True,
+)
+@BROKER
+@CLUSTER
+@click.option("-t", "--topicName", "topic", required=True, help="Topic name.")
+@_GROUP
+@click.option(
+    "-m", "--mode", type=click.Choice([PULL_MODE, POP_MODE], case_sensitive=False), required=True
+)
+@click.option(
+    "-q",
+    "--popShareQueueNum",
+    "shared",
+    type=int,
+    default=0,
+    help="Each consumer also pops from the queues of so many others; 0: from all.",
+)
+async def set_consume_mode(
+    common: CommonOptions,
+    broker_addr: str | None,
+    cluster: str | None,
+    topic: str,
+    group: str,
+    mode: str,
+    shared: int,
+) -> None:
+    """Send the mode to the leaders (401)."""
+    topic, group = topic.strip(), group.strip()
+    body = RequestMode(
+        topic=topic, consumer_group=group, mode=mode, pop_share_queue_num=shared
+    ).encode()
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        if mode == POP_MODE:
+            await _refuse_orderly_listeners(session, group)
+        for addr in leaders:
+            await session.call_broker(addr, RequestCode.SET_MESSAGE_REQUEST_MODE, body=body)
+            if not common.as_json:
+                output.print_line(f"set consume mode to {addr} success.")
+    if common.as_json:
+        output.show_json({"topic": topic, "group": group, "mode": mode, "brokers": leaders})
+    else:
+        output.print_line(
+            f"topic[{topic}] group[{group}] consume mode[{mode}] popShareQueueNum[{shared}]"
+        )
+
+
+async def _refuse_orderly_listeners(session: Session, group: str) -> None:
+    """Refuse pops to consumers that would drop the messages: Java's, as of 5.3.3, do so."""
+    try:
+        clients = (await consumers_of(session, group)).connection_set
+    except AdminError:
+        return  # none is connected
+    for client in clients:
+        if client.language != "JAVA":
+            continue
+        try:
+            info = await running_info(session, group, client.client_id)
+        except LedgerMQError:
+            continue
+        if info.properties.get("PROP_CONSUMEORDERLY") == "true":
+            raise AdminError(
+                f"{client.client_id} has a MessageListenerOrderly, which Java's client never calls"
+                " for popped messages",
+                "Leave the group in mode PULL, or give it a MessageListenerConcurrently",
+            )

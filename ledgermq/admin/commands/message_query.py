@@ -1,0 +1,394 @@
+"""`mqadmin queryMsgById`, `queryMsgByKey`, `queryMsgTraceById` and others: find messages.
+
+Columns and texts: the subcommands of the same names of RocketMQ 4.9.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import click
+import msgspec
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import (
+    BROKER_NAME,
+    MESSAGE_ID,
+    ROUTE_CLUSTER,
+    TOPIC,
+    local_time,
+    timestamp,
+)
+from ledgermq.admin.output import Cell, Columns
+from ledgermq.client.admin.session import Session, readable_address
+from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
+from ledgermq.client.admin.session_sends import SendSpec, send
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.addresses import join_address
+from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, GroupList
+from ledgermq.remoting.bodies.stats import ConsumeStats
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
+from ledgermq.remoting.headers.query import (
+    ConsumeStatsRequest,
+    QueryMessageRequest,
+    ViewMessageRequest,
+)
+from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_msg_id
+
+from .connections import consumers_of
+from .message_read import body_text, messages_table
+from .message_send import TRACE_TOPIC
+
+_LONG_MAX = (1 << 63) - 1
+_TRACE_KINDS = {"Pub": "#ProducerGroup", "SubAfter": "#ConsumerGroup"}
+_FOUND = Columns(
+    "%-50s %4s %40s", {"#Message ID": "msgId", "#QID": "queueId", "#Offset": "queueOffset"}
+)
+_BEGIN = click.option("-b", "--beginTimestamp", "begin", help="Stored from here, as ms.")
+_END = click.option("-e", "--endTimestamp", "end", help="Stored before, as ms.")
+_CONSUMER = click.option(
+    "-g", "--consumerGroup", "group", help="With -d: let a consumer process it."
+)
+_BODY_FORMAT = click.option(
+    "-f", "--bodyFormat", "charset", default="UTF-8", help="Charset of the body, such as GBK."
+)
+_CLIENT = click.option("-d", "--clientId", "client_id", help="The consumer for -g.")
+
+
+async def _query(
+    session: Session,
+    topic: str,
+    key: str,
+    *,
+    unique: bool = False,
+    count: int = 64,
+    begin: str | None = None,
+    end: str | None = None,
+) -> list[MessageExt]:
+    """Return the messages with a key from all brokers of a topic (12), oldest first."""
+    header = QueryMessageRequest(
+        topic=topic,
+        key=key,
+        max_num=count,
+        begin_timestamp=timestamp(begin) or 0,
+        end_timestamp=timestamp(end) or _LONG_MAX,
+        unique_key_query=unique,
+    )
+    found: list[MessageExt] = []
+    for broker in (await session.route(topic)).broker_datas:
+        if addr := readable_address(broker):
+            accept = {ResponseCode.QUERY_NOT_FOUND}
+            answer = await session.call_broker(
+                addr, RequestCode.QUERY_MESSAGE, header, accept=accept
+            )
+            found += decode_records(answer.body)
+    return sorted(found, key=lambda message: message.store_timestamp_ms)
+
+
+# --- one message ----------------------------------------------------------------------------------
+
+
+@subcommand(
+    "queryMsgById",
+    help_text="Show the message with an offset message id, the id that contains its broker.",
+    examples="""
+        mqadmin queryMsgById -n 127.0.0.1:9876 -i 7F000001000078BF0000000000000120
+        mqadmin queryMsgById -n 127.0.0.1:9876 -i ID -g stock -d CLIENT   let a consumer process it
+        mqadmin queryMsgById -n 127.0.0.1:9876 -i ID -s true              send it again
+    """,
+    modifies=True,
+)
+@click.option("-i", "--msgId", "msg_ids", required=True, help="Message ids, joined by ','.")
+@click.option(
+    "-t", "--topic", expose_value=False, help="Of no effect: the id says where the message is."
+)
+@click.option("-u", "--unitName", expose_value=False, help="Of no effect.")
+@ROUTE_CLUSTER
+@_BODY_FORMAT
+@_CONSUMER
+@_CLIENT
+@click.option("-s", "--sendMessage", "resend", type=bool, default=False, help="true: send again.")
+async def query_msg_by_id(
+    common: CommonOptions,
+    msg_ids: str,
+    group: str | None,
+    client_id: str | None,
+    resend: bool,
+    charset: str,
+) -> None:
+    """Read the record from the broker in the id (33)."""
+    found = []
+    async with common.session() as session:
+        for msg_id in filter(None, map(str.strip, msg_ids.split(","))):
+            if group and client_id:
+                await _consume_directly(session, common, group, client_id, msg_id)
+                continue
+            message = await _view(session, msg_id)
+            if resend:
+                body, properties = message.body, message.properties
+                kept = {k: v for k, v in properties.items() if k in {"KEYS", "TAGS", "WAIT"}}
+                sent = await send(session, SendSpec(message.topic, body, kept, None, None))
+                output.print_line(f"{sent.status} originalMsgId={msg_id} msgId={sent.msg_id}")
+                continue
+            found.append(message)
+        if found:
+            await _show_messages(session, common, found, charset)
+
+
+async def _view(session: Session, msg_id: str) -> MessageExt:
+    try:
+        known = parse_offset_msg_id(msg_id)
+    except PeerError as e:
+        raise AdminError(
+            str(e.remark), "Use the id that sendMessage --json calls offsetMsgId"
+        ) from e
+    address = join_address(known.ip, known.port)
+    header = ViewMessageRequest(offset=known.offset)
+    answer = await session.call_broker(address, RequestCode.VIEW_MESSAGE_BY_ID, header)
+    return decode_records(answer.body)[0]
+
+
+async def _consume_directly(
+    session: Session, common: CommonOptions, group: str, client_id: str, msg_id: str
+) -> None:
+    """Let one consumer process the message (309), and show its answer."""
+    known = parse_offset_msg_id(msg_id)
+    header = ConsumeMessageDirectlyRequest(
+        consumer_group=group.strip(), client_id=client_id.strip(), msg_id=msg_id
+    )
+    code, address = RequestCode.CONSUME_MESSAGE_DIRECTLY, join_address(known.ip, known.port)
+    answer = await session.call_broker(address, code, header)
+    result = ConsumeMessageDirectlyResult.decode(answer.body)
+    if common.as_json:
+        output.show_json(msgspec.json.decode(result.encode()))
+    else:
+        output.print_line(f"ConsumeMessageDirectlyResult [{output.one_line(result)}]")
+
+
+@subcommand(
+    "queryMsgByUniqueKey",
+    help_text="Show the message with the id that its producer got.",
+    examples="""
+        mqadmin queryMsgByUniqueKey -n 127.0.0.1:9876 -t Orders -i 7F0000010C5A1B8C0E6F4A2B3C4D0000
+    """,
+)
+@MESSAGE_ID
+@TOPIC
+@ROUTE_CLUSTER
+@_CONSUMER
+@_CLIENT
+@click.option("-a", "--showAll", "show_all", is_flag=True, help="All with this id, up to 32.")
+async def query_msg_by_unique_key(
+    common: CommonOptions,
+    msg_id: str,
+    topic: str,
+    group: str | None,
+    client_id: str | None,
+    show_all: bool,
+) -> None:
+    """Ask the brokers of the topic for the id (12)."""
+    async with common.session() as session:
+        found = await _query(session, topic.strip(), msg_id.strip(), unique=True, count=32)
+        if not found:
+            raise _not_found(topic, msg_id)
+        if group and client_id:
+            at = found[0].offset_msg_id
+            await _consume_directly(session, common, group, client_id, at)
+            return
+        await _show_messages(session, common, found if show_all else found[:1])
+
+
+@subcommand(
+    "queryMsgByOffset",
+    help_text="Show the message at an offset of a queue.",
+    examples="mqadmin queryMsgByOffset -n 127.0.0.1:9876 -t Orders -b RaftNode00 -i 0 -o 100",
+)
+@TOPIC
+@BROKER_NAME
+@click.option("-i", "--queueId", "queue_id", type=click.IntRange(0), required=True)
+@click.option("-o", "--offset", type=click.IntRange(0), required=True, help="Queue offset.")
+@_BODY_FORMAT
+async def query_msg_by_offset(
+    common: CommonOptions, topic: str, broker_name: str, queue_id: int, offset: int, charset: str
+) -> None:
+    """Pull one message (11)."""
+    topic = topic.strip()
+    async with common.session() as session:
+        route = await session.route(topic)
+        [queue] = readable_queues(route, topic, broker_name.strip(), queue_id)
+        read_range = ReadRange("TOOLS_CONSUMER", offset, None, None)
+        found = [message async for message in read_messages(session, queue, read_range, 1)]
+        if not found or found[0].queue_offset != offset:
+            raise _not_found(topic, f"offset {offset} of {broker_name} queue {queue_id}")
+        await _show_messages(session, common, found, charset)
+
+
+def _not_found(topic: str, what: str) -> AdminError:
+    return AdminError(
+        f"no message {what} in the topic {topic}",
+        f"It may be deleted by now; see the offsets: mqadmin topicStatus -t {topic}",
+    )
+
+
+async def _show_messages(
+    session: Session, common: CommonOptions, messages: Sequence[MessageExt], charset: str = "UTF-8"
+) -> None:
+    if common.as_json:
+        output.show(messages_table(messages), as_json=True)
+        return
+    for m in messages:
+        properties = ", ".join(f"{name}={value}" for name, value in m.properties.items())
+        for title, value in {
+            "OffsetID": m.offset_msg_id,
+            "Topic": m.topic,
+            "Tags": f"[{m.tag}]",
+            "Keys": f"[{' '.join(m.keys)}]",
+            "Queue ID": m.queue_id,
+            "Queue Offset": m.queue_offset,
+            "CommitLog Offset": m.physical_offset,
+            "Reconsume Times": m.reconsume_times,
+            "Born Timestamp": local_time(m.born_timestamp_ms, with_ms=True),
+            "Store Timestamp": local_time(m.store_timestamp_ms, with_ms=True),
+            "Born Host": m.born_host,
+            "Store Host": m.store_host,
+            "System Flag": m.sys_flag,
+            "Properties": f"{{{properties}}}",
+            "Message Body": body_text(m, charset),
+        }.items():
+            output.print_line(f"{title + ':':<20} {value}")
+        output.print_line("")
+        tracks = await _tracks(session, m)
+        for group, state in tracks:
+            output.print_line(f"MessageTrack [consumerGroup={group}, trackType={state}]")
+        if not tracks:
+            output.print_line("WARN: No Consumer")
+
+
+async def _tracks(session: Session, message: MessageExt) -> list[tuple[str, str]]:
+    """Return what each consumer group of the topic has done with the message (300, 203, 208)."""
+    header = TopicRequest(topic=message.topic)
+    code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
+    groups: set[str] = set()
+    for answer in (await session.ask_leaders(code, header)).values():
+        groups.update(GroupList.decode(answer.body).group_list)
+    names = sorted(groups)
+    states = await asyncio.gather(*(_track(session, message, group) for group in names))
+    return list(zip(names, states, strict=True))
+
+
+async def _track(session: Session, message: MessageExt, group: str) -> str:
+    try:
+        known = await consumers_of(session, group)
+    except AdminError:
+        return "NOT_ONLINE"
+    if known.consume_type == "CONSUME_ACTIVELY":
+        return "PULL"
+    info = await session.cluster_info()
+    # The message's own broker group: the one of the broker that has stored it.
+    names = {
+        name
+        for name, broker in info.broker_addr_table.items()
+        if message.store_host in broker.broker_addrs.values()
+    }
+    header = ConsumeStatsRequest(consumer_group=group, topic=message.topic)
+    answers = await session.ask_leaders(RequestCode.GET_CONSUME_STATS, header)
+    for answer in answers.values():
+        for queue, offsets in ConsumeStats.decode(answer.body).offset_table.items():
+            if queue.queue_id == message.queue_id and queue.broker_name in names:
+                if offsets.consumer_offset <= message.queue_offset:
+                    return "NOT_CONSUME_YET"
+                subscription = known.subscription_table.get(message.topic)
+                tags = subscription.tags_set if subscription else ()
+                is_wanted = not tags or "*" in tags or message.tag in tags
+                return "CONSUMED" if is_wanted else "CONSUMED_BUT_FILTERED"
+    return "NOT_CONSUME_YET"
+
+
+# --- lists ----------------------------------------------------------------------------------------
+
+
+@subcommand(
+    "queryMsgByKey",
+    help_text="List the messages with a key.",
+    examples="mqadmin queryMsgByKey -n 127.0.0.1:9876 -t Orders -k order-1",
+)
+@TOPIC
+@ROUTE_CLUSTER
+@click.option("-k", "--msgKey", "key", required=True, help="One of the message's keys.")
+@_BEGIN
+@_END
+@click.option("-m", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
+async def query_msg_by_key(
+    common: CommonOptions, topic: str, key: str, count: int, **times: Any
+) -> None:
+    """Ask the brokers of the topic (12)."""
+    async with common.session() as session:
+        found = await _query(session, topic.strip(), key.strip(), count=count, **times)
+    rows = [(m.msg_id, m.queue_id, m.queue_offset) for m in found]
+    output.show(_FOUND.table(rows), as_json=common.as_json)
+
+
+@subcommand(
+    "queryMsgTraceById",
+    help_text="Show who sent and who consumed a message; clients must have tracing enabled.",
+    examples="""
+        mqadmin queryMsgTraceById -n 127.0.0.1:9876 -i 7F0000010C5A1B8C0E6F4A2B3C4D0000
+    """,
+)
+@MESSAGE_ID
+@click.option("-t", "--traceTopic", "topic", default=TRACE_TOPIC, show_default=True)
+@_BEGIN
+@_END
+@click.option("-c", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
+async def query_msg_trace_by_id(
+    common: CommonOptions, msg_id: str, topic: str, count: int, **times: Any
+) -> None:
+    """Find the clients' reports with the message's id in the trace topic (12)."""
+    msg_id = msg_id.strip()
+    async with common.session() as session:
+        found = await _query(session, topic.strip(), msg_id, count=count, **times)
+    rows = [row for message in found for row in _trace_rows(message, msg_id)]
+    for kind, title in _TRACE_KINDS.items():
+        columns = Columns(
+            "%-10s %-20s %-20s %-20s %-10s %-10s",
+            {
+                "#Type": "type",
+                title: "group",
+                "#ClientHost": "clientHost",
+                "#SendTime" if kind == "Pub" else "#ConsumerTime": "timestamp",
+                "#CostTimes": "costMs",
+                "#Status": "status",
+            },
+        )
+        mine = [row for row in rows if row[0] == kind.removesuffix("After")]
+        if mine and not common.as_json:
+            output.show(columns.table(mine), as_json=False)
+            output.print_line("")
+    if common.as_json:
+        output.show(columns.table(rows), as_json=True)
+
+
+def _trace_rows(message: MessageExt, msg_id: str) -> Iterable[tuple[object, ...]]:
+    """Read a client's report: records and their fields end with control characters."""
+    host = message.born_host.rpartition(":")[0]
+    for record in message.body.decode(errors="replace").split("\x02"):
+        fields = record.split("\x01")
+        if fields[0] == "Pub" and len(fields) > 12 and fields[5] == msg_id:
+            group, at, cost, ok = fields[3], fields[1], fields[10], fields[12 + (len(fields) > 13)]
+        elif fields[0] == "SubAfter" and len(fields) > 8 and fields[2] == msg_id:
+            group, at, cost, ok = fields[8], fields[7], fields[3], fields[4]
+        else:
+            continue
+        at_ms = int(at) if at.isdigit() else 0
+        yield (
+            fields[0].removesuffix("After"),
+            group,
+            host,
+            Cell(local_time(at_ms), at_ms),
+            Cell(f"{cost}ms", int(cost) if cost.isdigit() else None),
+            "success" if ok == "true" else "failed",
+        )

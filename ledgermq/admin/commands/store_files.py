@@ -1,0 +1,161 @@
+"""`mqadmin backupStore`, `restoreStore`, `importStore`, `exportStore`: the files of a broker.
+
+Upstream has no such commands.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import JSON_OPTION, Command, reported_errors
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.load import load_config
+from ledgermq.broker.operation import backup
+from ledgermq.broker.operation.export_store import write_java_store
+from ledgermq.broker.operation.import_store import import_java_store
+
+_CONFIG_FILE = click.option(
+    "-c",
+    "--configFile",
+    "config_file",
+    type=click.Path(path_type=Path),
+    help="The broker's file, as for mqbroker -c.",
+)
+_Work = Callable[[BrokerConfig, Path, backup.Report], None]
+
+
+def _command(name: str, work: _Work, done: str, *, help_text: str, examples: str) -> click.Command:
+    """Return a command that does `work` with the broker's configuration and a folder."""
+
+    def run(config_file: Path | None, folder: Path, as_json: bool) -> None:
+        with reported_errors():
+            config, _ = load_config(config_file, {}, os.environ)
+            work(config, folder, lambda line: click.echo(line, err=True))
+            store = str(config.store_path_root_dir)
+            if as_json:
+                output.show_json({"store": store, "backup": str(folder)})
+            else:
+                output.print_line(done.format(store=store, backup=folder))
+
+    options: list[Callable[[Any], Any]] = [
+        _CONFIG_FILE,
+        click.option(
+            "-d",
+            "--directory",
+            "folder",
+            required=True,
+            type=click.Path(path_type=Path),
+            help="Folder of the backup.",
+        ),
+        JSON_OPTION,
+    ]
+    for option in reversed(options):
+        run = option(run)
+    return click.command(name, cls=Command, help=help_text, examples=examples)(run)
+
+
+backup_store = _command(
+    "backupStore",
+    backup.back_up,
+    "{store} is in {backup}, and every message there is whole.",
+    help_text="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
+    " on the broker's machine, as its user. The backup has all that the broker had when it began.",
+    examples="""
+        mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
+    """,
+)
+restore_store = _command(
+    "restoreStore",
+    backup.restore,
+    "{store} has what {backup} has. Start the broker.",
+    help_text="Fill the empty store of a stopped broker from a backup. To take a group back,"
+    " restore all its nodes from one backup before you start the first.",
+    examples="""
+        mqadmin restoreStore -c conf/dledger/broker-n0.conf -d /backup/monday
+    """,
+)
+
+
+@click.command(
+    "importStore",
+    cls=Command,
+    help="Fill the empty store of a group's node from the store of a Java DLedger group. Stop all"
+    " nodes of that before. Java's files stay as they are. Import the same folders at all nodes"
+    " before you start the first.",
+    examples="""
+        mqadmin importStore -c conf/dledger/broker-n0.conf -d /java/node0/store
+        mqadmin importStore -c broker.conf -d /java/0 -d /java/1 -d /java/2   the most advanced one
+    """,
+)
+@_CONFIG_FILE
+@click.option(
+    "-d",
+    "--directory",
+    "folders",
+    required=True,
+    multiple=True,
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    help="storePathRootDir of a Java node; may be repeated.",
+)
+@JSON_OPTION
+def import_store(config_file: Path | None, folders: Sequence[Path], as_json: bool) -> None:
+    """Copy the log, and make a snapshot of Java's tables."""
+    with reported_errors():
+        config, _ = load_config(config_file, {}, os.environ)
+        asyncio.run(import_java_store(config, folders, lambda line: click.echo(line, err=True)))
+        if as_json:
+            output.show_json({"store": str(config.dledger_dir)})
+        else:
+            output.print_line(
+                f"{config.dledger_dir} has every message of the Java group. Import the same at the"
+                " other nodes, then start all."
+            )
+
+
+@click.command(
+    "exportStore",
+    cls=Command,
+    help="Write the store of a group's stopped node as one that a Java DLedger group opens. Stop"
+    " all nodes before, the leader last. The store stays as it is. Copy the new one to all nodes of"
+    " the Java group before you start the first.",
+    examples="""
+        mqadmin exportStore -c conf/dledger/broker-n0.conf -d /data/java
+        mqadmin exportStore -c n0.conf -c n1.conf -c n2.conf -d /data/java   the most advanced one
+    """,
+)
+@click.option(
+    "-c",
+    "--configFile",
+    "config_files",
+    required=True,
+    multiple=True,
+    type=click.Path(path_type=Path),
+    help="The broker's file, as for mqbroker -c; may be repeated.",
+)
+@click.option(
+    "-d",
+    "--directory",
+    "folder",
+    required=True,
+    type=click.Path(path_type=Path),
+    help="New folder, the storePathRootDir of the Java nodes.",
+)
+@JSON_OPTION
+def export_store(config_files: Sequence[Path], folder: Path, as_json: bool) -> None:
+    """Copy the log, and write the metadata to Java's tables."""
+    with reported_errors():
+        configs = [load_config(file, {}, os.environ)[0] for file in config_files]
+        node = write_java_store(configs, folder, lambda line: click.echo(line, err=True))
+        if as_json:
+            output.show_json({"store": str(folder)})
+        else:
+            output.print_line(
+                f"{folder} has every message. Copy it to all nodes of the Java group, and give"
+                f" {node.name} there the dLegerSelfId of the node in place of"
+                f" {node.name.removeprefix('dledger-')}. Then start them."
+            )

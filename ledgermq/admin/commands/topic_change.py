@@ -1,0 +1,268 @@
+"""`mqadmin updateTopic`, `deleteTopic`: create, change and delete topics.
+
+Flags and texts: the subcommands of the same names of RocketMQ 4.9.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.errors import AdminError, BrokerRefused
+from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.namesrv import (
+    GetKVConfigResponse,
+    KVConfigRequest,
+    PutKVConfigRequest,
+)
+from ledgermq.remoting.headers.topic import (
+    CreateTopicRequest,
+)
+
+ORDER_NAMESPACE = "ORDER_TOPIC_CONFIG"
+_UNIT, _UNIT_SUB = 1, 2
+
+
+# --- updateTopic ----------------------------------------------------------------------------------
+
+
+@subcommand(
+    "updateTopic",
+    help_text="Create a topic, or change it, on one broker group (-b) or a whole cluster (-c)."
+    " Adding queues or broker groups changes which queue a key maps to: to keep each key's order,"
+    " first stop the producers and let the consumers catch up.",
+    examples="""
+        mqadmin updateTopic -n 127.0.0.1:9876 -c RaftCluster -t TopicTest
+        mqadmin updateTopic -n 127.0.0.1:9876 -c RaftCluster -t Orders -r 16 -w 16 -p 6
+        mqadmin updateTopic -n 127.0.0.1:9876 -b RaftNode00 -t TopicTest -r 8 -w 8
+        mqadmin updateTopic -n 127.0.0.1:9876 -c RaftCluster -t Steps -a +message.type=FIFO
+    """,
+    modifies=True,
+)
+@click.option(
+    "-b", "--brokerAddr", "broker_addr", help="A broker group's name, or host:port of its leader."
+)
+@click.option("-c", "--clusterName", "cluster", help="Every group of this cluster.")
+@click.option("-t", "--topic", required=True, help="Topic name.")
+@click.option(
+    "-r", "--readQueueNums", "reads", type=click.IntRange(1), default=8, show_default=True
+)
+@click.option(
+    "-w", "--writeQueueNums", "writes", type=click.IntRange(1), default=8, show_default=True
+)
+@click.option(
+    "-p",
+    "--perm",
+    type=click.Choice(["2", "4", "6"]),
+    default="6",
+    show_default=True,
+    help="2 write, 4 read, 6 both.",
+)
+@click.option("-o", "--order", type=bool, default=False, help="An ordered topic: true or false.")
+@click.option("-u", "--unit", type=bool, default=False, help="A unit topic: true or false.")
+@click.option("-s", "--hasUnitSub", "unit_sub", type=bool, default=False, help="true or false.")
+@click.option("-a", "--attributes", help="Changes of attributes, as in RocketMQ 5: +a=b,+c=d,-e")
+async def update_topic(
+    common: CommonOptions, broker_addr: str | None, cluster: str | None, **values: Any
+) -> None:
+    """Send the topic to the leaders (17); for an ordered topic, update the name servers (100)."""
+    header = _create_request(**values)
+    async with common.session() as session:
+        leaders = await _target_leaders(session, broker_addr, cluster, by_name=header.order)
+        for addr in leaders.values():
+            await session.call_broker(addr, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            if not common.as_json:
+                output.print_line(f"create topic to {addr} success.")
+        if header.order:
+            order_conf = await _store_order_conf(
+                session, header, list(leaders), merge=cluster is None
+            )
+            if not common.as_json:
+                kind = "broker" if cluster is None else "cluster"
+                output.print_line(f"set {kind} orderConf. isOrder=true, orderConf=[{order_conf}]")
+    if common.as_json:
+        output.show_json({"topic": header.topic, "brokers": list(leaders.values())})
+    else:
+        output.print_line(describe(header))
+
+
+def _create_request(
+    *,
+    topic: str,
+    reads: int,
+    writes: int,
+    perm: str,
+    order: bool,
+    unit: bool,
+    unit_sub: bool,
+    attributes: str | None,
+) -> CreateTopicRequest:
+    return CreateTopicRequest(
+        topic=topic.strip(),
+        default_topic="TBW102",
+        read_queue_nums=reads,
+        write_queue_nums=writes,
+        perm=int(perm),
+        topic_filter_type="SINGLE_TAG",
+        topic_sys_flag=(_UNIT if unit else 0) | (_UNIT_SUB if unit_sub else 0),
+        order=order,
+        attributes=attributes.strip() if attributes else None,
+    )
+
+
+async def _target_leaders(
+    session: Session, broker_addr: str | None, cluster: str | None, *, by_name: bool
+) -> dict[str, str]:
+    """Return broker name -> leader's address, for the given broker or the whole cluster.
+
+    A broker address that the name server does not have, such as localhost, is also used as the
+    broker's name, unless `by_name` requires the real one.
+    """
+    if (broker_addr is None) == (cluster is None):
+        raise AdminError(
+            "updateTopic needs either a broker or a cluster",
+            f"Add -c <cluster> or -b host:port; see: mqadmin clusterList -n {session.name_server}",
+        )
+    if broker_addr is not None:
+        addr = broker_addr.strip()
+        info = await session.cluster_info()
+        if addr in info.broker_addr_table or ":" not in addr:
+            return {addr: _leader_of(info, addr)}
+        names = [n for n, g in info.broker_addr_table.items() if addr in g.broker_addrs.values()]
+        if by_name and not names:
+            raise AdminError(
+                f"an ordered topic needs the broker's name, but the name server has no broker"
+                f" {addr}; nothing was changed",
+                f"Use the address shown by: mqadmin clusterList -n {session.name_server}",
+            )
+        return {names[0] if names else addr: addr}
+    assert cluster is not None
+    return await session.leaders(cluster)
+
+
+def _leader_of(info: ClusterInfo, name: str) -> str:
+    """Return the address of the leader, or the master, with this broker name."""
+    group = info.broker_addr_table.get(name)
+    if group is None:
+        known = ", ".join(sorted(info.broker_addr_table)) or "none is registered"
+        raise AdminError(
+            f"the name server has no broker group {name}",
+            f"Give host:port, or one of its broker groups: {known}",
+        )
+    if LEADER_ID not in group.broker_addrs:
+        raise AdminError(
+            f"the broker group {name} has no leader", "Find the cause with: mqadmin doctor"
+        )
+    return group.broker_addrs[LEADER_ID]
+
+
+async def _store_order_conf(
+    session: Session, header: CreateTopicRequest, names: Sequence[str], *, merge: bool
+) -> str:
+    """Store an ordered topic's queues as in "a:8;b:8"; return the stored text."""
+    queues = dict.fromkeys(names, str(header.write_queue_nums))
+    if merge:
+        queues = {**await _stored_order_conf(session, header.topic), **queues}
+    order = ";".join(f"{name}:{count}" for name, count in sorted(queues.items()))
+    await session.update_name_servers(
+        RequestCode.PUT_KV_CONFIG,
+        PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=header.topic, value=order),
+    )
+    return order
+
+
+async def _stored_order_conf(session: Session, topic: str) -> dict[str, str]:
+    header = KVConfigRequest(namespace=ORDER_NAMESPACE, key=topic)
+    try:
+        answer = await session.ask_name_server(RequestCode.GET_KV_CONFIG, header)
+    except BrokerRefused as e:
+        if e.code == ResponseCode.QUERY_NOT_FOUND:
+            return {}
+        raise
+    value = GetKVConfigResponse.from_ext(answer.ext).value or ""
+    pairs = (part.rpartition(":") for part in value.split(";") if ":" in part)
+    return {name: count for name, _, count in pairs}
+
+
+def describe(header: CreateTopicRequest) -> str:
+    """Return the topic's settings in upstream's form."""
+    perm = ("R" if header.perm & 4 else "-") + ("W" if header.perm & 2 else "-") + "-"
+    attributes = f", attributes={{{header.attributes}}}" if header.attributes else ""
+    return (
+        f"TopicConfig [topicName={header.topic}, readQueueNums={header.read_queue_nums},"
+        f" writeQueueNums={header.write_queue_nums}, perm={perm},"
+        f" topicFilterType={header.topic_filter_type}, topicSysFlag={header.topic_sys_flag},"
+        f" order={str(header.order).lower()}{attributes}]"
+    )
+
+
+# --- deleteTopic ----------------------------------------------------------------------------------
+
+
+@subcommand(
+    "deleteTopic",
+    help_text="Delete topics with their messages from a cluster and from the name servers.",
+    examples="""
+        mqadmin deleteTopic -n 127.0.0.1:9876 -c RaftCluster -t TopicTest
+        mqadmin deleteTopic -n 127.0.0.1:9876 -c RaftCluster -t Typo1,Typo2
+        mqadmin topicList | grep ^Typo | sed s/^/-t/ | xargs mqadmin deleteTopic -c RaftCluster
+    """,
+    modifies=True,
+    question="Delete the topics {texts} of the cluster {cluster} with their messages?",
+)
+@click.option("-c", "--clusterName", "cluster", required=True, help="Every group of this cluster.")
+@click.option(
+    "-t",
+    "--topic",
+    "texts",
+    required=True,
+    multiple=True,
+    help="Topic name; several joined by ',', or each with its own -t.",
+)
+async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]) -> None:
+    """Delete topics at the leaders (215), then at every name server (216)."""
+    cluster = cluster.strip()
+    names = (name.strip() for text in texts for name in text.split(","))
+    topics = list(dict.fromkeys(filter(None, names)))
+    if not topics:
+        raise AdminError("-t has no topic name", "List the topics: mqadmin topicList")
+    async with common.session() as session:
+        leaders = await session.leaders(cluster)
+        with suppress(BrokerRefused):  # a name server may hide its topics
+            for topic in sorted(set(topics).difference(await session.topics())):
+                output.warn(f"the name server {session.name_server} has no topic {topic}")
+        outcomes = await asyncio.gather(
+            *(_delete(session, common, leaders, cluster, topic) for topic in topics)
+        )
+    if common.as_json:
+        pairs = zip(topics, outcomes, strict=True)
+        output.show_json(
+            [{"topic": t, "brokers": list(leaders.values())} for t, error in pairs if error is None]
+        )
+    errors = [error for error in outcomes if error is not None]
+    for error in errors[:-1]:
+        output.warn(error.problem)
+    if errors:
+        raise errors[-1]
+
+
+async def _delete(
+    session: Session, common: CommonOptions, leaders: Mapping[str, str], cluster: str, topic: str
+) -> AdminError | None:
+    """Delete one topic; return the error if it could not be deleted everywhere."""
+
+    def show(where: str) -> None:
+        if not common.as_json:
+            output.print_line(f"delete topic [{topic}] from {where} success.")
+
+    try:
+        await session.delete_topic(topic, cluster, leaders, show)
+    except AdminError as e:
+        return e
+    return None

@@ -1,0 +1,166 @@
+"""`mqadmin topicClusterList`, `allocateMQ`, `statsAll`: how topics are spread and used.
+
+Columns and texts: the subcommands of the same names of RocketMQ 4.9.
+"""
+
+import asyncio
+from collections.abc import Iterator
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import TOPIC
+from ledgermq.admin.output import Columns
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.remoting.bodies.consumer import GroupList
+from ledgermq.remoting.bodies.stats import BrokerStatsData, ConsumeStats
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.headers.broker import ViewBrokerStatsRequest
+from ledgermq.remoting.headers.query import ConsumeStatsRequest
+from ledgermq.remoting.headers.topic import TopicRequest
+
+_PERM_READ = 4
+_STATS = Columns(
+    "%-64s  %-64s %12s %11s %11s %14s %14s",
+    {
+        "#Topic": "topic",
+        "#Consumer Group": "consumerGroup",
+        "#Accumulation": "accumulation",
+        "#InTPS": "inTps",
+        "#OutTPS": "outTps",
+        "#InMsg24Hour": "inMessages24h",
+        "#OutMsg24Hour": "outMessages24h",
+    },
+)
+
+
+@subcommand(
+    "topicClusterList",
+    help_text="Show in which clusters a topic is.",
+    examples="mqadmin topicClusterList -n 127.0.0.1:9876 -t TopicTest",
+)
+@TOPIC
+async def topic_cluster_list(common: CommonOptions, topic: str) -> None:
+    """Print the clusters of the route's brokers (105)."""
+    async with common.session() as session:
+        route = await session.route(topic.strip())
+    clusters = sorted({broker.cluster for broker in route.broker_datas})
+    if common.as_json:
+        output.show_json(clusters)
+        return
+    for cluster in clusters:
+        output.print_line(cluster)
+
+
+@subcommand(
+    "allocateMQ",
+    help_text="Show which queues each consumer of a group would get, by the default strategy.",
+    examples="mqadmin allocateMQ -n 127.0.0.1:9876 -t TopicTest -i 10.0.0.1,10.0.0.2",
+)
+@TOPIC
+@click.option("-i", "--ipList", "ips", required=True, help="Consumers, joined by ','.")
+async def allocate_mq(common: CommonOptions, topic: str, ips: str) -> None:
+    """Compute the shares from the route (105); prints JSON, as upstream."""
+    from ledgermq.client.consumer.rebalance import allocate  # noqa: PLC0415 (imports the client)
+    from ledgermq.client.result import MessageQueue  # noqa: PLC0415
+
+    topic = topic.strip()
+    members = [ip.strip() for ip in ips.split(",") if ip.strip()]
+    async with common.session() as session:
+        route = await session.route(topic)
+    queues = [
+        MessageQueue(topic, data.broker_name, number)
+        for data in route.queue_datas
+        if data.perm & _PERM_READ
+        for number in range(data.read_queue_nums)
+    ]
+    shares = {
+        ip: [
+            {"brokerName": q.broker_name, "queueId": q.queue_id, "topic": q.topic}
+            for q in allocate(queues, members, ip)
+        ]
+        for ip in members
+    }
+    output.show_json({"result": shares})
+
+
+@subcommand(
+    "statsAll",
+    help_text="Show the rates and the backlog of every topic and consumer group.",
+    examples="""
+        mqadmin statsAll -n 127.0.0.1:9876
+        mqadmin statsAll -n 127.0.0.1:9876 -a --watch 5   only topics in use, every 5 seconds
+    """,
+)
+@click.option("-a", "--activeTopic", "only_active", is_flag=True, help="Only topics in use.")
+@click.option("-t", "--topic", help="Only this topic.")
+async def stats_all(common: CommonOptions, only_active: bool, topic: str | None) -> None:
+    """Ask the leaders of each topic for its groups (300), counts (315) and backlog (208)."""
+    async with common.session() as session:
+        topics = [topic.strip()] if topic else await session.topics()
+        shown = [name for name in topics if not name.startswith(("%RETRY%", "%DLQ%"))]
+        found = await asyncio.gather(*(_usage(session, name) for name in shown))
+    rows = [row for rows in found for row in rows if not only_active or _is_active(row)]
+    output.show(_STATS.table(rows), as_json=common.as_json)
+
+
+Row = tuple[str, str, int, float, float | None, int, object]
+
+
+def _is_active(row: Row) -> bool:
+    return row[5] > 0 or (isinstance(row[6], int) and row[6] > 0)
+
+
+async def _usage(session: Session, topic: str) -> list[Row]:
+    """Return the rows of a topic; none, with a warning, if its brokers do not answer."""
+    try:
+        route = await session.route(topic)
+        leaders = [a for b in route.broker_datas if (a := b.broker_addrs.get(LEADER_ID))]
+        in_tps, received = await _counts(session, leaders, "TOPIC_PUT_NUMS", topic)
+        groups: set[str] = set()
+        for addr in leaders:
+            code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
+            answer = await session.call_broker(addr, code, TopicRequest(topic=topic))
+            groups.update(GroupList.decode(answer.body).group_list)
+        if not groups:
+            idle = output.Cell("NO_CONSUMER", None)
+            return [(topic, "", 0, in_tps, None, received, idle)]
+        rows: list[Row] = []
+        for group in sorted(groups):
+            out_tps, sent = await _counts(session, leaders, "GROUP_GET_NUMS", f"{topic}@{group}")
+            backlog = await _backlog(session, leaders, topic, group)
+            rows.append((topic, group, backlog, in_tps, out_tps, received, sent))
+    except LedgerMQError as e:
+        output.warn(f"no figures of {topic}: {e}")
+        return []
+    return rows
+
+
+async def _counts(session: Session, leaders: list[str], name: str, key: str) -> tuple[float, int]:
+    """Return messages per second and in the last 24 hours; 0 for a name without messages."""
+    header = ViewBrokerStatsRequest(stats_name=name, stats_key=key)
+    code = RequestCode.VIEW_BROKER_STATS_DATA
+    answers = [
+        await session.call_broker(addr, code, header, accept={ResponseCode.SYSTEM_ERROR})
+        for addr in leaders
+    ]
+    found = [BrokerStatsData.decode(a.body) for a in answers if a.code == ResponseCode.SUCCESS]
+    return sum((d.stats_minute.tps for d in found), 0.0), sum(map(_day_sum, found))
+
+
+def _day_sum(data: BrokerStatsData) -> int:
+    return data.stats_day.sum or data.stats_hour.sum or data.stats_minute.sum
+
+
+async def _backlog(session: Session, leaders: list[str], topic: str, group: str) -> int:
+    def behind() -> Iterator[int]:
+        for answer in answers:
+            for offsets in ConsumeStats.decode(answer.body).offset_table.values():
+                yield offsets.lag
+
+    header = ConsumeStatsRequest(consumer_group=group, topic=topic)
+    code = RequestCode.GET_CONSUME_STATS
+    answers = [await session.call_broker(addr, code, header) for addr in leaders]
+    return sum(behind())

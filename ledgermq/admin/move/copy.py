@@ -1,0 +1,189 @@
+"""`ledgermq move copy`: gives new brokers the topics and consumer groups of the old ones."""
+
+import asyncio
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
+
+import click
+
+from ledgermq.admin import output
+from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
+from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.namesrv import PutKVConfigRequest
+from ledgermq.remoting.headers.topic import CreateTopicRequest
+
+from .copying import Plan, plan, wanted_topics, with_brokers
+from .facts import Broker
+from .options import TIMEOUT
+from .questions import ask_cluster, order_values, side
+from .uncounted import uncounted
+
+T = TypeVar("T")
+
+
+@subcommand(
+    "copy",
+    help_text="Give the brokers of ledgermq the topics and consumer groups of the Java brokers that"
+    " have the same name servers. Topics are read-only at first, until all consumers know them."
+    " Repeat the command after an interruption: it goes on.",
+    examples="""
+        ledgermq move copy -n "OLD:9876;NEW:9876"
+        ledgermq move copy -n "OLD:9876;NEW:9876" -t Orders -t Refunds   these topics only
+        ledgermq move copy -n "OLD:9876;NEW:9876" --back   from ledgermq to Java
+    """,
+    modifies=True,
+)
+@click.option(
+    "-t", "--topic", "names", multiple=True, help="Copy this topic only; may be repeated."
+)
+@click.option("--back", is_flag=True, help="From the brokers of ledgermq to those of Java.")
+@click.option(
+    "--pause",
+    "pause_s",
+    type=click.IntRange(0),
+    default=60,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long topics are read-only. Consumers need up to 50 s to find new queues.",
+)
+@TIMEOUT
+async def copy(
+    common: CommonOptions, names: Sequence[str], back: bool, pause_s: int, timeout_s: int
+) -> None:
+    """Create groups (200) and topics (17), wait, then open the topics (17, 100)."""
+    async with common.session(timeout_s * 1000) as session:
+        old = await ask_cluster(session, own=back)
+        targets = await side(session, own=not back)
+        topics, left_out = wanted_topics(old.brokers)
+        if names:
+            topics, left_out = _only(names, topics), _only(names, left_out)
+            _check_names(names, {**topics, **left_out})
+        groups = {name: group for broker in old.brokers for name, group in broker.groups.items()}
+        ordered = old.ordered_topics() & topics.keys()
+        plans = {target.name: plan(topics, groups, target, ordered) for target in targets}
+        for target in targets:
+            found = plans[target.name]
+            await _create(session, target, found)
+            created = f"{len(found.groups)} groups and {len(found.topics)} read-only topics"
+            _tell(common, f"{target.name}: {created} created")
+        if any(found.to_open for found in plans.values()):
+            _tell(common, f"Consumers look for the new queues: {pause_s} s")
+            await asyncio.sleep(pause_s)
+        for target in targets:
+            for topic in plans[target.name].to_open:
+                await put_topic(session, target.address, topic)
+            opened = len(plans[target.name].to_open)
+            _tell(common, f"{target.name}: {opened} topics opened for producers")
+        await _add_order_values(session, topics, [target.name for target in targets])
+    _report(common, plans, left_out)
+    for broker in old.brokers:
+        for kind in uncounted(broker):
+            output.warn(f"drain cannot count {kind.subject} at {broker.name}. {kind.next_step}")
+    if refused := {what: why for found in plans.values() for what, why in found.refused.items()}:
+        raise AdminError(
+            "; ".join(f"{what} was refused: {why}" for what, why in refused.items()),
+            "All others are copied. Correct these at the old brokers, and repeat the command",
+        )
+
+
+def _only(names: Container[str], rows: Mapping[str, T]) -> dict[str, T]:
+    return {name: row for name, row in rows.items() if name in names}
+
+
+def _check_names(names: Iterable[str], found: Container[str]) -> None:
+    if unknown := [name for name in names if name not in found]:
+        raise AdminError(
+            f"the old brokers have no topic {', '.join(unknown)}; nothing was copied",
+            "List their topics: mqadmin topicList",
+        )
+
+
+async def _create(session: Session, target: Broker, found: Plan) -> None:
+    """Create groups and read-only topics one by one: Java brokers of 4.9 know no lists."""
+    for group in found.groups:
+        code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+        with _noted(found, f"group {group.group_name}"):
+            await session.call_broker(target.address, code, body=group.encode())
+    for topic in found.topics:
+        with _noted(found, f"topic {topic.topic_name}"):
+            await put_topic(session, target.address, topic, is_new=True)
+    found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.refused]
+
+
+@contextmanager
+def _noted(found: Plan, what: str) -> Iterator[None]:
+    """Note a refusal: it stops no other topic or group."""
+    try:
+        yield
+    except AdminError as e:
+        if not isinstance(e.__cause__, PeerError):
+            raise
+        found.refused[what] = str(e.__cause__)
+
+
+async def put_topic(
+    session: Session, address: str, topic: TopicConfig, *, is_new: bool = False
+) -> None:
+    """Create a topic or change it (17); the attributes of one that is there stay as they are."""
+    changes = [f"+{name.lstrip('+')}={value}" for name, value in topic.attributes.items()]
+    header = CreateTopicRequest(
+        topic=topic.topic_name,
+        default_topic="TBW102",
+        read_queue_nums=topic.read_queue_nums,
+        write_queue_nums=topic.write_queue_nums,
+        perm=topic.perm,
+        topic_filter_type=topic.topic_filter_type,
+        topic_sys_flag=topic.topic_sys_flag,
+        order=topic.order,
+        attributes=",".join(changes) if is_new and changes else None,
+    )
+    await session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+
+
+async def _add_order_values(
+    session: Session, topics: Mapping[str, TopicConfig], targets: list[str]
+) -> None:
+    """Add the new brokers to the queues that name servers list of ordered topics."""
+    for name, value in (await order_values(session)).items():
+        if name in topics:
+            queues = dict.fromkeys(targets, topics[name].write_queue_nums)
+            header = PutKVConfigRequest(
+                namespace=ORDER_NAMESPACE, key=name, value=with_brokers(value, queues)
+            )
+            await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+
+
+def _report(common: CommonOptions, plans: Mapping[str, Plan], left_out: Mapping[str, str]) -> None:
+    different = {name: found.different for name, found in plans.items() if found.different}
+    if common.as_json:
+        created = {
+            name: {
+                "groups": [group.group_name for group in found.groups],
+                "topics": [topic.topic_name for topic in found.to_open],
+            }
+            for name, found in plans.items()
+        }
+        output.show_json({"created": created, "different": different, "leftOut": dict(left_out)})
+    for name, what in different.items():
+        output.warn(f"{name} has other settings, which were kept: {', '.join(what)}")
+    if held := sorted({name for found in plans.values() for name in found.held}):
+        output.warn(
+            f"read-only, so that keys stay in order: {', '.join(held)}. For each of them: ledgermq"
+            " move switch -t TOPIC"
+        )
+    for name, feature in left_out.items():
+        output.warn(
+            f"the topic {name} was left out: ledgermq has no {feature}. Leave it at the old"
+            " brokers, or create it by hand as an ordinary topic"
+        )
+
+
+def _tell(common: CommonOptions, text: str) -> None:
+    if not common.as_json:
+        output.print_line(text)

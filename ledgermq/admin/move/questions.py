@@ -1,0 +1,309 @@
+# ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
+"""Asks servers what the other modules judge."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from ledgermq.admin.commands.broker import properties
+from ledgermq.admin.commands.connections import consumers_of
+from ledgermq.admin.commands.group_progress import running_info
+from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
+from ledgermq.client.admin.admin import is_own_group
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.errors import AdminError
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.bodies.base import Body
+from ledgermq.remoting.bodies.group import DelayOffsetTable, SubscriptionGroupTable
+from ledgermq.remoting.bodies.route import UNDELIVERED, ClusterInfo, KVTable, TopicList
+from ledgermq.remoting.bodies.stats import (
+    BrokerConsumeStats,
+    ConsumeStats,
+    MessageQueue,
+    OffsetWrapper,
+    TopicStatsTable,
+)
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.namesrv import KVNamespaceRequest
+from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
+from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
+from ledgermq.remoting.headers.topic import TopicRequest
+
+from .facts import Broker, Cluster, Members, TopicTable
+from .remaining import Remaining, behind
+from .uncounted import uncounted
+
+# Request of RocketMQ 5.3 for the users of ACL 2.0; ledgermq and older brokers do not know it.
+_LIST_USERS = 3005
+# Of RocketMQ 5: how many timer messages each topic has.
+_TIMER_METRICS = 61
+_OF_GROUPS = (RETRY_PREFIX, "%DLQ%")
+_SCHEDULE_TOPIC, _HALF_TOPIC = "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"
+_TRANSACTIONS = "CID_RMQ_SYS_TRANS"
+
+
+class _TimerCount(Body):
+    """Number of timer messages of a topic."""
+
+    count: int = 0
+
+
+class _Timers(Body):
+    """Reply of 61."""
+
+    timing_count: dict[str, _TimerCount] = {}
+
+
+async def ask_cluster(session: Session, *, own: bool = False) -> Cluster:
+    """Ask the name servers and the brokers of one side, Java's or ledgermq's own.
+
+    Raises:
+        AdminError: a server does not answer or refuses, or there is no such broker.
+    """
+    answers, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
+    _require_answers(problems)
+    name_servers = {address: properties(a.body, address) for address, a in answers.items()}
+    brokers = tuple(await side(session, own=own))
+    groups = {name for broker in brokers for name in broker.groups}
+    members = {name: await _members(session, name) for name in sorted(groups)}
+    return Cluster(
+        name_servers,
+        brokers,
+        {name: known for name, known in members.items() if known},
+        await order_values(session),
+    )
+
+
+def _require_answers(problems: Mapping[str, LedgerMQError]) -> None:
+    if problems:
+        raise AdminError(
+            "; ".join(f"the name server {address}: {e}" for address, e in problems.items()),
+            "Start it, or correct -n",
+        )
+
+
+async def side(session: Session, *, own: bool) -> list[Broker]:
+    """Return the brokers of one side with everything but the members of groups.
+
+    Raises:
+        AdminError: there is none; see also `leading_brokers`.
+    """
+    return [await ask_broker(session, broker) for broker in await _found(session, own=own)]
+
+
+async def _found(session: Session, *, own: bool) -> list[Broker]:
+    found = [broker for broker in await leading_brokers(session) if broker.is_own == own]
+    if not found:
+        listed = "; ".join(
+            f"{address} lists {', '.join(sorted(info.broker_addr_table)) or 'no broker'}"
+            for address, info in (await _cluster_infos(session)).items()
+        )
+        raise AdminError(
+            f"the cluster has no {'broker of ledgermq' if own else 'Java broker'}: {listed}",
+            "Name the name servers of both sides in -n, and start the missing brokers",
+        )
+    return found
+
+
+async def _cluster_infos(session: Session) -> dict[str, ClusterInfo]:
+    """Return the brokers of every name server: ledgermq's does not know the Java brokers."""
+    answers, problems = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
+    _require_answers(problems)
+    return {address: ClusterInfo.decode(answer.body) for address, answer in answers.items()}
+
+
+async def leading_brokers(session: Session) -> list[Broker]:
+    """Return all brokers that lead, with their figures (28) only.
+
+    Raises:
+        AdminError: a broker has no leader or master, or does not answer.
+    """
+    infos = reversed((await _cluster_infos(session)).values())
+    table = {name: broker for info in infos for name, broker in info.broker_addr_table.items()}
+    missing = [name for name, broker in table.items() if LEADER_ID not in broker.broker_addrs]
+    if missing:
+        raise AdminError(
+            f"no leader or master: {', '.join(sorted(missing))}",
+            f"Start it, and look again: mqadmin clusterList -n {session.name_server}",
+        )
+    found = []
+    for name, broker in sorted(table.items()):
+        address = broker.broker_addrs[LEADER_ID]
+        found.append(Broker(name, broker.cluster, address, figures=await figures(session, address)))
+    return found
+
+
+async def figures(session: Session, address: str) -> dict[str, str]:
+    """Return the runtime information of a broker (28)."""
+    answer = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO)
+    return KVTable.decode(answer.body).table
+
+
+async def with_config(session: Session, broker: Broker) -> Broker:
+    """Add a broker's configuration (26)."""
+    answer = await session.call_broker(broker.address, RequestCode.GET_BROKER_CONFIG)
+    return replace(broker, config=properties(answer.body, broker.address))
+
+
+async def _topic_table(session: Session, address: str) -> TopicTable:
+    answer = await session.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
+    return TopicTable.decode(answer.body)
+
+
+async def ask_broker(session: Session, broker: Broker) -> Broker:
+    """Add a broker's configuration (26), topics (21, 305), groups (201) and backlog (317)."""
+    address = broker.address
+    answer = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
+    system = {*TopicList.decode(answer.body).topic_list, broker.cluster, broker.name}
+    topics = await _topic_table(session, address)
+    answer = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+    groups = SubscriptionGroupTable.decode(answer.body).subscription_group_table
+    users = await session.ask_broker(address, _LIST_USERS)
+    return replace(
+        await with_config(session, broker),
+        topics={
+            topic: found
+            for topic, found in sorted(topics.topic_config_table.items())
+            if topic not in system and not topic.startswith(_OF_GROUPS)
+        },
+        static_topics=frozenset(topics.topic_queue_mapping_detail_map or ()),
+        groups={group: found for group, found in sorted(groups.items()) if is_own_group(group)},
+        unread=await unread(session, address),
+        has_accounts=users.code == ResponseCode.SUCCESS,
+    )
+
+
+async def unread(session: Session, address: str, topic: str | None = None) -> dict[str, int]:
+    """Return how many messages each group has not finished at a broker (21, 208, 317).
+
+    These are its retries, too; or only the messages of one topic.
+    """
+    header = BrokerConsumeStatsRequest(is_order=False)
+    answer = await session.call_broker(address, RequestCode.GET_BROKER_CONSUME_STATS, header)
+    # Java's 317 covers the write queues of a topic, its 208 the read queues.
+    settings = (await _topic_table(session, address)).topic_config_table
+    narrowed = {name for name, t in settings.items() if t.write_queue_nums < t.read_queue_nums}
+    found: dict[str, int] = {}
+    for by_group in BrokerConsumeStats.decode(answer.body).consume_stats_list:
+        for group, topics in by_group.items():
+            if not is_own_group(group):
+                continue
+            rows = {queue: row for one in topics for queue, row in one.offset_table.items()}
+            if narrowed and topics:
+                readable = await _progress(session, address, group)
+                rows |= {queue: row for queue, row in readable.items() if queue.topic in narrowed}
+            counts = [row.lag for queue, row in rows.items() if topic in (None, queue.topic)]
+            found[group] = found.get(group, 0) + sum(counts)
+    return found
+
+
+async def _progress(
+    session: Session, address: str, group: str
+) -> dict[MessageQueue, OffsetWrapper]:
+    """The offsets of a group in all its read queues (208)."""
+    header = ConsumeStatsRequest(consumer_group=group)
+    answer = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
+    return ConsumeStats.decode(answer.body).offset_table
+
+
+async def remaining(session: Session, broker: Broker) -> Remaining:
+    """Return what a broker must still deliver (21, 26, 28, 30, 31, 45, 61, 202, 208, 317)."""
+    address = broker.address
+    known = await figures(session, address)
+    stored = known.get("msgPutTotalTodayNow", "")
+    groups = await unread(session, address)
+    if broker.is_own:
+        return Remaining(groups, stored, undelivered=known.get(UNDELIVERED, ""))
+    broker = await with_config(session, replace(broker, figures=known))
+    answer = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
+    delivered = DelayOffsetTable.decode(answer.body).offset_table
+    checked = await _progress(session, address, _TRANSACTIONS)
+    return Remaining(
+        groups,
+        stored,
+        delayed=behind(
+            await _ends(session, address, _SCHEDULE_TOPIC),
+            {level - 1: offset for level, offset in delivered.items()},
+        ),
+        transactions=behind(
+            {0: await _half_ends(session, address)},
+            {q.queue_id: o.consumer_offset for q, o in checked.items() if q.topic == _HALF_TOPIC},
+        ),
+        timers=await _timers(session, broker),
+        uncounted=uncounted(broker),
+    )
+
+
+async def _timers(session: Session, broker: Broker) -> int:
+    """The number of timer messages and unacknowledged pops of RocketMQ 5 (61)."""
+    if not broker.is_on("timerWheelEnable"):
+        return 0
+    answer = await session.call_broker(broker.address, _TIMER_METRICS)
+    counts = [one.count for one in _Timers.decode(answer.body).timing_count.values()]
+    # 61 omits the messages that the timer has not read from its topic yet.
+    counts.append(int(broker.figures.get("timerOffsetBehind", "0")))
+    # A count can be negative after a crash; it must not cancel that of another topic.
+    return sum(count for count in counts if count > 0)
+
+
+async def _ends(session: Session, address: str, topic: str) -> dict[int, tuple[int, int]]:
+    """The first and the next offset of each queue (202); nothing if there is no such topic."""
+    header, accept = TopicRequest(topic=topic), {ResponseCode.TOPIC_NOT_EXIST}
+    code = RequestCode.GET_TOPIC_STATS_INFO
+    answer = await session.call_broker(address, code, header, accept=accept)
+    table = TopicStatsTable.decode(answer.body).offset_table
+    return {queue.queue_id: (o.min_offset, o.max_offset) for queue, o in table.items()}
+
+
+async def _half_ends(session: Session, address: str) -> tuple[int, int]:
+    """The first and the next offset of half messages (31, 30).
+
+    Not by 202: Java creates their topic only with its first check of transactions.
+    """
+    header = QueueOffsetRequest(topic=_HALF_TOPIC, queue_id=0)
+    first, end = [
+        OffsetResponse.from_ext((await session.call_broker(address, code, header)).ext).offset
+        for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)
+    ]
+    return first, end
+
+
+async def order_values(session: Session) -> dict[str, str]:
+    """Return the queues of ordered topics at the name server that answers first (219)."""
+    header = KVNamespaceRequest(namespace=ORDER_NAMESPACE)
+    answers, problems = await session.ask_name_servers(RequestCode.GET_KVLIST_BY_NAMESPACE, header)
+    _require_answers(
+        {
+            address: e
+            for address, e in problems.items()
+            if not (isinstance(e, PeerError) and e.code == ResponseCode.QUERY_NOT_FOUND)
+        }
+    )
+    return KVTable.decode(next(iter(answers.values())).body).table if answers else {}
+
+
+async def _members(session: Session, group: str) -> Members | None:
+    try:
+        known = await consumers_of(session, group)
+    except AdminError as e:
+        if e.__cause__ is not None:  # a broker failed, so the group may have orderly members
+            raise
+        return None
+    ids = [client.client_id for client in known.connection_set]
+    return Members(
+        len(ids),
+        broadcasting=known.message_model == "BROADCASTING",
+        orderly=await _is_orderly(session, group, ids),
+        topics=frozenset(t for t in known.subscription_table if not t.startswith(_OF_GROUPS)),
+    )
+
+
+async def _is_orderly(session: Session, group: str, client_ids: Iterable[str]) -> bool:
+    """Whether the first member that answers has an orderly listener."""
+    for client_id in client_ids:
+        try:
+            info = await running_info(session, group, client_id)
+        except AdminError:
+            continue
+        return info.properties.get("PROP_CONSUMEORDERLY") == "true"
+    return False

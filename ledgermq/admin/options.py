@@ -1,0 +1,80 @@
+"""Options that several subcommands have, and the brokers that -b and -c name."""
+
+import datetime
+
+import click
+
+from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
+
+TOPIC = click.option("-t", "--topic", required=True, help="Topic name.")
+CLUSTER = click.option(
+    "-c", "--clusterName", "--cluster", "cluster", help="Every group of this cluster."
+)
+# RocketMQ 5 needs it to find light topics.
+ROUTE_CLUSTER = click.option(
+    "-c", "--cluster", expose_value=False, help="Of no effect: the route names the brokers."
+)
+BROKER = click.option("-b", "--brokerAddr", "broker_addr", help="host:port of one broker.")
+BROKER_NAME = click.option("-b", "--brokerName", "broker_name", required=True, help="Broker name.")
+CONSUMER_GROUP = click.option(
+    "-g", "--consumerGroup", "group", required=True, help="Consumer group."
+)
+MESSAGE_ID = click.option("-i", "--msgId", "msg_id", required=True, help="Message id.")
+
+
+async def chosen_leaders(
+    session: Session, broker_addr: str | None, cluster: str | None
+) -> list[str]:
+    """Return the address given with -b, else the leaders' addresses of the cluster given with -c.
+
+    Raises:
+        AdminError: neither is given, or the cluster lacks a leader.
+    """
+    if broker_addr is None and cluster is None:
+        raise AdminError(
+            "the command needs either a broker or a cluster",
+            f"Add -c <cluster> or -b host:port; see: mqadmin clusterList -n {session.name_server}",
+        )
+    if broker_addr is not None:
+        return [broker_addr.strip()]
+    return list((await session.leaders(cluster or "")).values())
+
+
+async def chosen_brokers(
+    session: Session, broker_addr: str | None, cluster: str | None
+) -> dict[str, str]:
+    """Like `chosen_leaders`, but with the followers, as address -> address of its leader."""
+    if broker_addr is not None:
+        return dict.fromkeys(await chosen_leaders(session, broker_addr, cluster), "")
+    await chosen_leaders(session, broker_addr, cluster)
+    info = await session.cluster_info()
+    brokers = [info.broker_addr_table[n] for n in sorted(info.cluster_addr_table[cluster or ""])]
+    return {
+        addr: b.broker_addrs.get(0, "")
+        for b in brokers
+        for _, addr in sorted(b.broker_addrs.items())
+    }
+
+
+def timestamp(text: str | None) -> int | None:
+    """Parse ms since 1970, or yyyy-MM-dd#HH:mm:ss:SSS in local time, to ms since 1970.
+
+    Raises:
+        AdminError: the text has neither format.
+    """
+    if text is None or text.strip().isdigit():
+        return int(text) if text else None
+    try:
+        moment = datetime.datetime.strptime(text.strip(), "%Y-%m-%d#%H:%M:%S:%f").astimezone()
+    except ValueError as e:
+        raise AdminError(
+            f"{text!r} is not a valid time", "Write ms since 1970, or e.g. 2025-11-21#09:30:00:000"
+        ) from e
+    return int(moment.timestamp() * 1000)
+
+
+def local_time(timestamp_ms: int, *, with_ms: bool = False) -> str:
+    """Format a time as in "2025-11-21 09:30:00", with_ms as in "2025-11-21 09:30:00,125"."""
+    moment = datetime.datetime.fromtimestamp(timestamp_ms / 1000, datetime.UTC).astimezone()
+    return f"{moment:%Y-%m-%d %H:%M:%S}" + (f",{timestamp_ms % 1000:03d}" if with_ms else "")

@@ -1,0 +1,238 @@
+"""The topics and consumer groups of a virtual host's queues: find, create, measure, purge, delete.
+
+The topic of queue `test-mail` in host `x` is `x-test-mail`, and so is that of `mail` in `x-test`.
+The host that creates the topic records its ownership, and the other host gets a second name. A
+topic without an owner is from version 0.1. It keeps serving every host that maps to it, because
+nothing tells whose tasks wait there.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
+from typing import Final, TypeVar
+
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.consumer.reader import Reader
+from ledgermq.client.errors import AdminError, ClientError, InvalidArgument
+from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.client import GroupRequest
+
+from .delayed import DelayedTasks
+from .names import is_owner_group, owner_group, second_topic_of, topic_of
+from .outage import log
+from .target import SEND_S, Options, Target
+
+# How long a name without a topic is remembered, so that replies need not look for it each time.
+_NO_TOPIC_S: Final = 10.0
+_PAUSE_S: Final = 0.2
+_KEEP_UNREAD: Final = "keep.unread.for"
+# Rejections that a retry cannot change.
+_FINAL: Final = frozenset({ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER})
+
+T = TypeVar("T")
+
+
+async def until_done(work: Callable[[], Awaitable[T]]) -> T:
+    """Retry what a failover may interrupt, for up to `SEND_S`."""
+    end_s = time.monotonic() + SEND_S
+    while True:
+        try:
+            return await work()
+        except InvalidArgument:
+            raise
+        except ClientError as e:
+            is_final = isinstance(e.__cause__, PeerError) and e.__cause__.code in _FINAL
+            if is_final or time.monotonic() > end_s:
+                raise
+        await asyncio.sleep(_PAUSE_S)
+
+
+class Catalog:
+    """The methods run in the loop of the link."""
+
+    def __init__(
+        self, target: Target, topics: dict[str, str], admin: Admin, reader: Reader, session: Session
+    ) -> None:
+        """`topics`: queue -> topic, for the queues that are known to exist; it is kept current."""
+        self._target = target
+        self._host = target.virtual_host
+        self._topics = topics
+        self._admin = admin
+        self._session = session
+        self._delayed = DelayedTasks(admin, reader, session)
+        self._no_topics: dict[str, float] = {}
+        self._common: set[str] = set()
+
+    # --- finding ------------------------------------------------------------------------------
+
+    async def find(self, queue: str) -> str | None:
+        """Return a queue's topic if it exists; brokers would create one at the first message."""
+        now_s = time.monotonic()
+        if queue not in self._topics and self._no_topics.get(queue, 0) <= now_s:
+            if found := await until_done(lambda: self._look_up(queue)):
+                self._topics[queue] = found
+            else:
+                self._no_topics = {n: end for n, end in self._no_topics.items() if end > now_s}
+                self._no_topics[queue] = now_s + _NO_TOPIC_S
+        return self._topics.get(queue)
+
+    async def topic_of(self, queue: str) -> str:
+        """Return a queue's topic, or the one that it would get."""
+        return await self.find(queue) or await until_done(lambda: self._name_for(queue))
+
+    async def _look_up(self, queue: str) -> str | None:
+        existing = await self._admin.topics()
+        if not existing:  # every broker has some, so none is registered
+            await self._session.check_leaders()
+        if (second := second_topic_of(queue, self._host)) in existing:
+            return second
+        first = topic_of(queue, self._host)
+        return first if first in existing and await self._name_for(queue) == first else None
+
+    async def _name_for(self, queue: str) -> str:
+        first = topic_of(queue, self._host)
+        owners = await self._owners(first)
+        if not owners or owner_group(first, self._host) in owners:
+            return first
+        return second_topic_of(queue, self._host)
+
+    async def _owners(self, topic: str) -> set[str]:
+        if "-" not in topic:  # only the default virtual host has such names
+            return set()
+        return {group for group in await self._admin.groups() if is_owner_group(group, topic)}
+
+    # --- creating -----------------------------------------------------------------------------
+
+    async def declare(self, queue: str, options: Options) -> None:
+        """Create the topic and the group of a queue, if they are missing."""
+        self._no_topics.pop(queue, None)
+        if not await self.find(queue):
+            self._topics[queue] = await until_done(lambda: self._create(queue, options))
+
+    async def _create(self, queue: str, options: Options) -> str:
+        admin, cluster = self._admin, await self._cluster()
+        name = await self._claim(queue, cluster)
+        await admin.create_group(name, max_retries=options.max_redeliveries, cluster=cluster)
+        try:
+            kept = {_KEEP_UNREAD: name}
+            await admin.create_topic(name, queues=options.queues, cluster=cluster, attributes=kept)
+        except AdminError as e:
+            if _KEEP_UNREAD not in str(e):
+                raise
+            log.warning("%s: brokers will delete tasks that wait for days: %s", name, e)
+            await admin.create_topic(name, queues=options.queues, cluster=cluster)
+        await self.set_limit(name, options)
+        return name
+
+    async def _claim(self, queue: str, cluster: str | None) -> str:
+        """Return the name for a queue's new topic, and record the owner."""
+        name = await self._name_for(queue)
+        if name != topic_of(queue, self._host) or "-" not in name:
+            return name
+        own = owner_group(name, self._host)
+        await self._admin.create_group(own, cluster=cluster)
+        if await self._owners(name) <= {own}:
+            return name
+        await self._admin.delete_group(own)  # another host has claimed it at the same time
+        return second_topic_of(queue, self._host)
+
+    async def common(self, name: str) -> str:
+        """Return a topic that all queues of the virtual host share; create it if it is missing."""
+        topic = topic_of(name, self._host)
+
+        async def create() -> None:
+            if topic not in await self._admin.topics():
+                await self._admin.create_topic(topic, queues=1, cluster=await self._cluster())
+
+        if topic not in self._common:
+            await until_done(create)
+            self._common.add(topic)
+        return topic
+
+    async def _cluster(self) -> str | None:
+        if self._target.cluster is None:
+            names = sorted((await self._session.cluster_info()).cluster_addr_table)
+            if len(names) > 1:
+                raise InvalidArgument(
+                    f"the name server has {len(names)} clusters: {', '.join(names)}",
+                    f'Name one in broker_transport_options, such as {{"cluster": "{names[0]}"}}',
+                )
+        return self._target.cluster
+
+    async def set_limit(self, topic: str, options: Options) -> None:
+        """Give a queue the limit of redeliveries that the options ask for.
+
+        Version 0.1 has stored Kombu's `max_retries` as that limit, by default 3. A failure is only
+        logged: a worker's account may lack the permission.
+        """
+        call, wanted = self._session.call_broker, options.redeliveries()
+
+        async def update() -> None:
+            for leader in (await self._leaders(topic)).values():
+                code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=topic)
+                group = SubscriptionGroupConfig.decode((await call(leader, code, header)).body)
+                if group.retry_max_times != options.redeliveries(group.retry_max_times):
+                    group.retry_max_times = wanted
+                    code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+                    await call(leader, code, body=group.encode())
+
+        try:
+            await until_done(update)
+        except ClientError as e:
+            log.warning(
+                "%s: the limit of redeliveries cannot be set to %d: %s. An administrator sets it"
+                " with: mqadmin updateSubGroup -c <cluster> -g %s -r %d",
+                *(topic, wanted, e.problem, topic, wanted),
+            )
+
+    async def _leaders(self, topic: str) -> dict[str, str]:
+        """Return broker name -> leader's address for the broker groups that have a topic."""
+        brokers = (await self._session.route(topic)).broker_datas
+        if missing := [b.broker_name for b in brokers if LEADER_ID not in b.broker_addrs]:
+            raise AdminError(f"no leader: {', '.join(missing)}", "Try again after the election")
+        return {b.broker_name: b.broker_addrs[LEADER_ID] for b in brokers}
+
+    # --- the tasks of a queue -----------------------------------------------------------------
+
+    async def is_consumed(self, queue: str) -> bool:
+        """Whether a worker consumes a queue."""
+        return bool(await self._admin.members(await self.topic_of(queue)))
+
+    async def length(self, queue: str) -> int:
+        """Return how many tasks are due and wait for a worker."""
+        topic = await self.find(queue)
+        return sum((await self._waiting(topic)).values()) if topic else 0
+
+    async def is_empty(self, queue: str) -> bool:
+        """Whether no task waits, neither for a worker nor for its `eta`."""
+        async with aclosing(self._delayed.find(await self.topic_of(queue))) as delayed:
+            return not await anext(delayed, None) and not await self.length(queue)
+
+    async def purge(self, queue: str) -> int:
+        """Drop the tasks that wait, for a worker or for their `eta`; return their number."""
+        self._no_topics.pop(queue, None)
+        if not (topic := await self.find(queue)):
+            return 0
+        # First, because a task that becomes due meanwhile moves to the topic.
+        recalled = await self._delayed.recall(topic, await self._leaders(topic))
+        waiting = await self._waiting(topic)
+        for name in {waits_in.topic for waits_in in waiting}:
+            await self._admin.reset(topic, name, "latest")
+        return recalled + sum(waiting.values())
+
+    async def delete(self, queue: str) -> None:
+        """Delete a queue's topic, and its delayed tasks, which a new queue would otherwise get."""
+        topic, cluster = await self.topic_of(queue), await self._cluster()
+        await self._delayed.recall(topic, await self._leaders(topic))
+        self._topics.pop(queue, None)
+        await self._admin.delete_topic(topic, cluster=cluster)
+
+    async def _waiting(self, topic: str) -> dict[MessageQueue, int]:
+        # Before the first worker a group has no progress, so its topic is asked for by name.
+        found = [*await self._admin.lag(topic, topic), *await self._admin.lag(topic)]
+        return {lag.queue: lag.lag for lag in found}

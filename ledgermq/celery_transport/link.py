@@ -1,0 +1,282 @@
+"""What all connections of a process to one cluster share: an event loop in a thread, the clients.
+
+Celery opens several connections, and its threads block. All of them use this loop, whose clients
+find the next leader after a failover, so that Celery never sees a lost connection.
+"""
+
+import asyncio
+import atexit
+import os
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
+from typing import Any, Final, Protocol, TypeVar
+
+from kombu.transport.virtual import BrokerState
+from kombu.utils.json import dumps
+
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.session import Session
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.consumer.reader import Reader
+from ledgermq.client.errors import ClientError, RequestFailed
+from ledgermq.client.producer.producer import Producer
+from ledgermq.client.result import MessageQueue
+
+from .bindings import Bindings
+from .catalog import Catalog, until_done
+from .link_thread import LinkThread
+from .names import Payload, due_s, exchange_tag, queue_tag
+from .outage import log
+from .target import SEND_S, Target
+
+# Brokers delay for 3 days at most. The receiver of a task that is still early sends it on.
+_LONGEST_DELAY_S: Final = 3 * 86_400 - 600
+# A delay below this is not worth a detour.
+_LEAST_DELAY_S: Final = 0.2
+_CLOSE_S: Final = 10.0
+# Events and replies that wait for their broker.
+_MAX_LATER: Final = 10_000
+# A property of messages for an exchange: the shared queues that have got them from the sender.
+STORED_IN: Final = "stored_in"
+# The topics that the queues of a virtual host share; see `inbox.py` and `bound.py`.
+BUS: Final = "celery-bus"
+KEPT: Final = "celery-exchanges"
+
+T = TypeVar("T")
+
+
+class _TaskQueue(Protocol):
+    def consumes(self, queue: str) -> bool: ...
+
+    async def consume(self) -> None: ...
+
+    async def close(self) -> None: ...
+
+
+class Declared:
+    """What a process has declared. A fork inherits it, because Kombu does not declare it again.
+
+    Attributes:
+        state: the exchanges and bindings, as Kombu stores them.
+        topics: queue -> topic, for the shared queues that are known to exist.
+        bindings: those of each declared queue.
+        auto_delete: the shared queues that were declared with this flag.
+    """
+
+    def __init__(self) -> None:
+        self.state = BrokerState()
+        self.topics: dict[str, str] = {}
+        self.bindings: dict[str, Bindings] = {}
+        self.auto_delete: set[str] = set()
+
+    def bindings_of(self, queue: str) -> Bindings:
+        """Return the bindings of a queue; at first it has none."""
+        return self.bindings.setdefault(queue, Bindings(self.state.exchanges))
+
+    def forget(self, queue: str) -> None:
+        """Remove the bindings of a deleted queue."""
+        for exchange, _, _ in list(self.state.queue_bindings(queue)):
+            if known := self.state.exchanges.get(exchange):
+                known["table"] = [row for row in known["table"] if row[-1] != queue]
+        self.state.queue_bindings_delete(queue)
+        self.bindings.pop(queue, None)
+        self.auto_delete.discard(queue)
+
+
+class Link:
+    """The clients of one process for one `Target`; the first `call` connects them.
+
+    The methods that are coroutines run in the loop; `call` and `soon` bring them there.
+
+    Attributes:
+        options: the arguments that all clients have in common.
+        inboxes: the queues of this process only, see `inbox.py`.
+        listeners: for each inbox that is consumed, what to call when it has new messages.
+        users: the shared queues that channels read; they are closed before the clients.
+        is_worker: whether this process has consumed a shared queue.
+        catalog, reader: exist once the link is connected.
+    """
+
+    def __init__(self, target: Target, declared: Declared) -> None:
+        self.target = target
+        self.declared = declared
+        self.options = target.client_options()
+        self.inboxes: dict[str, Any] = {}
+        self.listeners: dict[str, tuple[Callable[[], None], ...]] = {}
+        self.users: set[_TaskQueue] = set()
+        self.is_worker = False
+        self._later: set[asyncio.Task[None]] = set()
+        self._pid = os.getpid()
+        self._bus: MessageQueue | None = None
+        self._clients: AsyncExitStack | None = None
+        self._opening = asyncio.Lock()
+        self._thread = LinkThread()
+
+    # --- threads ------------------------------------------------------------------------------
+
+    @property
+    def is_own(self) -> bool:
+        """False in a fork: loop and sockets are its parent's, not even to be closed."""
+        return self._pid == os.getpid()
+
+    def call(self, work: Callable[[], Coroutine[Any, Any, T]], timeout_s: float | None = None) -> T:
+        """Run a coroutine in the loop and wait for its result.
+
+        Raises:
+            RequestFailed: `timeout_s` is over.
+        """
+
+        async def in_time() -> T:
+            try:
+                async with asyncio.timeout(timeout_s) as limit:
+                    await self.connect()
+                    return await work()
+            except TimeoutError:
+                if not limit.expired():
+                    raise
+                cause = TimeoutError(f"no response in {timeout_s} s; a message may be stored")
+                raise RequestFailed("a request", self.target.name_servers, cause) from None
+
+        return self._thread.call(in_time)
+
+    def soon(self, function: Callable[[], None]) -> None:
+        """Call a function in the loop."""
+        self._thread.soon(function)
+
+    def send_later(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Send without waiting: a worker's main thread must not wait for disks at each event."""
+
+        def begin() -> None:
+            if len(self._later) >= _MAX_LATER:
+                log.warning("an event is dropped: %d others wait for the broker", _MAX_LATER)
+                return
+            task = asyncio.get_running_loop().create_task(work())
+            self._later.add(task)
+            task.add_done_callback(self._sent)
+
+        self.soon(begin)
+
+    def _sent(self, task: asyncio.Task[None]) -> None:
+        self._later.discard(task)
+        if not task.cancelled() and (error := task.exception()):
+            log.warning("an event or a reply is lost: %s", error)
+
+    async def flush(self) -> None:
+        """Wait for what `send_later` has started."""
+        if self._later:
+            await asyncio.wait(self._later)
+
+    # --- clients ------------------------------------------------------------------------------
+
+    async def connect(self) -> None:
+        """Start the clients, unless they run."""
+        if self._clients is not None:
+            return
+        async with self._opening, AsyncExitStack() as stack:
+            if self._clients is None:
+                target, options, enter = self.target, self.options, stack.enter_async_context
+                self._producer = await enter(Producer("celery", **options))
+                self.reader = await enter(Reader(**options))
+                admin = await enter(Admin(**options))
+                addresses = target.name_servers.split(";")
+                keys = keys_of(target.access_key, target.secret_key)
+                session = await enter(Session(addresses, keys=keys, tls=options["tls"]))
+                self.catalog = Catalog(target, self.declared.topics, admin, self.reader, session)
+                self._clients = stack.pop_all()
+
+    async def _close(self) -> None:
+        async with asyncio.timeout(_CLOSE_S):
+            for inbox in list(self.inboxes.values()):
+                inbox.stop()
+            users = [user.close() for user in self.users]
+            await asyncio.gather(*users, self.flush(), return_exceptions=True)
+            if self._clients is not None:
+                await self._clients.aclose()
+
+    def close(self) -> None:
+        """Give back what the process holds, and close the clients."""
+        if not self.is_own or not self._thread.is_running:
+            return
+        try:
+            self._thread.call(self._close)
+        except (ClientError, TimeoutError) as e:
+            log.warning("not all is closed: %r. What was not acknowledged comes again", e)
+        self._thread.stop()
+
+    # --- messages -----------------------------------------------------------------------------
+
+    def end_inbox(self, queue: str) -> None:
+        """Delete a queue of this process, if it exists."""
+        if inbox := self.inboxes.pop(queue, None):
+            self.soon(inbox.stop)
+            self.declared.forget(queue)
+
+    async def bus(self) -> MessageQueue:
+        """Return the queue for all messages to queues without a topic."""
+        if self._bus is None:
+            async with self._opening:
+                topic = await self.catalog.common(BUS)
+                self._bus = min(await until_done(lambda: self.reader.queues(topic)))
+        return self._bus
+
+    async def end_of_bus(self) -> int:
+        """Return the offset that the next message on the bus will get."""
+        bus = await self.bus()
+        return await until_done(lambda: self.reader.max_offset(bus))
+
+    async def put(self, queue: str, payload: Payload) -> None:
+        """Send a message to a queue, wherever it is."""
+        topic = None if queue in self.inboxes else await self.catalog.find(queue)
+        if topic is None:
+            await self._cast(queue_tag(queue), payload)
+            return
+        due, now_s = due_s(payload), time.time()
+        deliver_at = None
+        if due > now_s + _LEAST_DELAY_S:
+            deliver_at = int(min(due, now_s + _LONGEST_DELAY_S) * 1000)
+        await self._producer.send(topic, dumps(payload), deliver_at=deliver_at, timeout=SEND_S)
+
+    async def cast(self, exchange: str, payload: Payload) -> None:
+        """Send a message to the inboxes of all processes that are bound to an exchange."""
+        await self._cast(exchange_tag(exchange), payload)
+
+    async def keep(self, exchange: str, payload: Payload) -> None:
+        """Store a message of an exchange for shared queues that this process does not know."""
+        topic = await self.catalog.common(KEPT)
+        await self._producer.send(topic, dumps(payload), tag=exchange_tag(exchange), timeout=SEND_S)
+
+    async def _cast(self, tag: str, payload: Payload) -> None:
+        bus = await self.bus()
+        await self._producer.send(bus.topic, dumps(payload), tag=tag, queue=bus, timeout=SEND_S)
+
+
+class Links:
+    """The links of this process.
+
+    Forks are recognised by their process id, because uWSGI runs none of Python's fork hooks.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[Target, Link] = {}
+        # By process id: a fork may inherit a lock that is held.
+        self._locks: dict[int, threading.Lock] = {}
+        atexit.register(self.close)
+
+    def get(self, target: Target) -> Link:
+        """Return this process's link to a target."""
+        with self._locks.setdefault(os.getpid(), threading.Lock()):
+            link = self._known.get(target)
+            if link is None or not link.is_own:
+                link = self._known[target] = Link(target, link.declared if link else Declared())
+            return link
+
+    def close(self) -> None:
+        """Close all; the next `get` connects again."""
+        with self._locks.setdefault(os.getpid(), threading.Lock()):
+            while self._known:
+                self._known.popitem()[1].close()
+
+
+links: Final = Links()

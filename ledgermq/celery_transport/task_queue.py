@@ -1,0 +1,311 @@
+"""A durable queue that a channel reads: receives ahead, renews what is not settled, settles.
+
+Each task is invisible to other workers for a time that is renewed while this process has it. So
+users choose no time for their longest task, and what a killed worker held comes back soon.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from kombu.utils.json import loads
+from kombu.utils.uuid import uuid
+
+from ledgermq.client.consumer.simple_consumer import SimpleConsumer
+from ledgermq.client.errors import BrokerRefused, ClientError
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.message import MessageExt, PropertyName
+
+from .bound import BoundQueue
+from .link import Link
+from .names import Payload, due_s
+from .outage import Outage, log
+from .target import SEND_S, Options
+
+_POLL_S: Final = 5.0
+_PAUSE_S: Final = 0.2
+_CLOSE_S: Final = 5.0
+_MAX_ACKS: Final = 256
+# Each request that brings tasks costs every broker a write. So while tasks take less than
+# `_QUICK_S`, the next request waits up to `_GATHER_S`, and brings more of them.
+_GATHER_S: Final = 0.02
+_QUICK_S: Final = 0.1
+# A task that is earlier than this goes back to the broker, which could not delay it for longer.
+_EARLY_S: Final = 1.0
+
+
+@dataclass(slots=True)
+class _Held:
+    """A message that is not settled, and when its invisible time began."""
+
+    message: MessageExt
+    since_s: float
+
+
+class TaskQueue:
+    """One such queue. Methods run in the loop of the link, unless they say otherwise.
+
+    Attributes:
+        messages: received messages that the program has not got; any thread may take one.
+        asked: most messages that the request under way may bring.
+        has_consumer: False if the queue has served only `basic_get`.
+    """
+
+    def __init__(
+        self,
+        link: Link,
+        queue: str,
+        options: Options,
+        room: Callable[["TaskQueue"], int],
+        on_arrival: Callable[[], None],
+    ) -> None:
+        """Do nothing before `consume` or `get_one`.
+
+        Args:
+            link: has the clients.
+            queue: the name of the queue.
+            options: those of the connection.
+            room: returns how many messages the queue may ask for.
+            on_arrival: is called when there are new messages.
+        """
+        self.messages: deque[Payload] = deque()
+        self.asked = 0
+        self.has_consumer = False
+        self._link = link
+        self._options = options
+        self._queue = queue
+        self._room = room
+        self._on_arrival = on_arrival
+        self._held: dict[str, _Held] = {}
+        self._has_room = asyncio.Event()
+        # A renewal gives a message a new handle; an acknowledgement with the old one has no effect.
+        self._settling = asyncio.Lock()
+        self._acks: list[MessageExt] = []
+        self._consumer: SimpleConsumer | None = None
+        self._opening = asyncio.Lock()
+        self._receiving: asyncio.Task[None] | None = None
+        self._renewing: asyncio.Task[None] | None = None
+        self._limiting: asyncio.Task[None] | None = None
+        self._acknowledging: asyncio.Task[None] | None = None
+        self._returning: set[asyncio.Task[None]] = set()
+        self._bound = BoundQueue(link, queue)
+        self._outage = Outage(f"queue {queue}")
+        link.users.add(self)
+
+    @property
+    def held(self) -> int:
+        """Number of messages that are not settled."""
+        return len(self._held)
+
+    def holds(self, delivery_tag: str) -> bool:
+        """Whether a message of this queue is not settled; for any thread."""
+        return delivery_tag in self._held
+
+    def consumes(self, queue: str) -> bool:
+        """Whether this is that queue, and has a consumer now; for any thread."""
+        return queue == self._queue and self._receiving is not None and not self._receiving.done()
+
+    async def _open(self) -> SimpleConsumer:
+        async with self._opening:
+            if self._consumer is None:
+                catalog = self._link.catalog
+                name = await catalog.topic_of(self._queue)
+                options = self._link.options
+                consumer = SimpleConsumer(name, name, start="earliest", timeout=SEND_S, **options)
+                self._consumer = await consumer.start()
+                self._renewing = asyncio.get_running_loop().create_task(self._renew())
+                self._limiting = asyncio.create_task(catalog.set_limit(name, self._options))
+        return self._consumer
+
+    # --- receiving ----------------------------------------------------------------------------
+
+    async def consume(self) -> None:
+        """Receive messages from now on, also those of the queue's present bindings."""
+        self.has_consumer = self._link.is_worker = True
+        if self._receiving is None:
+            self._receiving = asyncio.create_task(self._receive())
+        await self._bound.start()
+
+    def wake(self) -> None:
+        """Look again whether there is room."""
+        self._has_room.set()
+
+    async def _receive(self) -> None:
+        while True:
+            try:
+                self._has_room.clear()
+                room = self._room(self)
+                if not room:
+                    await self._wait_for_room()
+                elif await self._receive_some(room, _POLL_S) < room and self._is_quick():
+                    await asyncio.sleep(_GATHER_S)
+            except ClientError as e:  # the next request finds the next leader
+                self._outage.failed(e)
+                await asyncio.sleep(_PAUSE_S)
+            except Exception:  # noqa: BLE001 (without this loop the worker would look healthy)
+                log.exception("queue %s", self._queue)
+                await asyncio.sleep(_PAUSE_S)
+
+    async def _wait_for_room(self) -> None:
+        """Wait for room, then a moment for more, unless the program has run out of tasks."""
+        await self._has_room.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_GATHER_S):
+                while self._is_quick():
+                    self._has_room.clear()
+                    await self._has_room.wait()
+
+    def _is_quick(self) -> bool:
+        """Whether the program has tasks, and will soon have settled some."""
+        oldest = next(iter(self._held.values()), None)
+        return oldest is not None and time.monotonic() - oldest.since_s < _QUICK_S
+
+    async def _receive_some(self, most: int, wait_s: float) -> int:
+        """Receive up to `most` messages, and return their number."""
+        consumer = await self._open()
+        self.asked = most
+        try:
+            found = await consumer.receive(
+                most, timeout=wait_s, invisible=self._options.invisible_s
+            )
+        finally:
+            self.asked = 0
+        self._outage.over()
+        await self._take(found)
+        return len(found)
+
+    async def get_one(self) -> None:
+        """Receive one message, if there is one."""
+        await self._receive_some(1, 0)
+
+    async def _take(self, found: Iterable[MessageExt]) -> None:
+        early: list[tuple[MessageExt, Payload]] = []
+        for message in found:
+            try:
+                payload = loads(message.body)
+                properties = payload["properties"]
+                info = properties["delivery_info"]
+            except (ValueError, KeyError, TypeError) as e:
+                # It comes again, and after some times it is a dead letter.
+                log.warning("queue %s: a message is no task: %r", self._queue, e)
+                continue
+            if due_s(payload) > time.time() + _EARLY_S:
+                early.append((message, payload))
+                continue
+            # The sender's tag would be the same in a second delivery.
+            properties["delivery_tag"] = uuid()
+            info["redelivered"] = PropertyName.FIRST_POP_TIME in message.properties
+            self._held[properties["delivery_tag"]] = _Held(message, time.monotonic())
+            self.messages.append(payload)
+        if self.messages:
+            self._on_arrival()
+        for message, payload in early:
+            await self._link.put(self._queue, payload)
+            self._acknowledge(message)
+
+    # --- settling -----------------------------------------------------------------------------
+
+    def settle(self, delivery_tag: str, *, requeue: bool = False) -> None:
+        """Acknowledge a message, or give it back."""
+        held = self._held.pop(delivery_tag, None)
+        if held is None:
+            return
+        if requeue:
+            task = asyncio.get_running_loop().create_task(self._give_back([held.message]))
+            self._returning.add(task)
+            task.add_done_callback(self._returning.discard)
+        else:
+            self._acknowledge(held.message)
+
+    async def flush(self) -> None:
+        """Wait until brokers know what is settled; an outage ends the wait after some seconds."""
+        if running := [*self._returning, *filter(None, [self._acknowledging])]:
+            await asyncio.wait(running, timeout=_CLOSE_S)
+
+    def _acknowledge(self, message: MessageExt) -> None:
+        """Acknowledge soon; what comes during one request is the next one."""
+        self._acks.append(message)
+        if self._acknowledging is None or self._acknowledging.done():
+            self._acknowledging = asyncio.get_running_loop().create_task(self._send_acks())
+
+    async def _send_acks(self) -> None:
+        consumer = await self._open()
+        while self._acks:
+            async with self._settling:
+                batch, self._acks = self._acks[:_MAX_ACKS], self._acks[_MAX_ACKS:]
+                try:
+                    await consumer.ack(*batch)
+                except ClientError as e:
+                    self._outage.failed(e)
+                    self._acks += batch
+            if self._acks:
+                await asyncio.sleep(0 if len(batch) == _MAX_ACKS else _PAUSE_S)
+
+    async def _give_back(self, messages: list[MessageExt]) -> None:
+        """Let other workers have them at once; that is no failure of the tasks."""
+        consumer = await self._open()
+        async with self._settling:
+            returned = (consumer.change_invisible(m, 0, failed=False) for m in messages)
+            for error in await asyncio.gather(*returned, return_exceptions=True):
+                if isinstance(error, BaseException):
+                    log.warning("queue %s: a task comes again later: %s", self._queue, error)
+
+    async def _renew(self) -> None:
+        interval_s = self._options.invisible_s / 3
+        while True:
+            await asyncio.sleep(interval_s / 4)
+            due_s = time.monotonic() - interval_s
+            async with self._settling:
+                due = [(t, h) for t, h in self._held.items() if h.since_s < due_s]
+                await asyncio.gather(*(self._renew_one(tag, held) for tag, held in due))
+
+    async def _renew_one(self, delivery_tag: str, held: _Held) -> None:
+        consumer = await self._open()
+        now_s = time.monotonic()
+        try:
+            await consumer.change_invisible(held.message, self._options.invisible_s)
+            held.since_s = now_s
+        except BrokerRefused as e:
+            if e.code != ResponseCode.NO_MESSAGE:
+                self._outage.failed(e)
+            elif self._held.pop(delivery_tag, None):
+                log.warning("queue %s: another worker gets a task of this one: %s", self._queue, e)
+        except ClientError as e:
+            self._outage.failed(e)
+
+    # --- the end ------------------------------------------------------------------------------
+
+    async def cancel(self) -> None:
+        """Receive no more, and give back what the program has not got."""
+        if self._receiving is not None:
+            self._receiving.cancel()
+            await asyncio.wait([self._receiving])
+        await self._bound.stop()
+        unseen: list[MessageExt] = []
+        while self.messages:
+            tag = self.messages.popleft()["properties"]["delivery_tag"]
+            if held := self._held.pop(tag, None):
+                unseen.append(held.message)
+        if unseen:
+            await self._give_back(unseen)
+
+    async def close(self) -> None:
+        """Send the last acknowledgements, and give back everything else."""
+        self._link.users.discard(self)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_S):
+                await self.cancel()
+                held, self._held = self._held, {}
+                if held:
+                    await self._give_back([h.message for h in held.values()])
+                await self.flush()
+                await self._link.flush()
+        for task in (self._renewing, self._limiting, self._acknowledging):
+            if task is not None:
+                task.cancel()
+        if self._consumer is not None:
+            await self._consumer.close()

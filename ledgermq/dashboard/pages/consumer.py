@@ -1,0 +1,176 @@
+"""One consumer group: its lag over the last hour, its queues and its members."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import groupby
+
+from ledgermq.admin.commands.group_progress import running_info
+from ledgermq.client.admin.admin import QueueLag
+from ledgermq.client.result import MessageQueue
+from ledgermq.dashboard.formats import NOTHING, moment
+from ledgermq.dashboard.questions import connected
+from ledgermq.dashboard.routes import Ask, page
+from ledgermq.dashboard.view import (
+    Card,
+    Chart,
+    Code,
+    Column,
+    Empty,
+    Figure,
+    Figures,
+    Link,
+    Notice,
+    Page,
+    Search,
+    Table,
+    hidden,
+    url,
+)
+from ledgermq.remoting.bodies.consumer import Connection, ConsumerRunningInfo
+from ledgermq.remoting.client_versions import version_text
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.errors import LedgerMQError
+
+from .consumer_actions import group_forms, topic_forms
+from .consumers import mode_of
+
+# Most queues, and most members, on the page. Of a larger group only members on the page are asked.
+_MOST = 200
+
+
+@page("/consumer")
+async def consumer(ask: Ask) -> Page:
+    """Show queues, members, and members that subscribe something else."""
+    t, group = ask.t, ask.value("group")
+    queues, members = await asyncio.gather(ask.admin.lag(group), connected(ask.session, group))
+    clients = members.connection_set if members else []
+    chosen = ask.matching(clients, lambda c: f"{c.client_id} {c.client_addr}")
+    asked = clients if len(clients) <= _MOST else chosen[:_MOST]
+    infos = await _infos(ask, group, [client.client_id for client in asked])
+    lag = sum(queue.lag for queue in queues)
+    mode = mode_of(ask, members.consume_type, members.message_model) if members else (NOTHING, "")
+    figures = [
+        Figure(t("behind"), lag, t("lag_hint")),
+        Figure(t("in_flight"), sum(queue.in_flight for queue in queues), t("in_flight_hint")),
+        Figure(t("members"), len(clients), t("connected"), "good" if members else "warn"),
+        Figure(t("mode"), *mode),
+    ]  # fmt: skip
+    chart = Chart({t("behind"): list(ask.watch.lags.get(group, ()))}, wall_ms())
+    return Page(
+        group,
+        [
+            *_differences(ask, infos),
+            Figures(figures),
+            Card(t("behind"), [chart], note=t("last_hour")),
+            *_search(ask, group, max(len(queues), len(clients)) > _MOST),
+            *_topics(ask, group, queues, infos),
+            Card(t("members"), _members(ask, chosen, infos)),
+        ],
+        await group_forms(ask, group) if ask.operates else [],
+        above=Link(t("consumers"), "/consumers"),
+    )
+
+
+def _search(ask: Ask, group: str, is_long: bool) -> Iterable[Search]:
+    """Let the user choose topics, queues by their member, and members of a large group."""
+    if is_long or ask.value("q"):
+        search = ask.search(ask.t("search_group"))
+        yield replace(search, fields=[*search.fields, *hidden(group=group)])
+
+
+async def _infos(ask: Ask, group: str, ids: Sequence[str]) -> dict[str, ConsumerRunningInfo]:
+    """Return what members report of themselves, without those that do not answer."""
+    answers = await asyncio.gather(
+        *(running_info(ask.session, group, client_id) for client_id in ids), return_exceptions=True
+    )
+    found = {}
+    for client_id, answer in zip(ids, answers, strict=True):
+        if isinstance(answer, ConsumerRunningInfo):
+            found[client_id] = answer
+        elif not isinstance(answer, LedgerMQError):
+            raise answer
+    return found
+
+
+def _subscriptions(info: ConsumerRunningInfo) -> frozenset[tuple[str, str]]:
+    return frozenset((s.topic, s.sub_string) for s in info.subscription_set)
+
+
+def _differences(ask: Ask, infos: Mapping[str, ConsumerRunningInfo]) -> Iterable[Notice]:
+    """Warn if members of the group have different subscriptions: some messages are then lost."""
+    sets = {client: _subscriptions(info) for client, info in infos.items()}
+    if len(set(sets.values())) > 1:
+        common = frozenset.intersection(*sets.values())
+        lines = [
+            f"{client}: {', '.join(f'{topic} ({tags})' for topic, tags in sorted(own - common))}"
+            for client, own in sets.items()
+            if own - common
+        ]
+        yield Notice(ask.t("different_subscriptions"), "bad", "; ".join(lines))
+
+
+def _topics(
+    ask: Ask, group: str, queues: Sequence[QueueLag], infos: Mapping[str, ConsumerRunningInfo]
+) -> Iterable[object]:
+    t = ask.t
+    owners = {
+        (queue.topic, queue.broker_name, queue.queue_id): client
+        for client, info in infos.items()
+        for queue in info.mq_table
+    }
+
+    def owner(queue: MessageQueue) -> str:
+        return owners.get((queue.topic, queue.broker_name, queue.queue_id), NOTHING)
+
+    behind: dict[str, int] = defaultdict(int)
+    for queue in queues:
+        behind[queue.queue.topic] += queue.lag
+    chosen = ask.matching(queues, lambda q: f"{q.queue.topic} {owner(q.queue)}")
+    # Retry topics, which begin with %, last.
+    chosen.sort(key=lambda q: q.queue.topic[0] == "%")
+    shown, more = ask.first_of(chosen, _MOST)
+    columns = [
+        Column(t("group")), Column(t("queue"), right=True), Column("brokerOffset", right=True),
+        Column("consumerOffset", right=True), Column("diffTotal", right=True),
+        Column(t("last_consumed")), Column(t("member")),
+    ]  # fmt: skip
+    for topic, lags in groupby(shown, lambda q: q.queue.topic):
+        rows = [
+            [q.queue.broker_name, q.queue.queue_id, q.end, q.committed, q.lag,
+             moment(int(q.committed_until.timestamp() * 1000)) if q.committed_until else None,
+             Code(owner(q.queue))]
+            for q in lags
+        ]  # fmt: skip
+        link = Link(t("to_topic"), url("/topic", name=topic))
+        forms = topic_forms(ask, group, topic) if ask.operates else []
+        note = t("behind_count", count=f"{behind[topic]:,}")
+        yield Card(topic, [Table(columns, rows)], [link, *forms], note)
+    yield from more
+
+
+def _members(
+    ask: Ask, members: Sequence[Connection], infos: Mapping[str, ConsumerRunningInfo]
+) -> list[object]:
+    t = ask.t
+    shown, more = ask.first_of(members, _MOST)
+    rows = [
+        [
+            Code(client.client_id),
+            Code(client.client_addr),
+            f"{client.language} {version_text(client.version)}",
+            ", ".join(f"{topic} ({tags})" for topic, tags in sorted(_subscriptions(info)))
+            if (info := infos.get(client.client_id))
+            else None,
+            len(info.mq_table) if info else None,
+        ]
+        for client in shown
+    ]
+    columns = [Column(t("client")), Column(t("address")), Column(t("language")),
+               Column(t("subscriptions")), Column(t("queues"), right=True)]  # fmt: skip
+    if ask.value("q"):
+        empty = Empty(t("nothing_found", text=ask.value("q")))
+    else:
+        empty = Empty(t("no_members"), t("no_members_next"))
+    return [Table(columns, rows, empty), *more]

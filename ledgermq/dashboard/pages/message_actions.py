@@ -1,0 +1,78 @@
+"""What users may do with a message: send it again, or give it to a consumer."""
+
+from ledgermq.client.admin.dead_letters import DEAD, DeadLetter, copy_of
+from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.session_sends import send
+from ledgermq.client.errors import AdminError
+from ledgermq.dashboard.finding import Place, message_at, place_of
+from ledgermq.dashboard.questions import all_leaders, connected
+from ledgermq.dashboard.routes import Ask, Done, action
+from ledgermq.dashboard.view import Field, Form, hidden
+from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
+from ledgermq.remoting.message import MessageExt
+
+
+def place_in(ask: Ask) -> Place:
+    """Return the place that a link or a form names."""
+    return Place(
+        ask.value("topic"), ask.value("broker"), ask.number("queue", 0), ask.number("offset", 0)
+    )
+
+
+async def message_forms(ask: Ask, message: MessageExt) -> list[Form]:
+    """Return the buttons of a message."""
+    t, of = ask.t, hidden(**place_of(message)._asdict())
+    if message.topic.startswith(DEAD):
+        return [Form(t("deliver_again"), "/message/deliver", of, t("deliver_hint"))]
+    forms = [Form(t("send_again"), "/message/send", of, t("send_again_hint"))]
+    consumers: dict[str, str] = {}
+    for group in await groups_of(ask.session, message.topic):
+        if members := await connected(ask.session, group):
+            consumers |= {
+                f"{group} {client.client_id}": f"{group}: {client.client_id}"
+                for client in members.connection_set
+            }
+    if consumers:
+        field = Field("consumer", t("member"), kind="choice", choices=consumers)
+        forms.append(Form(t("consume"), "/message/consume", [*of, field], t("consume_hint")))
+    return forms
+
+
+@action("/message/send")
+async def send_again(ask: Ask) -> Done:
+    """Send a copy to all consumers of the topic."""
+    message = await message_at(ask.session, place_in(ask))
+    sent = await send(ask.session, copy_of(message, message.topic))
+    return Done(ask.t("message_sent", id=sent.msg_id))
+
+
+@action("/message/deliver")
+async def deliver_again(ask: Ask) -> Done:
+    """Give a dead letter back to its consumer group."""
+    message = await message_at(ask.session, place_in(ask))
+    [msg_id] = await ask.admin.redeliver(DeadLetter(message))
+    return Done(ask.t("message_sent", id=msg_id))
+
+
+@action("/message/consume")
+async def consume(ask: Ask) -> Done:
+    """Let one consumer process the message, and show what it answers (309)."""
+    message = await message_at(ask.session, place_in(ask))
+    group, _, client = ask.value("consumer").partition(" ")
+    header = ConsumeMessageDirectlyRequest(
+        consumer_group=group, client_id=client, msg_id=message.offset_msg_id
+    )
+    answer = await ask.session.call_broker(
+        (await all_leaders(ask.session))[message.broker_name],
+        RequestCode.CONSUME_MESSAGE_DIRECTLY,
+        header,
+    )
+    result = ConsumeMessageDirectlyResult.decode(answer.body)
+    if result.consume_result != "CR_SUCCESS":
+        raise AdminError(
+            f"{client} answered {result.consume_result}: {result.remark or 'no reason given'}",
+            "See its log",
+        )
+    return Done(ask.t("was_consumed", client=client, time=result.spent_time_mills))

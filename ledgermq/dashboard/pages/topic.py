@@ -1,0 +1,111 @@
+"""The page of one topic: queues, consumer groups, and forms that add or remove queues."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+
+from ledgermq.client.admin.admin import QueueLag
+from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.dashboard.formats import moment, rate
+from ledgermq.dashboard.questions import message_rate, settings_of, system_topics
+from ledgermq.dashboard.routes import Ask, page
+from ledgermq.dashboard.view import (
+    Badge,
+    Card,
+    Code,
+    Column,
+    Empty,
+    Figure,
+    Figures,
+    Link,
+    Page,
+    Table,
+    url,
+)
+from ledgermq.remoting.bodies.registration import TopicConfig
+
+from .consumer_actions import topic_forms as consumer_forms
+from .topic_actions import READ, WRITE, closing_queues, topic_forms
+
+
+def permission(ask: Ask, bits: int) -> Badge:
+    """Return what clients may do with a topic."""
+    bits &= READ | WRITE
+    return Badge(ask.t(f"permission_{bits}"), "plain" if bits == READ | WRITE else "warn")
+
+
+@page("/topic")
+async def topic(ask: Ask) -> Page:
+    """Show queues, consumers and route."""
+    t, name, session = ask.t, ask.value("name"), ask.session
+    settings, offsets, groups, system, (per_second, today) = await asyncio.gather(
+        settings_of(session, name),
+        session.topic_offsets(name),
+        groups_of(session, name),
+        system_topics(session),
+        message_rate(session, "TOPIC_PUT_NUMS", name),
+    )
+    shown, pager = ask.page_of("/topic", groups)
+    lags = dict(zip(shown, await asyncio.gather(*(ask.admin.lag(g, name) for g in shown)),
+                    strict=True))  # fmt: skip
+    config = next(iter(settings.values()))
+    queues = [
+        [q.broker_name, q.queue_id, o.min_offset, o.max_offset, o.max_offset - o.min_offset,
+         moment(o.last_update_timestamp)]
+        for q, o in sorted(offsets.items())
+    ]  # fmt: skip
+    queue_columns = [
+        Column(t("group")), Column(t("queue"), right=True), Column(t("min_offset"), right=True),
+        Column(t("max_offset"), right=True), Column(t("messages"), right=True),
+        Column(t("last_message")),
+    ]  # fmt: skip
+    figures = [
+        Figure(t("messages"), sum(o.max_offset - o.min_offset for o in offsets.values()),
+               t("kept_hint")),
+        Figure(t("rate_in"), rate(per_second), t("per_second")),
+        Figure(t("last_24_hours"), today, t("messages_stored")),
+        Figure(t("permission"), permission(ask, config.perm)),
+        Figure(t("type"), config.attributes.get("message.type", "NORMAL")),
+    ]  # fmt: skip
+    forms = topic_forms(ask, name, config) if ask.operates and name not in system else []
+    return Page(
+        name,
+        [
+            *closing_queues(ask, name, settings, lags),
+            Figures(figures),
+            Card(t("consumers"), [_consumers(ask, name, lags), pager]),
+            Card(t("queues"), [Table(queue_columns, queues)]),
+            Card(t("route"), [_route(ask, settings)]),
+        ],
+        [Link(t("show_messages"), url("/messages", topic=name)), *forms],
+        above=Link(t("topics"), "/topics"),
+    )
+
+
+def _consumers(ask: Ask, name: str, lags: Mapping[str, Sequence[QueueLag]]) -> Table:
+    t = ask.t
+    rows = [
+        [
+            Link(group, url("/consumer", group=group)),
+            sum(queue.lag for queue in queues),
+            sum(queue.in_flight for queue in queues),
+            consumer_forms(ask, group, name) if ask.operates else "",
+        ]
+        for group, queues in lags.items()
+    ]
+    columns = [Column(t("consumer_group")), Column(t("behind"), right=True, hint=t("lag_hint")),
+               Column(t("in_flight"), right=True, hint=t("in_flight_hint")),
+               Column("", right=True)]  # fmt: skip
+    return Table(columns, rows, Empty(t("no_readers"), t("no_readers_next")))
+
+
+def _route(ask: Ask, settings: Mapping[str, TopicConfig]) -> Table:
+    t, groups = ask.t, ask.watch.groups()
+    rows = [
+        [name, config.write_queue_nums, config.read_queue_nums, permission(ask, config.perm),
+         [Code(b.address) for b in groups.get(name, [])]]
+        for name, config in settings.items()
+    ]  # fmt: skip
+    columns = [Column(t("group")), Column(t("write_queues"), right=True),
+               Column(t("read_queues"), right=True), Column(t("permission")),
+               Column(t("addresses"))]  # fmt: skip
+    return Table(columns, rows)

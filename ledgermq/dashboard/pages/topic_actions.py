@@ -1,0 +1,176 @@
+"""What users may do with a topic: create, send, grow, shrink and delete."""
+
+from collections.abc import Mapping, Sequence
+
+from ledgermq.client.admin.admin import QueueLag
+from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.session_sends import SendSpec, send
+from ledgermq.client.errors import AdminError
+from ledgermq.dashboard.questions import all_leaders, settings_of
+from ledgermq.dashboard.routes import Ask, Done, action
+from ledgermq.dashboard.view import Card, Column, Field, Form, Table, hidden, url
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.topic import CreateTopicRequest
+from ledgermq.remoting.message import PropertyName
+
+READ, WRITE = 4, 2
+_TYPES = ("NORMAL", "FIFO", "DELAY", "TRANSACTION")
+_DEFAULT_QUEUES = 8
+
+
+def _permissions(ask: Ask) -> dict[str, str]:
+    return {str(bits): ask.t(f"permission_{bits}") for bits in (READ | WRITE, READ, WRITE)}
+
+
+# --- create ---------------------------------------------------------------------------------------
+
+
+def create_form(ask: Ask, clusters: Sequence[str]) -> Form:
+    """Return the button that creates a topic."""
+    t = ask.t
+    fields = [
+        Field("name", t("topic")),
+        Field("queues", t("queues"), _DEFAULT_QUEUES, "number", hint=t("queues_form_hint")),
+        Field("type", t("type"), "NORMAL", "choice", {name: name for name in _TYPES}),
+        Field("cluster", t("cluster"), "", "choice", {name: name for name in clusters}),
+    ]
+    return Form(t("create_topic"), "/topics/create", fields)
+
+
+@action("/topics/create")
+async def create(ask: Ask) -> Done:
+    """Create a topic."""
+    name = ask.value("name")
+    await ask.admin.create_topic(
+        name,
+        queues=ask.number("queues", _DEFAULT_QUEUES),
+        cluster=ask.value("cluster") or None,
+        attributes={"message.type": ask.value("type") or _TYPES[0]},
+    )
+    return Done(ask.t("topic_created", name=name), url("/topic", name=name))
+
+
+# --- change, send, delete -------------------------------------------------------------------------
+
+
+def topic_forms(ask: Ask, name: str, config: TopicConfig) -> list[Form]:
+    """Return the buttons of a topic."""
+    t = ask.t
+    queues = Field(
+        "queues", t("queues"), config.write_queue_nums, "number", hint=t("queues_form_hint")
+    )
+    permission = Field("permission", t("permission"), config.perm, "choice", _permissions(ask))
+    body = [
+        Field("body", t("body"), kind="area"),
+        Field("tag", t("tag"), required=False),
+        Field("keys", t("keys"), required=False),
+    ]
+    of = hidden(name=name)
+    return [
+        Form(t("send_message"), "/topic/send", [*of, *body]),
+        Form(t("change"), "/topic/change", [*of, queues, permission], t("change_hint")),
+        Form(t("delete"), "/topic/delete", of, t("delete_topic_hint", name=name), danger=True),
+    ]
+
+
+@action("/topic/send")
+async def send_message(ask: Ask) -> Done:
+    """Send one message."""
+    properties = {
+        PropertyName.WAIT: "true",
+        PropertyName.TAGS: ask.value("tag"),
+        PropertyName.KEYS: ask.value("keys"),
+    }
+    body = ask.values.get("body", "").encode()
+    sent = await send(ask.session, SendSpec(ask.value("name"), body, properties, None, None))
+    return Done(ask.t("message_sent", id=sent.msg_id))
+
+
+@action("/topic/change")
+async def change(ask: Ask) -> Done:
+    """Change permission and queues; fewer queues are closed for producers first."""
+    name, queues = ask.value("name"), ask.number("queues", 0)
+    if not queues:
+        raise AdminError("a topic needs a queue", "Give 1 or more")
+    closing, leaders = False, await all_leaders(ask.session)
+    for broker, config in (await settings_of(ask.session, name)).items():
+        reads = max(queues, config.read_queue_nums)
+        closing |= reads > queues
+        permission = ask.number("permission", config.perm)
+        await _store(ask, leaders[broker], config, queues, reads, permission)
+    return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
+
+
+@action("/topic/delete")
+async def delete(ask: Ask) -> Done:
+    """Delete a topic with its messages."""
+    name = ask.value("name")
+    for cluster in sorted({b.cluster for b in (await ask.session.route(name)).broker_datas}):
+        await ask.admin.delete_topic(name, cluster=cluster)
+    return Done(ask.t("deleted", name=name), "/topics")
+
+
+async def _store(
+    ask: Ask, leader: str, config: TopicConfig, writes: int, reads: int, permission: int
+) -> None:
+    """Store a topic's settings at the leader of a group (17)."""
+    header = CreateTopicRequest(
+        topic=config.topic_name,
+        read_queue_nums=reads,
+        write_queue_nums=writes,
+        perm=permission,
+        topic_filter_type=config.topic_filter_type,
+        topic_sys_flag=config.topic_sys_flag,
+        order=config.order,
+    )
+    await ask.session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+
+
+# --- the second step of shrinking -----------------------------------------------------------------
+
+
+def closing_queues(
+    ask: Ask,
+    name: str,
+    settings: Mapping[str, TopicConfig],
+    lags: Mapping[str, Sequence[QueueLag]],
+) -> list[Card]:
+    """Return what consumers must still read from queues that take no messages any more."""
+    if all(c.read_queue_nums <= c.write_queue_nums for c in settings.values()):
+        return []
+    t = ask.t
+    left = {group: _left(settings, queues) for group, queues in lags.items()}
+    table = Table(
+        [Column(t("consumer_group")), Column(t("left_in_closed"), right=True)], list(left.items())
+    )
+    finish = [Form(t("remove_closed"), "/topic/finish", hidden(name=name))] if ask.operates else []
+    return [
+        Card(t("shrinking"), [table] if left else [], finish, t("shrinking_hint")),
+    ]
+
+
+def _left(settings: Mapping[str, TopicConfig], queues: Sequence[QueueLag]) -> int:
+    return sum(
+        queue.lag
+        for queue in queues
+        if queue.queue.broker_name in settings
+        and queue.queue.queue_id >= settings[queue.queue.broker_name].write_queue_nums
+    )
+
+
+@action("/topic/finish")
+async def finish(ask: Ask) -> Done:
+    """Remove the closed queues, if every consumer group has read them."""
+    name = ask.value("name")
+    leaders, settings = await all_leaders(ask.session), await settings_of(ask.session, name)
+    for group in await groups_of(ask.session, name):
+        if left := _left(settings, await ask.admin.lag(group, name)):
+            raise AdminError(
+                f"{group} has not read {left} messages of the closed queues",
+                "Wait until it has, or skip its backlog",
+            )
+    for broker, config in settings.items():
+        queues = config.write_queue_nums
+        await _store(ask, leaders[broker], config, queues, queues, config.perm)
+    return Done(ask.t("topic_changed", name=name))

@@ -1,0 +1,145 @@
+"""Pages and actions by path; the modules in `pages/` add theirs."""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol, TypeVar
+
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.session import Session
+
+from .texts import Translate
+from .view import Field, Page, Pager, Search, url
+from .watch import Watch
+
+T = TypeVar("T")
+
+ROWS = 50
+
+
+class Drill(Protocol):
+    """Breaks and repairs the nodes of a cluster on this machine, so that people see a failover."""
+
+    def states(self) -> Mapping[str, str]:
+        """Return address -> "runs", "paused" or "ended" of its brokers."""
+        ...
+
+    async def do(self, what: str, address: str) -> None:
+        """Do one of "kill", "pause", "resume" and "start" to a broker.
+
+        Raises:
+            LedgerMQError: it failed; the text says why.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Ask:
+    """What a user asks for, and with what it can be answered.
+
+    Attributes:
+        t: returns a text in the user's language.
+        values: of the query or the form.
+        operates: whether the user may change anything.
+        drill: only for a cluster that runs on this machine for a trial.
+    """
+
+    session: Session
+    admin: Admin
+    watch: Watch
+    t: Translate
+    values: Mapping[str, str]
+    operates: bool = True
+    drill: Drill | None = None
+
+    def value(self, name: str) -> str:
+        """Return a value without blanks around it; "" if there is none."""
+        return self.values.get(name, "").strip()
+
+    def number(self, name: str, default: int) -> int:
+        """Return a value as a number of at least 0."""
+        text = self.value(name)
+        return int(text) if text.isascii() and text.isdecimal() else default
+
+    def choice(self, name: str, choices: Collection[str]) -> str:
+        """Return a value that is one of the choices, else the first of them."""
+        value = self.value(name)
+        return value if value in choices else next(iter(choices), "")
+
+    def page_of(self, path: str, found: Sequence[T]) -> tuple[Sequence[T], Pager]:
+        """Return the part of a list that the query's `page` shows, and the links to the others."""
+        last = max(1, -(-len(found) // ROWS))
+        page = min(max(self.number("page", 1), 1), last)
+        begin = (page - 1) * ROWS
+        shown = found[begin : begin + ROWS]
+
+        def to(number: int) -> str:
+            query = dict(self.values) | {"page": number}
+            return url(path, **query) if 1 <= number <= last else ""
+
+        return shown, Pager(self._rows(begin, shown, found), to(page - 1), to(page + 1))
+
+    def first_of(self, found: Sequence[T], count: int) -> tuple[Sequence[T], list[Pager]]:
+        """Return the first `count` rows, and if there are more, a line that says how many."""
+        shown = found[:count]
+        return shown, [Pager(self._rows(0, shown, found))] if len(found) > count else []
+
+    def _rows(self, begin: int, shown: Sequence[object], found: Sequence[object]) -> str:
+        first, last = min(begin + 1, len(found)), begin + len(shown)
+        return self.t("rows", first=first, last=last, total=len(found))
+
+    def search(self, placeholder: str, tabs: Mapping[str, str] | None = None) -> Search:
+        """Return the field `q`, and tabs for `kind`."""
+        tabs = tabs or {}
+        field = Field("q", placeholder, self.value("q"), required=False)
+        return Search([field], tabs, tab=self.choice("kind", tabs))
+
+    def matches(self, text: str) -> bool:
+        """Whether a name contains what the user searches."""
+        return bool(self.matching([text]))
+
+    def matching(self, items: Iterable[T], text_of: Callable[[T], str] = str) -> list[T]:
+        """Return the items whose text contains what the user searches."""
+        searched = self.value("q").lower()
+        return [x for x in items if searched in text_of(x).lower()] if searched else list(items)
+
+
+class Done(NamedTuple):
+    """The answer to an action: what happened, and the page to go to, if not the same."""
+
+    text: str
+    to: str = ""
+
+
+ShowPage = Callable[[Ask], Awaitable[Page]]
+DoAction = Callable[[Ask], Awaitable[Done]]
+
+
+class PageRoute(NamedTuple):
+    """A page, and how often an open one is made again."""
+
+    show: ShowPage
+    every_s: float
+
+
+PAGES: dict[str, PageRoute] = {}
+ACTIONS: dict[str, DoAction] = {}
+
+
+def page(path: str, every_s: float = 2.0) -> Callable[[ShowPage], ShowPage]:
+    """Show the function's page at a path."""
+
+    def add(show: ShowPage) -> ShowPage:
+        PAGES[path] = PageRoute(show, every_s)
+        return show
+
+    return add
+
+
+def action(path: str) -> Callable[[DoAction], DoAction]:
+    """Let users who may operate call the function with a form."""
+
+    def add(do: DoAction) -> DoAction:
+        ACTIONS[path] = do
+        return do
+
+    return add

@@ -1,0 +1,217 @@
+"""The web server: shows pages, keeps open ones up to date, and carries out actions."""
+
+import asyncio
+import logging
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, replace
+from typing import Self
+
+from aiohttp import web
+
+from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.session import Session
+from ledgermq.client.arguments import name_servers
+from ledgermq.client.connection.signing import keys_of
+from ledgermq.client.errors import ClientError
+from ledgermq.remoting.errors import CallerError, LedgerMQError
+
+from . import pages
+from .guard import Guard
+from .pages.notices import notices
+from .reading import ReadingAdmin, ReadingSession
+from .render import Look, Renderer
+from .routes import ACTIONS, PAGES, Ask, Drill, PageRoute
+from .texts import translator
+from .users import Users
+from .view import Notice, Page
+from .watch import Watch
+
+__all__ = ["Dashboard", "Settings"]
+
+# Who did what; in the log file by this name.
+actions_log = logging.getLogger("ledgermq.dashboard.actions")
+
+_FORM_BYTES = 8 << 20
+_CLOSE_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """Where the dashboard listens, and which cluster it shows.
+
+    Attributes:
+        port: 0 selects a free one.
+        name_server: "host:port;host:port".
+        users: who may log in; None: everybody who reaches the port may do everything.
+    """
+
+    name_server: str
+    host: str = "127.0.0.1"
+    port: int = 8080
+    users: Users | None = None
+
+
+class Dashboard:
+    """A running dashboard; use it with `async with`."""
+
+    def __init__(self, settings: Settings, drill: Drill | None = None) -> None:
+        self._settings = settings
+        self._drill = drill
+        self._renderer = Renderer(settings.name_server)
+        self._guard = Guard(settings.host, settings.users, self._renderer)
+        self._closing = asyncio.Event()
+        self._parts = AsyncExitStack()
+        self.url = ""
+
+    async def __aenter__(self) -> Self:
+        """Connect and listen.
+
+        Raises:
+            CallerError: the port is taken, or the name server's address is none.
+        """
+        name_server, keys = self._settings.name_server, keys_of(None, None)
+        addresses = name_servers(name_server, "--namesrvAddr")
+        async with AsyncExitStack() as parts:
+            self._session = await parts.enter_async_context(Session(addresses, keys=keys))
+            self._admin = await parts.enter_async_context(Admin(name_server))
+            self._watch = Watch(self._session, self._admin)
+            reading = ReadingSession(addresses, self._watch, keys)
+            self._reading = await parts.enter_async_context(reading)
+            parts.push_async_callback(self._watch.close)
+            await self._watch.start()
+            runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=_CLOSE_S)
+            parts.push_async_callback(runner.cleanup)
+            await runner.setup()
+            await self._listen(runner)
+            self._parts = parts.pop_all()
+        return self
+
+    async def _listen(self, runner: web.AppRunner) -> None:
+        host, port = self._settings.host, self._settings.port
+        try:
+            await web.TCPSite(runner, host, port).start()
+        except OSError as e:
+            raise CallerError(
+                f"cannot listen on port {port} of {host}: {e.strerror or e}."
+                " Choose another one: --port 8081"
+            ) from e
+        port = runner.addresses[0][1]
+        shown = "127.0.0.1" if host in {"0.0.0.0", "::"} else host
+        self.url = f"http://{f'[{shown}]' if ':' in shown else shown}:{port}"
+
+    async def __aexit__(self, *_: object) -> None:
+        """Close all connections."""
+        self._closing.set()
+        await self._parts.aclose()
+
+    def _application(self) -> web.Application:
+        app = web.Application(middlewares=[self._guard.check], client_max_size=_FORM_BYTES)
+        self._guard.add_to(app)
+        for path in PAGES:
+            app.router.add_get(path, self._show)
+        for path in ACTIONS:
+            app.router.add_post(path, self._act)
+        app.router.add_get("/dead-letters/export", self._export)
+        app.router.add_static("/static", self._renderer.static)
+        return app
+
+    # --- pages --------------------------------------------------------------------------------
+
+    async def _show(self, request: web.Request) -> web.StreamResponse:
+        """Answer with the whole page, or with its changes while it is open."""
+        route = PAGES[request.path]
+        ask, look = self._ask(request), self._guard.look(request)
+        if "text/event-stream" in request.headers.get("Accept", ""):
+            return await self._stream(request, route, ask, look)
+        _, page = await self._make(route, ask, self._renderer.blank(request.path, look))
+        html = self._renderer.whole(page, look, path=request.path)
+        return web.Response(text=html, content_type="text/html")
+
+    async def _stream(
+        self, request: web.Request, route: PageRoute, ask: Ask, look: Look
+    ) -> web.StreamResponse:
+        """Send the page's content whenever it has changed."""
+        # The second header makes nginx pass on each change at once.
+        headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
+        response = web.StreamResponse(headers=headers)
+        await response.prepare(request)
+        content, sent = self._renderer.blank(request.path, look), ""
+        with suppress(ConnectionError):
+            while not self._closing.is_set() and self._guard.is_known(request):
+                content, page = await self._make(route, ask, content)
+                html = self._renderer.content(page, look)
+                lines = html.replace("\n", "\ndata: ") if html != sent else ""
+                # A comment if nothing has changed, to find out whether the browser still listens.
+                await response.write(f"data: {lines}\n\n".encode() if lines else b":\n\n")
+                sent = html
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(route.every_s):
+                        await self._closing.wait()
+        return response
+
+    async def _make(self, route: PageRoute, ask: Ask, last: Page) -> tuple[Page, Page]:
+        """Return the page, and the same below what is wrong; `last` if the cluster is silent."""
+        problems = notices(ask)
+        try:
+            last = await route.show(ask)
+        except LedgerMQError as e:
+            problem, next_step = _explained(e)
+            problems = problems or [Notice(f"{problem}.", "bad", next_step)]
+        return last, replace(last, blocks=[*problems, *last.blocks])
+
+    def _ask(self, request: web.Request, form: dict[str, str] | None = None) -> Ask:
+        return Ask(
+            self._reading if form is None else self._session,
+            ReadingAdmin(self._reading) if form is None else self._admin,
+            self._watch,
+            translator(self._guard.look(request).language),
+            dict(request.query) if form is None else form,
+            operates=self._guard.user(request).operates,
+            drill=self._drill,
+        )
+
+    # --- actions ------------------------------------------------------------------------------
+
+    async def _act(self, request: web.Request) -> web.Response:
+        """Carry out an action, and answer what has happened, as JSON."""
+        form = {k: v for k, v in (await request.post()).items() if isinstance(v, str)}
+        form.pop("token", None)
+        user = self._guard.user(request)
+        told = {name: value[:200] for name, value in form.items()}
+        try:
+            done = await ACTIONS[request.path](self._ask(request, form))
+        except LedgerMQError as e:
+            actions_log.warning("%s %s %s %s failed: %s", user.name or "-", request.remote,
+                                request.path, told, e)  # fmt: skip
+            problem, next_step = _explained(e)
+            return web.json_response({"problem": problem, "next_step": next_step}, status=409)
+        actions_log.info("%s %s %s %s: %s", user.name or "-", request.remote, request.path, told,
+                         done.text)  # fmt: skip
+        return web.json_response({"text": done.text, "to": done.to})
+
+    async def _export(self, request: web.Request) -> web.StreamResponse:
+        """Send the dead letters of a group as a file with a JSON object in each line."""
+        ask = self._ask(request)
+        response = web.StreamResponse(
+            headers={
+                "Content-Type": "application/x-ndjson",
+                "Content-Disposition": 'attachment; filename="dead-letters.jsonl"',
+            }
+        )
+        lines = pages.dead_letters.export(ask)
+        try:
+            first = await anext(lines, b"")
+        except LedgerMQError as e:
+            return web.Response(status=409, text=str(e))
+        await response.prepare(request)
+        await response.write(first)
+        async for line in lines:
+            await response.write(line)
+        return response
+
+
+def _explained(error: LedgerMQError) -> tuple[str, str]:
+    """Return the cause and the next step."""
+    if isinstance(error, ClientError):
+        return error.problem, error.next_step
+    return str(error), ""

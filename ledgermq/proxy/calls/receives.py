@@ -1,0 +1,281 @@
+"""Messages that consumers receive, and what they say about them."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
+from ledgermq.client.errors import BrokerRefused, ClientError, InvalidArgument
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.subscription import SQL, TAG, Subscription
+from ledgermq.proxy.client_settings import max_attempts
+from ledgermq.proxy.clients import Client
+from ledgermq.proxy.config import ProxyConfig
+from ledgermq.proxy.context import Caller
+from ledgermq.proxy.messages import delivered
+from ledgermq.proxy.receipts import Receipt
+from ledgermq.proxy.renewal import give_back
+from ledgermq.proxy.schema import pb, set_ms, to_ms
+from ledgermq.proxy.status import Code, Refusal, check_entries, set_error, summarize
+from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.message import MessageExt
+
+log = get_logger(__name__)
+
+_SQL_FILTER = 2
+_ANY_QUEUE = -1
+_FROM_END = 1
+# What is left of the client's time when a broker has held a request for messages to its end.
+_ANSWER_MS = 500
+# Clients poll again at once, so an empty response of a broker that holds no more polls is delayed.
+_FULL_PAUSE_MS = 500
+_NOTHING = frozenset(
+    {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
+)
+
+
+class Received(NamedTuple):
+    """A message of a broker's answer, for one consumer."""
+
+    message: MessageExt
+    receipt: Receipt
+    attempt: int
+
+
+def needs_to_receive(request: Any) -> Iterable[Need]:
+    """The permissions for `receive_message`."""
+    topic = Need.topic(request.message_queue.topic.name, Perm.SUB)
+    return topic, Need.group(request.group.name)
+
+
+def needs_to_read(request: Any) -> Iterable[Need]:
+    """The permissions for requests about messages that were received."""
+    return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
+
+
+# --- receiving ------------------------------------------------------------------------------------
+
+
+async def receive_message(caller: Caller, request: Any) -> list[Any]:
+    """Return messages, or after a while that there are none; each is invisible to others then."""
+    topic, group = request.message_queue.topic.name, request.group.name
+    subscription = subscription_of(topic, request.filter_expression)
+    settings = await caller.endpoint.metadata.group(group, topic, caller.left_ms)
+    client = await caller.consumer(group)
+    client.subscribe([subscription])
+    client.is_ordered = settings.consume_message_orderly
+    header = _pop(caller, request, subscription, is_ordered=settings.consume_message_orderly)
+    found = await _receive(client, header, request.message_queue.broker.name, caller.left_ms)
+    answers = [pb.ReceiveMessageResponse()]
+    blocked_queues: set[int] = set()
+    for received in found:
+        if received.message.queue_id in blocked_queues:
+            continue
+        if not subscription.wants(received.message.tag):  # brokers compare the tag's hash
+            await received.receipt.acknowledge(client.calls, caller.left_ms)
+        elif received.attempt > max_attempts(settings):
+            message_id = received.message.msg_id
+            await received.receipt.bury(client.calls, message_id, caller.left_ms)
+        elif problem := received.message.unpack_error:
+            # It stays invisible, is retried, and ends in the dead letters with its body intact.
+            log.error("cannot deliver %s of %s: %s", received.message.msg_id, topic, problem)
+            if header.order:
+                if received.receipt.handle.retry != "0":
+                    break  # a retry queue comes before all other queues
+                blocked_queues.add(received.message.queue_id)
+        else:
+            handle = received.receipt.text()
+            message = delivered(received.message, handle=handle, attempt=received.attempt)
+            set_ms(message.system_properties.invisible_duration, header.invisible_time)
+            answers.append(pb.ReceiveMessageResponse(message=message))
+            if request.auto_renew and caller.endpoint.config.enable_proxy_auto_renew:
+                client.renewals.add(received.receipt)
+    if len(answers) > 1:
+        answers[0].status.code = Code.OK
+    else:
+        answers[0].status.code = Code.MESSAGE_NOT_FOUND
+        answers[0].status.message = "no new message"
+    end = pb.ReceiveMessageResponse()
+    set_ms(end.delivery_timestamp, wall_ms())
+    return [*answers, end]
+
+
+def subscription_of(topic: str, expression: Any) -> Subscription:
+    """Return a subscription from a client's filter expression.
+
+    Raises:
+        Refusal: it has no tag.
+    """
+    kind = SQL if expression.type == _SQL_FILTER else TAG
+    try:
+        return Subscription(topic, expression.expression, wall_ms(), kind)
+    except InvalidArgument as e:
+        raise Refusal(Code.ILLEGAL_FILTER_EXPRESSION, str(e)) from e
+
+
+def _pop(
+    caller: Caller, request: Any, subscription: Subscription, *, is_ordered: bool
+) -> PopMessageRequest:
+    """Return the request to the broker; the group's settings say whether it reads in order."""
+    config = caller.endpoint.config
+    invisible_ms = config.default_invisible_time_mills
+    if not request.auto_renew:
+        invisible_ms = _invisible_ms(request, config.min_invisible_time_mills_for_recv, config)
+    wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
+    if request.HasField("long_polling_timeout"):
+        wait_ms = min(wait_ms, to_ms(request.long_polling_timeout))
+    # A push consumer in order polls all its queues at once. A simple consumer names them in turn,
+    # and would wait at an empty queue while another one has messages.
+    is_one_queue = is_ordered and request.auto_renew
+    return PopMessageRequest(
+        consumer_group=request.group.name,
+        topic=subscription.topic,
+        queue_id=request.message_queue.id if is_one_queue else _ANY_QUEUE,
+        max_msg_nums=min(
+            max(request.batch_size, 1), config.grpc_client_consumer_long_polling_batch_size
+        ),
+        invisible_time=invisible_ms,
+        poll_time=max(min(wait_ms, caller.left_ms - _ANSWER_MS), 0),
+        born_time=wall_ms(),
+        init_mode=_FROM_END,
+        exp_type=subscription.kind,
+        exp=subscription.expression,
+        order=is_ordered,
+        attempt_id=request.attempt_id,
+    )
+
+
+def _invisible_ms(request: Any, min_ms: int, config: ProxyConfig) -> int:
+    invisible_ms, max_ms = to_ms(request.invisible_duration), config.max_invisible_time_mills
+    if not min_ms <= invisible_ms <= max_ms:
+        reason = f"an invisible duration of {invisible_ms} ms; give {min_ms} to {max_ms} ms"
+        raise Refusal(Code.ILLEGAL_INVISIBLE_TIME, reason)
+    return invisible_ms
+
+
+async def _receive(
+    client: Client, header: PopMessageRequest, broker_name: str, timeout_ms: int
+) -> list[Received]:
+    """Ask the leader of a group; if the caller goes meanwhile, what it finds is given back."""
+    queue = MessageQueue(header.topic, broker_name, header.queue_id)
+    try:
+        reply = await client.calls.ask(
+            "receive",
+            queue,
+            RequestCode.POP_MESSAGE,
+            header,
+            timeout_ms,
+            on_late=lambda _, late: client.run(_give_back(client, late, header, broker_name)),
+        )
+        return _decode(reply, header, broker_name)
+    except BrokerRefused as e:
+        if e.code == ResponseCode.POLLING_FULL:
+            await asyncio.sleep(min(header.poll_time, _FULL_PAUSE_MS) / 1000)
+        if e.code in _NOTHING:
+            return []
+        raise
+
+
+async def _give_back(
+    client: Client, reply: RemotingCommand, header: PopMessageRequest, broker_name: str
+) -> None:
+    if reply.code != ResponseCode.SUCCESS:
+        return
+    try:
+        found = _decode(reply, header, broker_name)
+    except Refusal as e:
+        log.debug("nobody waits for the messages of %s any more: %s", header.consumer_group, e)
+    else:
+        receipts = [received.receipt for received in found]
+        await give_back(client.calls, receipts, failed=False)  # the client never got them
+
+
+def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str) -> list[Received]:
+    topic, group = header.topic, header.consumer_group
+    try:
+        found = decode_popped(reply, broker_name, topic)
+        before = _times(PopMessageResponse.from_ext(reply.ext).order_count_info or "")
+    except (PeerError, ValueError, KeyError) as e:
+        reason = f"the leader of {broker_name} sent an unreadable answer: {e}"
+        raise Refusal(Code.INTERNAL_SERVER_ERROR, reason) from e
+    return [
+        Received(
+            message,
+            Receipt(group, topic, handle, message.physical_offset),
+            1 + _delivered_before(message, handle, before if header.order else None),
+        )
+        for message, handle in found
+    ]
+
+
+def _times(text: str) -> dict[tuple[str, str], int]:
+    """Return how often messages in order were delivered before; see `PopMessageResponse`."""
+    rows = (row.split(" ") for row in text.split(";") if row)
+    return {(retry, name): int(times) for retry, name, times in rows}
+
+
+def _delivered_before(
+    message: MessageExt, handle: PopHandle, before: dict[tuple[str, str], int] | None
+) -> int:
+    if before is None:
+        return message.reconsume_times
+    of_queue = before.get((handle.retry, str(message.queue_id)), 0)
+    return before.get((handle.retry, f"qo{message.queue_id}%{message.queue_offset}"), of_queue)
+
+
+# --- after that -----------------------------------------------------------------------------------
+
+
+async def ack_message(caller: Caller, request: Any) -> Any:
+    """Messages are processed and do not come again."""
+    check_entries(request.entries)
+    client = await caller.consumer(request.group.name)
+    answer = pb.AckMessageResponse()
+
+    async def acknowledge(entry: Any) -> None:
+        result = answer.entries.add(
+            message_id=entry.message_id, receipt_handle=entry.receipt_handle
+        )
+        try:
+            async with client.renewals.ending(_receipt(request, entry.receipt_handle)) as receipt:
+                now_ms = wall_ms()
+                # Brokers confirm a late acknowledgement and ignore it. It is sent all the same,
+                # so that a wrong clock on this machine cannot cause endless redelivery.
+                await receipt.acknowledge(client.calls, caller.left_ms)
+            receipt.check_in_time(now_ms)
+            result.status.code = Code.OK
+        except (Refusal, ClientError) as e:
+            set_error(result.status, e)
+
+    await asyncio.gather(*map(acknowledge, request.entries))
+    summarize(answer)
+    return answer
+
+
+async def change_invisible_duration(caller: Caller, request: Any) -> Any:
+    """A message comes again after another time; returns its new receipt handle."""
+    client = await caller.consumer(request.group.name)
+    invisible_ms = _invisible_ms(request, 0, caller.endpoint.config)
+    async with client.renewals.ending(_receipt(request, request.receipt_handle)) as receipt:
+        changed = await receipt.hide(
+            client.calls, invisible_ms, caller.left_ms, failed=not request.suspend
+        )
+    return pb.ChangeInvisibleDurationResponse(receipt_handle=changed.text())
+
+
+async def forward_to_dead_letters(caller: Caller, request: Any) -> Any:
+    """A message that a consumer in order cannot process goes to the dead letters."""
+    client = await caller.consumer(request.group.name)
+    async with client.renewals.ending(_receipt(request, request.receipt_handle)) as receipt:
+        await receipt.bury(client.calls, request.message_id, caller.left_ms)
+    return pb.ForwardMessageToDeadLetterQueueResponse()
+
+
+def _receipt(request: Any, text: str) -> Receipt:
+    return Receipt.parse(request.group.name, request.topic.name, text)

@@ -1,0 +1,268 @@
+"""The gRPC clients: each is registered at the brokers as a client of its own."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from ledgermq.client.errors import ClientError, NameServerUnreachable
+from ledgermq.client.producer.delivery import Sender
+from ledgermq.client.routing.instance import Identity
+from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.client.subscription import Subscription
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.bodies.heartbeat import ConsumerData
+from ledgermq.remoting.clock import mono_ms, wall_ms
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.tls.contexts import ClientTls
+
+from .config import ProxyConfig
+from .renewal import RenewalQueue, Renewals
+from .status import Code, Refusal
+from .upstream import Upstream
+
+log = get_logger(__name__)
+
+# Clients send a heartbeat every 10 to 30 s, and have a Telemetry stream unless they reconnect.
+_SILENT_MS: Final = 90_000
+_LOOK_S: Final = 5.0
+_OPEN_MS: Final = 3000
+_PAUSE_S: Final = 1.0
+# Maximum number of topics that one client may publish or subscribe to.
+MAX_TOPICS: Final = 10_000
+
+# The handlers for brokers' requests to a client, by request code.
+Handlers = Mapping[int, Callable[["Client", Connection, RemotingCommand], HandlerResult]]
+
+
+class Client:
+    """One gRPC client with its connections to the brokers.
+
+    Attributes:
+        id: as it calls itself.
+        language: in which it is written.
+        group: of a consumer; "" for a producer.
+        topics: those to which a producer sends.
+        subscriptions: those of a consumer, by topic.
+        is_ordered: its consumer group reads in order.
+        created_ms: when it first called, ms since 1970.
+        streams: its Telemetry streams; each takes messages for the client.
+        stack_traces: the requests for its thread stacks that wait for a response, by nonce.
+        calls: sends requests to leaders.
+        sender: sends messages.
+        renewals: the messages that it still handles.
+        open: connects to name servers and brokers; see `Upstream`.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        group: str,
+        config: ProxyConfig,
+        tls: ClientTls | None,
+        keys: Credentials | None,
+        handlers: Handlers,
+        renewal_queue: RenewalQueue,
+    ) -> None:
+        self.id = identity.client_id
+        self.language = identity.language
+        self.group = group
+        self.topics: set[str] = set()
+        self.streams: list[Callable[[Any], None]] = []
+        self.subscriptions: dict[str, Subscription] = {}
+        self.is_ordered = False
+        self.created_ms = wall_ms()
+        self.stack_traces: dict[str, asyncio.Future[str]] = {}
+        self._last_call_ms = mono_ms()
+        registry = ProcessorRegistry()
+        for code, handler in handlers.items():
+            registry.add(code, partial(handler, self))
+        self._upstream = Upstream(
+            f"gRPC client {self.id}",
+            config,
+            tls,
+            keys,
+            producer_groups=lambda: self.topics,
+            consumer_data=self._consumer_data if group else None,
+            registry=registry,
+            identity=identity,
+        )
+        self._instance = self._upstream.instance
+        self.calls = self._upstream.calls
+        self.sender = Sender(self._instance)
+        self.renewals = Renewals(self.calls, config, renewal_queue)
+        self.open = self._upstream.open
+        self._jobs: set[asyncio.Task[None]] = set()
+
+    def _consumer_data(self) -> ConsumerData:
+        return ConsumerData(
+            group_name=self.group,
+            consume_type="CONSUME_POP",
+            message_model="CLUSTERING",
+            consume_from_where="CONSUME_FROM_LAST_OFFSET",
+            subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
+        )
+
+    @property
+    def is_healthy(self) -> bool:
+        """False once it is closed or a background job has failed."""
+        return self._instance.healthy
+
+    def touch(self) -> None:
+        """Note that the client lives."""
+        self._last_call_ms = mono_ms()
+
+    def is_silent(self, now_ms: int) -> bool:
+        """Whether the client seems to have gone without a word."""
+        return not self.streams and now_ms - self._last_call_ms > _SILENT_MS
+
+    def publish(self, topics: Iterable[str]) -> None:
+        """Register the client as a producer of topics: brokers ask it for open transactions."""
+        new = set(topics) - self.topics
+        if new:
+            _check_topic_count(len(self.topics) + len(new))
+            self.topics |= new
+            self.run(self._announce(new))
+
+    def subscribe(self, subscriptions: Iterable[Subscription]) -> None:
+        """Register new and changed subscriptions."""
+        new: dict[str, Subscription] = {}
+        for s in subscriptions:
+            old = self.subscriptions.get(s.topic)
+            if old is None or (old.expression, old.kind) != (s.expression, s.kind):
+                new[s.topic] = s
+        if new:
+            added = sum(topic not in self.subscriptions for topic in new)
+            _check_topic_count(len(self.subscriptions) + added)
+            self.subscriptions |= new
+            self.run(self._announce(new))
+
+    async def _announce(self, topics: Iterable[str]) -> None:
+        """Send heartbeats to the brokers of topics, as soon as there is a name server."""
+        while True:
+            try:
+                await self.open(_OPEN_MS)
+                break
+            except NameServerUnreachable as e:
+                log.warning("%s is not registered at the brokers yet: %s", self.id, e)
+                await asyncio.sleep(_PAUSE_S)
+        for topic in topics:
+            try:
+                await self.route(topic, _OPEN_MS)
+            except ClientError as e:
+                log.info("%s: %s", self.id, e)
+        self._instance.send_heartbeats()
+
+    def run(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a job in the background."""
+        task = asyncio.get_running_loop().create_task(work)
+        self._jobs.add(task)
+        task.add_done_callback(self._jobs.discard)
+
+    async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
+        """Return the route of a topic; see `Routes.get`."""
+        routes = self._instance.routes
+        cached = routes.cached(topic)
+        # The topic may have been created since, with another number of queues.
+        find = routes.fetch if cached and cached.provisional else routes.get
+        return await find(topic, timeout_ms, create=True)
+
+    async def close(self) -> None:
+        """Give back the messages that the client still has, and leave the brokers."""
+        for job in self._jobs:
+            job.cancel()
+        await asyncio.gather(*self._jobs, return_exceptions=True)
+        await self.renewals.close()
+        self.sender.close()
+        await self._upstream.close()
+
+
+def _check_topic_count(count: int) -> None:
+    if count > MAX_TOPICS:
+        reason = f"the client uses {count} topics; the limit is {MAX_TOPICS}. Use several clients"
+        raise Refusal(Code.BAD_REQUEST, reason)
+
+
+class Clients:
+    """The clients that are connected, or were a moment ago."""
+
+    def __init__(self, config: ProxyConfig, tls: ClientTls | None, handlers: Handlers) -> None:
+        self._config = config
+        self._tls = tls
+        self._handlers = handlers
+        self._renewal_queue = RenewalQueue()
+        # By client id, then by consumer group and account.
+        self._clients: dict[str, dict[tuple[str, Credentials | None], Client]] = {}
+        self._count = 0
+        self._closing: set[asyncio.Task[None]] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def all(self) -> list[Client]:
+        """Return all of them."""
+        return [client for roles in self._clients.values() for client in roles.values()]
+
+    def get(self, identity: Identity, group: str, keys: Credentials | None) -> Client:
+        """Return a client, which is new perhaps.
+
+        Args:
+            identity: its id and language.
+            group: of a consumer; "" for a producer.
+            keys: of its account.
+
+        Raises:
+            Refusal: there are too many clients.
+        """
+        client = self._clients.get(identity.client_id, {}).get((group, keys))
+        if client is not None and not client.is_healthy:
+            self.drop(client)
+            client = None
+        if client is None:
+            if self._count >= self._config.max_clients:
+                reason = (
+                    f"this mqproxy serves {self._count} clients already; raise maxClients, or start"
+                    " another mqproxy"
+                )
+                raise Refusal(Code.TOO_MANY_REQUESTS, reason)
+            client = Client(
+                identity, group, self._config, self._tls, keys, self._handlers, self._renewal_queue
+            )
+            self._clients.setdefault(client.id, {})[group, keys] = client
+            self._count += 1
+            role = f"consumes as {group}" if group else "sends"
+            log.info("gRPC client %s (%s) %s", identity.client_id, identity.language, role)
+        client.touch()
+        return client
+
+    def find(self, client_id: str) -> list[Client]:
+        """Return the clients with an id: usually one, or none."""
+        return list(self._clients.get(client_id, {}).values())
+
+    def drop(self, client: Client) -> None:
+        """Close a client in the background."""
+        roles = self._clients.pop(client.id)
+        if others := {role: other for role, other in roles.items() if other is not client}:
+            self._clients[client.id] = others
+        self._count -= 1
+        task = asyncio.get_running_loop().create_task(client.close())
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
+
+    def watch(self) -> None:
+        """Drop silent clients from now on."""
+        now_ms = mono_ms()
+        for client in self.all():
+            if client.is_silent(now_ms):
+                log.info("gRPC client %s has gone", client.id)
+                self.drop(client)
+        self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self.watch)
+
+    async def close(self) -> None:
+        """Close all clients."""
+        if self._timer:
+            self._timer.cancel()
+        for client in self.all():
+            self.drop(client)
+        await asyncio.gather(*self._closing, return_exceptions=True)

@@ -1,0 +1,131 @@
+"""What brokers say about topics and groups, shared by all gRPC clients."""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar, cast
+
+from ledgermq.client.errors import BrokerRefused
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.client import GroupRequest
+from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.tls.contexts import ClientTls
+
+from .config import ProxyConfig
+from .messages import DELAY, FIFO, NORMAL, TRANSACTION
+from .upstream import Upstream
+
+T = TypeVar("T")
+
+ALL_TYPES: Final = (NORMAL, FIFO, DELAY, TRANSACTION)
+# Of message types, by the attribute of a topic.
+_TYPES: Final = {
+    "NORMAL": (NORMAL,),
+    "FIFO": (FIFO,),
+    "DELAY": (DELAY,),
+    "TRANSACTION": (TRANSACTION,),
+    "MIXED": ALL_TYPES,
+}
+_NO_SUCH_GROUP: Final = frozenset(
+    {ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
+)
+# A change by an operator is noticed after this time.
+_KNOWN_MS: Final = 5000
+_MAX_KNOWN: Final = 10_000
+
+
+class Metadata:
+    """Routes of topics, the types of messages that they take, and settings of consumer groups."""
+
+    def __init__(
+        self, config: ProxyConfig, tls: ClientTls | None, keys: Credentials | None
+    ) -> None:
+        self._upstream = Upstream("gRPC endpoint", config, tls, keys)
+        self._cluster = config.rocketmq_cluster_name
+        # By kind and name: until when it is known, and what.
+        self._known: dict[tuple[str, str], tuple[int, object]] = {}
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._upstream.close()
+
+    async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
+        """Return the route of a topic, also of one that a first message would create.
+
+        Raises:
+            TopicNotFound, NameServerUnreachable: see each.
+        """
+        await self._upstream.open(timeout_ms)
+        routes = self._upstream.instance.routes
+        route = await routes.get(topic, timeout_ms, create=True)
+        if route.provisional:
+            routes.forget(topic)  # any client may create the topic now
+        return route
+
+    async def types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
+        """Return the types of messages that a topic takes; None if it does not exist yet.
+
+        Raises:
+            TopicNotFound: it was deleted.
+            ClientError: see `route`, and `LeaderCalls.ask`.
+        """
+        return await self._remember(("topic", topic), lambda: self._types(topic, timeout_ms))
+
+    async def _types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
+        route = await self.route(topic, timeout_ms)
+        if route.provisional or not route.brokers:
+            return None
+        queue = MessageQueue(topic, min(route.brokers), 0)
+        code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+        try:
+            reply = await self._upstream.calls.ask("topic", queue, code, header, timeout_ms)
+        except BrokerRefused as e:
+            if e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:  # by brokers before 5.0
+                return ALL_TYPES
+            if e.code == ResponseCode.TOPIC_NOT_EXIST:
+                self._upstream.instance.routes.forget(topic)
+            raise
+        kind = TopicConfig.decode(reply.body).attributes.get("message.type", "NORMAL")
+        return _TYPES.get(kind, ALL_TYPES)
+
+    async def group(self, name: str, topic: str, timeout_ms: int) -> SubscriptionGroupConfig:
+        """Return the settings of a consumer group; those of a new one if it does not exist.
+
+        Args:
+            name: of the group.
+            topic: one that it subscribes to; "": any broker of the cluster is asked.
+            timeout_ms: for the answer.
+
+        Raises:
+            ClientError: see `LeaderCalls.ask`.
+        """
+        # Each broker has a topic with the name of its cluster.
+        place = topic or self._cluster
+        return await self._remember(("group", name), lambda: self._group(name, place, timeout_ms))
+
+    async def _group(self, name: str, topic: str, timeout_ms: int) -> SubscriptionGroupConfig:
+        route = await self.route(topic, timeout_ms)
+        queue = MessageQueue(topic, min(route.brokers, default=""), 0)
+        code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=name)
+        try:
+            reply = await self._upstream.calls.ask("group", queue, code, header, timeout_ms)
+        except BrokerRefused as e:
+            if e.code in _NO_SUCH_GROUP:
+                return SubscriptionGroupConfig(group_name=name)
+            raise
+        return SubscriptionGroupConfig.decode(reply.body)
+
+    async def _remember(self, key: tuple[str, str], ask: Callable[[], Awaitable[T]]) -> T:
+        until_ms, value = self._known.get(key, (0, None))
+        if mono_ms() < until_ms:
+            return cast(T, value)
+        if len(self._known) >= _MAX_KNOWN:
+            self._known.clear()
+        found = await ask()
+        if found is not None:
+            self._known[key] = mono_ms() + _KNOWN_MS, found
+        return found
