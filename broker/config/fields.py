@@ -54,7 +54,7 @@ class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys):
 
     @property
     def in_group(self) -> bool:
-        """True for a node of a DLedger group, False for a broker on a plain commitlog."""
+        """True for a node of a DLedger group, False for a broker on a standalone commitlog."""
         return self.enable_dleger_commit_log
 
     @property
@@ -118,7 +118,7 @@ class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys):
 
     @property
     def commit_log_dir(self) -> Path:
-        """Folder of a plain commitlog."""
+        """Folder of a standalone commitlog."""
         return self.store_path_commit_log or self.store_path_root_dir / "commitlog"
 
     @property

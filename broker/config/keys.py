@@ -16,15 +16,15 @@ class Inert(NamedTuple):
 
     Attributes:
         group: in a node of a DLedger group.
-        plain: in a broker on a plain commitlog.
+        standalone: in a broker on a standalone commitlog.
     """
 
     group: str = ""
-    plain: str = ""
+    standalone: str = ""
 
     def reason(self, *, in_group: bool) -> str:
         """Why the key has no effect in this kind of broker, or ""."""
-        return self.group if in_group else self.plain
+        return self.group if in_group else self.standalone
 
 
 EFFECTIVE = Inert()

@@ -351,6 +351,6 @@ def _check_kind_of_store(config: BrokerConfig, place: Place, found: Findings) ->
         )
     elif config.commit_log_dir.is_dir() and any(config.commit_log_dir.iterdir()):
         found.warnings.append(
-            f"{where}: {config.commit_log_dir} holds a plain commitlog, and a group's node does"
-            " not read its messages. Consume them first with enableDLegerCommitLog=false"
+            f"{where}: {config.commit_log_dir} holds a standalone commitlog, and a group's node"
+            " does not read its messages. Consume them first with enableDLegerCommitLog=false"
         )

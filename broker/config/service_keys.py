@@ -14,7 +14,7 @@ from .keys import Inert, key
 KIB = 1 << 10
 MIB = 1 << 20
 DEFAULT_DELAY_LEVELS = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
-GROUP_ONLY = Inert(plain="only a node of a group (enableDLegerCommitLog=true) has peers")
+GROUP_ONLY = Inert(standalone="only a node of a group (enableDLegerCommitLog=true) has peers")
 _REPLICATION = Inert(group="DLedger replicates the log; there is no separate HA channel")
 
 
@@ -240,7 +240,7 @@ class ServiceKeys:
     )  # fmt: skip
     enable_dleger_commit_log: bool = key(
         "enableDLegerCommitLog", v.boolean, False,
-        "true: a node of a DLedger group. false: a single master on a plain commitlog",
+        "true: a node of a DLedger group. false: a single master on a standalone commitlog",
         important=True,
     )  # fmt: skip
     config_black_list: tuple[str, ...] = key(
@@ -340,5 +340,5 @@ class ServiceKeys:
     offset_flush_interval_ms: int = key(
         "offsetFlushIntervalMs", v.integer(1, 60_000), 200,
         "Time between records of consumer offsets; a killed leader loses the offsets of that time",
-        unit="ms", ours=True, inert=Inert(plain="see flushConsumerOffsetInterval"),
+        unit="ms", ours=True, inert=Inert(standalone="see flushConsumerOffsetInterval"),
     )  # fmt: skip

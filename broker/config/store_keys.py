@@ -40,13 +40,13 @@ class StoreKeys:
         factory=True, default="~/store", important=True,
     )  # fmt: skip
     store_path_commit_log: Path | None = key(
-        "storePathCommitLog", path_of, None, "Folder of a plain commitlog",
+        "storePathCommitLog", path_of, None, "Folder of a standalone commitlog",
         default="storePathRootDir/commitlog", inert=_IN_LOG,
     )  # fmt: skip
     store_path_dledger_commit_log: Path | None = key(
         "storePathDLedgerCommitLog", path_of, None, "Folder of the log's data files",
         default="storePathRootDir/dledger-<dLegerSelfId>/data",
-        inert=Inert(plain="a plain commitlog is in storePathCommitLog"),
+        inert=Inert(standalone="a standalone commitlog is in storePathCommitLog"),
     )  # fmt: skip
     store_path_consume_queue: Path | None = key(
         "storePathConsumeQueue", path_of, None, "Folder of the queue files",

@@ -1,1 +1,1 @@
-"""Masters and slaves: RocketMQ's replication of a plain commitlog."""
+"""Masters and slaves: RocketMQ's replication of a standalone commitlog."""

@@ -247,7 +247,7 @@ class IndexView:
         Then a file was removed. The first chunk of each gap suffices, as most records have keys.
         """
         for path, after, before in self.index.gaps(self._feed.begin_pos):
-            # A plain log can be read only from the begin of a record.
+            # A standalone log can be read only from the begin of a record.
             (data, found), _ = await self._feed.records(max(after, self._feed.begin_pos), before)
             places = [place for place in found if place[0] > after]
             starts = range(0, len(places), _SLICE_RECORDS)

@@ -85,7 +85,7 @@ class RecordBuilder:
     ) -> None:
         """`last_in_log_ms` returns the store time of the last record dispatched."""
         self.wall_ms = wall_ms
-        # A group's log has a checksum of the whole record, a plain log only of the body.
+        # A group's log has a checksum of the whole record, a standalone log only of the body.
         self._checks_properties = config.in_group
         self._segment_bytes = config.mapped_file_size_commit_log
         self._host = config.store_host
@@ -225,5 +225,5 @@ def _is_copy(m: OutgoingRecord) -> bool:
 
 
 def _look_lost(properties: bytes) -> bool:
-    """Whether recovery could mistake them for a lost sector; see `lost_sector` in plain/scan.py."""
+    """Whether recovery could mistake them for a lost sector; see standalone/scan.py."""
     return properties.startswith(b"\0") or _LOST_SECTOR in properties

@@ -50,7 +50,7 @@ class JavaStore:
         """The folder with the node's log.
 
         Raises:
-            CallerError: there is none, or messages of a plain commitlog are before it.
+            CallerError: there is none, or messages of a standalone commitlog are before it.
         """
         found = [path for path in self.folder.glob("dledger-*") if (path / "data").is_dir()]
         if len(found) != 1:
@@ -60,8 +60,8 @@ class JavaStore:
             )
         if any((self.folder / "commitlog").glob("*")):
             raise CallerError(
-                f"{self.folder} also has a plain commitlog, from before the group. Move its topics"
-                " online: ledgermq move"
+                f"{self.folder} also has a standalone commitlog, from before the group. Migrate its"
+                " topics online: ledgermq move"
             )
         return found[0]
 

@@ -1,1 +1,1 @@
-"""The engine that keeps a broker's messages in a plain commitlog."""
+"""The engine that keeps a broker's messages in a standalone commitlog."""

@@ -35,7 +35,7 @@ _WAIT = b"WAIT\x01"
 
 
 class StandaloneAppends(Appender, RecordLog):
-    """Appends to a plain commitlog. The mark of a record is the byte after it.
+    """Appends to a standalone commitlog. The mark of a record is the byte after it.
 
     Attributes:
         pending: appends that are not answered yet.

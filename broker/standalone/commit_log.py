@@ -1,4 +1,4 @@
-"""The plain commitlog: records one after the other, in files named by their start offset.
+"""The standalone commitlog: records one after the other, in files named by their start offset.
 
 Not thread safe, but for `sync`, `read` and `first_store_ms`, which may run in a thread.
 `recovery.open_commit_log` makes one.

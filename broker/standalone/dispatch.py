@@ -1,4 +1,4 @@
-"""Applies the records of a plain commitlog to queues, in the order of the log.
+"""Applies the records of a standalone commitlog to queues, in the order of the log.
 
 Invariants: each record is dispatched once, and only when it may be visible; a record has the next
 offset of its queue, or the node stops. Only while a start processes existing records, and at a

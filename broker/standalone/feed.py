@@ -1,4 +1,4 @@
-"""Feeds the records of a plain commitlog to the key index."""
+"""Feeds the records of a standalone commitlog to the key index."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Syncs the queues of a plain broker, and saves their progress in the checkpoint."""
+"""Syncs the queues of a standalone broker, and saves their progress in the checkpoint."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""The bounds of a plain broker's queues: saved ones, or ones read from the queue files.
+"""The bounds of a standalone broker's queues: saved ones, or ones read from the queue files.
 
 `snapshot/` beside the queues has their bounds at one position of the log. They are valid only if
 the checkpoint has a mark with the same position; otherwise a Java broker may have run since. Then

@@ -1,4 +1,4 @@
-"""Checks records of a plain commitlog."""
+"""Checks records of a standalone commitlog."""
 
 import struct
 from collections.abc import Sequence

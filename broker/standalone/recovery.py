@@ -1,4 +1,4 @@
-"""Opening a plain commitlog after any kind of stop.
+"""Opening a standalone commitlog after any kind of stop.
 
 The mark in the checkpoint has the position up to which the log was synced. The records after it are
 checked one by one and written again, because after a failed sync the page cache has bytes that the

@@ -1,4 +1,4 @@
-"""Reads records from a plain commitlog."""
+"""Reads records from a standalone commitlog."""
 
 import asyncio
 import logging

@@ -1,4 +1,4 @@
-"""Starts a plain broker: completes its queues up to the end of the log, or rebuilds them.
+"""Starts a standalone broker: completes its queues up to the end of the log, or rebuilds them.
 
 Then it corrects the metadata: topics that have messages but no settings, and consumer offsets
 beyond the end of their queue.

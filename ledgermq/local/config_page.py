@@ -90,8 +90,8 @@ def _inert_rows() -> Iterator[str]:
     for name in sorted(inert):
         if all(inert[name]):
             names[inert[name]].append(f"`{name}`")
-    for (group, plain), same in sorted(names.items(), key=lambda item: -len(item[1])):
-        reason = group if group == plain else f"{group}. In a plain broker: {plain}"
+    for (group, standalone), same in sorted(names.items(), key=lambda item: -len(item[1])):
+        reason = group if group == standalone else f"{group}. In a standalone broker: {standalone}"
         yield f"| {reason} | {', '.join(same)} |\n"
 
 

@@ -15,8 +15,8 @@ from ledgermq.remoting.message import decode_records
 from tests.golden.captured import DATA
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request
+from tests.support.standalone import StandaloneBroker
 
 NAME = "broker-a"
 COUNT = 90

@@ -1,4 +1,4 @@
-"""Recovers a plain commitlog after damage, a crash or a loss of power: to a prefix, or not at all.
+"""Recovers a standalone commitlog after damage, a crash or power loss: to a prefix, or not at all.
 
 A record's CRC covers only its body, also in upstream: a changed bit in a topic or a property is not
 detected. Such a record must equal the written one except for that bit.
@@ -17,11 +17,11 @@ from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DamagedError
 from tests.sim.world import Loss, World
 from tests.support.disks import FaultyDisk, PowerCut, fresh_folder
-from tests.unit.broker.standalone.plain_logs import (
+from tests.unit.broker.standalone.standalone_logs import (
     Records,
     file_of,
     mark,
-    open_plain,
+    open_standalone,
     put,
     records,
     stage,
@@ -59,7 +59,7 @@ class Life:
         self.log = self.open()
 
     def open(self, *, aborted: bool = True) -> CommitLog:
-        self.log, self.recovered = open_plain(
+        self.log, self.recovered = open_standalone(
             self.where, aborted=aborted, segment_bytes=SEGMENT_BYTES, disk=self.disk
         )
         return self.log

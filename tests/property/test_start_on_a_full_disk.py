@@ -13,8 +13,8 @@ import pytest
 
 from ledgermq.dledger.disk import OsDisk
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import SMALL, StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import SMALL, StandaloneBroker
 
 _BLOCK = 4096
 _BODY = bytes(700)

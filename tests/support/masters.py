@@ -18,7 +18,7 @@ CONF = ROOT / "conf"
 
 
 class Masters(Cluster):
-    """Name servers and plain masters.
+    """Name servers and standalone masters.
 
     Args:
         folder: everything the nodes write goes here.

@@ -19,7 +19,7 @@ from ledgermq.remoting.message.record import decode_record
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.fuzz import attacked, mutated
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 from tests.unit.broker.requests.fast_path.frames import (
     MAX_BODY,
     PROPERTIES,

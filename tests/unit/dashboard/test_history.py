@@ -70,7 +70,7 @@ def test_a_node_that_has_moved_is_not_missed_at_its_old_address() -> None:
     assert has_left(old, [old, new], 2000)
 
 
-def test_plain_brokers_are_masters_and_slaves() -> None:
+def test_standalone_brokers_are_masters_and_slaves() -> None:
     for broker_id, role in ((0, "master"), (1, "slave")):
         broker = Broker("c", "g", broker_id, "127.0.0.1:1")
         assert broker.role == "unknown"

@@ -8,7 +8,7 @@ from ledgermq.broker.config.keys import INERT
 from ledgermq.broker.config.load import FIELD_OF, all_items
 from ledgermq.namesrv import config as namesrv
 from ledgermq.remoting.process.restrictions import RESTRICTIONS, why_refused
-from tests.unit.broker.config.config_files import read_plain
+from tests.unit.broker.config.config_files import read_standalone
 
 LIMITING = {
     "minInSyncReplicas": "2",
@@ -25,7 +25,7 @@ LIMITING = {
 @pytest.mark.parametrize("key", RESTRICTIONS)
 def test_a_limit_that_nobody_obeys_stops_the_start(tmp_path: Path, key: str) -> None:
     text = f"{key}={LIMITING.get(key, 'true')}\n"
-    [problem] = read_plain(tmp_path, text).problems
+    [problem] = read_standalone(tmp_path, text).problems
     assert f"broker.conf:1: {key} is" in problem
     with pytest.raises(namesrv.ConfigError, match=f"broker.conf:1: {key} is"):
         namesrv.load(tmp_path / "broker.conf")
@@ -33,7 +33,7 @@ def test_a_limit_that_nobody_obeys_stops_the_start(tmp_path: Path, key: str) -> 
 
 @pytest.mark.parametrize("key", RESTRICTIONS)
 def test_the_default_of_rocketmq_limits_nothing(tmp_path: Path, key: str) -> None:
-    reading = read_plain(tmp_path, f"{key}={RESTRICTIONS[key].harmless}\n")
+    reading = read_standalone(tmp_path, f"{key}={RESTRICTIONS[key].harmless}\n")
     assert (reading.problems, reading.warnings) == ([], [])
     assert namesrv.load(tmp_path / "broker.conf")[1] == []
 
@@ -50,11 +50,11 @@ def test_the_default_of_rocketmq_limits_nothing(tmp_path: Path, key: str) -> Non
 def test_a_misspelt_key_that_keeps_others_out_stops_the_start(
     tmp_path: Path, line: str, meant: str
 ) -> None:
-    [problem] = read_plain(tmp_path, line).problems
+    [problem] = read_standalone(tmp_path, line).problems
     assert f"is no key. {meant}, which it resembles, keeps others out" in problem
     with pytest.raises(namesrv.ConfigError, match=meant):
         namesrv.load(tmp_path / "broker.conf")
-    assert read_plain(tmp_path, line.partition("=")[0] + "=false").problems == []
+    assert read_standalone(tmp_path, line.partition("=")[0] + "=false").problems == []
 
 
 def test_the_error_names_the_key_to_use() -> None:
@@ -73,4 +73,4 @@ def test_a_key_is_in_one_table_only() -> None:
 
 def test_passwords_of_ignored_keys_are_shown_to_nobody(tmp_path: Path) -> None:
     text = 'initAuthenticationUser={"username":"admin","password":"hidden1"}\n'
-    assert "initAuthenticationUser=***" in all_items(read_plain(tmp_path, text).config)
+    assert "initAuthenticationUser=***" in all_items(read_standalone(tmp_path, text).config)

@@ -11,8 +11,8 @@ from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.listening import port_trouble
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 from tests.support.brokers import HOST, Brokers
-from tests.support.plain import StandaloneBroker, plain_config
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker, standalone_config
 
 # On Linux all of 127.0.0.0/8 belongs to this machine.
 OTHER = "127.0.0.2"
@@ -42,7 +42,7 @@ async def test_group_node_listens_on_the_bind_address_only(tmp_path: Path) -> No
         assert (await group.ask(app, send_request("T"))).code == 0
 
 
-async def test_plain_broker_listens_on_the_bind_address_only(tmp_path: Path) -> None:
+async def test_standalone_broker_listens_on_the_bind_address_only(tmp_path: Path) -> None:
     async with StandaloneBroker(tmp_path, bind_address=HOST) as broker:
         assert_listens_on_host_only(broker.app.config.listen_port)
         await broker.restart(bind_address="0.0.0.0")
@@ -64,7 +64,7 @@ async def test_group_with_ipv6_peers_elects_a_leader(tmp_path: Path) -> None:
 
 async def test_start_fails_without_the_bind_address(tmp_path: Path) -> None:
     """The machine can lose the address after `check_machine`."""
-    app = BrokerApp(plain_config(tmp_path, bind_address=FOREIGN))
+    app = BrokerApp(standalone_config(tmp_path, bind_address=FOREIGN))
     with pytest.raises(CallerError, match=rf"cannot listen on {FOREIGN}:.*ip addr") as caught:
         await app.start()
     assert "lsof" not in str(caught.value)

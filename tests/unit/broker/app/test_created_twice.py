@@ -12,8 +12,8 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request, topic_request
+from tests.support.standalone import StandaloneBroker
 
 Ask = Callable[[RemotingCommand], Awaitable[RemotingCommand]]
 
@@ -23,8 +23,8 @@ async def broker(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> AsyncIterator[tuple[Ask, Metadata]]:
     if request.param == "master":
-        async with StandaloneBroker(tmp_path) as plain:
-            yield plain.ask, plain.app.metadata
+        async with StandaloneBroker(tmp_path) as standalone:
+            yield standalone.ask, standalone.app.metadata
         return
     async with Brokers(tmp_path) as group:
         leader = await group.leader()

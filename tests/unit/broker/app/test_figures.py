@@ -12,7 +12,7 @@ from ledgermq.remoting.bodies.stats import BrokerStatsData, ConsumeStats, TopicS
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 GET = RequestCode.GET_BROKER_RUNTIME_INFO
 

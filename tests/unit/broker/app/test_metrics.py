@@ -22,9 +22,9 @@ from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageReques
 from tests.support import free_ports, until
 from tests.support.brokers import ALONE, HOST, Brokers, broker_config
 from tests.support.disks import FaultyDisk
-from tests.support.plain import plain_config
 from tests.support.ports import reserve_port
 from tests.support.requests import send_request, topic_request
+from tests.support.standalone import standalone_config
 
 ROOT = Path(__file__).resolve().parents[4]
 
@@ -125,7 +125,7 @@ async def test_a_slow_fsync_shows_in_all_histograms(tmp_path, in_group, send) ->
     if in_group:
         config = broker_config(tmp_path, {"n0": (HOST, reserve_port())}, "n0", **ALONE, **how)
     else:
-        config = plain_config(tmp_path, listen_port=reserve_port(-2, 1), **how)
+        config = standalone_config(tmp_path, listen_port=reserve_port(-2, 1), **how)
     app, client = BrokerApp(config, host=Host(disk=disk)), RemotingClient()
 
     async def ask(command) -> None:

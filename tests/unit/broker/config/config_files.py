@@ -24,8 +24,8 @@ def load(
     return load_config(path, overrides, env or {}, local_ip=lambda: "10.0.0.7")
 
 
-def read_plain(tmp_path: Path, text: str, env: dict[str, str] | None = None) -> Reading:
-    """Read a plain broker's file; the environment names a name server."""
+def read_standalone(tmp_path: Path, text: str, env: dict[str, str] | None = None) -> Reading:
+    """Read a standalone broker's file; the environment names a name server."""
     path = tmp_path / "broker.conf"
     path.write_text(text)
     return read_config(path, {}, {**SERVERS, **(env or {})}, local_ip=lambda: "10.0.0.7")

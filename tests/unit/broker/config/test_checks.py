@@ -6,18 +6,18 @@ import pytest
 
 from ledgermq.broker.config.checks import listeners
 
-from .config_files import GROUP, SERVERS, load, read_plain, short
+from .config_files import GROUP, SERVERS, load, read_standalone, short
 
 
 def warnings_of(tmp_path: Path, text: str) -> list[str]:
-    """Warnings about a plain broker's file that has no problems."""
-    reading = read_plain(tmp_path, text)
+    """Warnings about a standalone broker's file that has no problems."""
+    reading = read_standalone(tmp_path, text)
     assert reading.problems == []
     return short(tmp_path, reading.warnings)
 
 
 def problems_of(tmp_path: Path, text: str) -> list[str]:
-    return short(tmp_path, read_plain(tmp_path, text).problems)
+    return short(tmp_path, read_standalone(tmp_path, text).problems)
 
 
 # --- characters -------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ def test_unreadable_value_explains_the_mistake(tmp_path: Path, line: str, says: 
 )
 def test_suspicious_text_warns_and_is_used(tmp_path: Path, line: str, says: str) -> None:
     key, _, value = line.partition("=")
-    reading = read_plain(tmp_path, f"\n{line}\n")
+    reading = read_standalone(tmp_path, f"\n{line}\n")
     [warning] = short(tmp_path, reading.warnings)
     assert warning.startswith(f"broker.conf:2: {key} is {value!r}, ")
     assert says in warning
@@ -149,7 +149,9 @@ def test_variables_in_a_path_are_replaced_unless_that_name_is_in_use(
     monkeypatch.setenv("HOME", "/mq")
 
     def root(value: str) -> str:
-        return str(read_plain(tmp_path, f"storePathRootDir={value}").config.store_path_root_dir)
+        return str(
+            read_standalone(tmp_path, f"storePathRootDir={value}").config.store_path_root_dir
+        )
 
     assert root("$DATA/a") == root("${DATA}/a") == "/data/a"
     assert root("${user.home}/a") == "/mq/a"
@@ -165,10 +167,10 @@ def test_variables_in_a_path_are_replaced_unless_that_name_is_in_use(
 
 
 def test_hosts_may_be_names_and_ipv6_addresses(tmp_path: Path) -> None:
-    config = read_plain(tmp_path, "brokerIP1=my-container\nlistenPort=１０９１１").config  # noqa: RUF001
+    config = read_standalone(tmp_path, "brokerIP1=my-container\nlistenPort=１０９１１").config  # noqa: RUF001
     assert config.address == "my-container:10911"
     text = "brokerIP1=[FD00::2]\nbindAddress=::1\nnamesrvAddr=fd00::2:9876; [fd00::3]:9876"
-    config = read_plain(tmp_path, text).config
+    config = read_standalone(tmp_path, text).config
     assert (config.address, config.bind_address) == ("[fd00::2]:10911", "::1")
     assert config.namesrv_addr == ("fd00::2:9876", "[fd00::3]:9876")
 
@@ -264,9 +266,9 @@ def test_name_server_on_another_machine_may_have_the_same_port(tmp_path: Path) -
 
 
 def test_listeners_of_each_kind_of_broker(tmp_path: Path) -> None:
-    plain = read_plain(tmp_path, "listenPort=20911").config
-    assert sorted(port for _, port in listeners(plain).values()) == [20909, 20911, 20912]
-    slave = read_plain(tmp_path, "listenPort=20911\nbrokerRole=SLAVE\nbrokerId=1").config
+    standalone = read_standalone(tmp_path, "listenPort=20911").config
+    assert sorted(port for _, port in listeners(standalone).values()) == [20909, 20911, 20912]
+    slave = read_standalone(tmp_path, "listenPort=20911\nbrokerRole=SLAVE\nbrokerId=1").config
     assert sorted(port for _, port in listeners(slave).values()) == [20909, 20911]
     group, _ = load(tmp_path, "listenPort=20911\nhaListenPort=20911", SERVERS)
     assert sorted(port for _, port in listeners(group).values()) == [20909, 20911, 40911]

@@ -18,7 +18,7 @@ from ledgermq.dledger.disk import OsDisk
 from ledgermq.remoting.errors import CallerError
 from tests.golden.captured import rebuild
 
-from .config_files import GROUP, read_plain, short
+from .config_files import GROUP, read_standalone, short
 
 
 class Machine:
@@ -53,8 +53,8 @@ def root(tmp_path: Path) -> Path:
 
 
 def check(tmp_path: Path, machine: Machine, text: str = "") -> Findings:
-    """Check a plain broker's file with `text` in it and the root folder <test>/store."""
-    reading = read_plain(tmp_path, f"storePathRootDir={tmp_path}/store\n{text}")
+    """Check a standalone broker's file with `text` in it and the root folder <test>/store."""
+    reading = read_standalone(tmp_path, f"storePathRootDir={tmp_path}/store\n{text}")
     assert reading.problems == []
     found = check_machine(reading.config, reading.place, machine)
     return Findings(short(tmp_path, found.problems), short(tmp_path, found.warnings))
@@ -64,7 +64,7 @@ def group_text() -> str:
     return "".join(f"{k}={v}\n" for k, v in GROUP.items())
 
 
-def test_accepts_a_plain_broker(tmp_path: Path, machine: Machine, root: Path) -> None:
+def test_accepts_a_standalone_broker(tmp_path: Path, machine: Machine, root: Path) -> None:
     assert check(tmp_path, machine) == ([], [])
     (root / "abort").touch()
     (root / "checkpoint").touch()
@@ -87,7 +87,7 @@ def test_empty_folder_warns_and_is_removed(
     assert f"{key} is store/{name}, which must be a file" in warning
     [by_default] = check(tmp_path, machine).warnings
     assert by_default.startswith(f"configuration: {key} is ")
-    config = read_plain(tmp_path, f"storePathRootDir={root}").config
+    config = read_standalone(tmp_path, f"storePathRootDir={root}").config
     [replaced] = replace_marker_folders(config)
     assert f"{root}/{name}" in replaced
     assert not (root / name).exists()
@@ -100,7 +100,7 @@ def test_folder_with_content_is_refused_and_kept(
     (root / "abort" / "mine").mkdir(parents=True)
     [problem] = check(tmp_path, machine).problems
     assert "abortFile is store/abort, which must be a file" in problem
-    config = read_plain(tmp_path, f"storePathRootDir={root}").config
+    config = read_standalone(tmp_path, f"storePathRootDir={root}").config
     with pytest.raises(CallerError, match="abortFile"):
         replace_marker_folders(config)
     assert (root / "abort" / "mine").exists()
@@ -109,7 +109,7 @@ def test_folder_with_content_is_refused_and_kept(
 def test_group_node_keeps_a_folder_named_checkpoint(tmp_path: Path, root: Path) -> None:
     for name in ("checkpoint", "abort"):
         (root / name).mkdir()
-    config = read_plain(tmp_path, f"storePathRootDir={root}\n{group_text()}").config
+    config = read_standalone(tmp_path, f"storePathRootDir={root}\n{group_text()}").config
     assert len(replace_marker_folders(config)) == 1
     assert (root / "checkpoint").exists()
 
@@ -191,13 +191,13 @@ def test_refuses_a_bind_address_of_another_machine(tmp_path: Path, machine: Mach
 def test_checks_ports_on_the_addresses_that_the_broker_uses(
     tmp_path: Path, machine: Machine
 ) -> None:
-    reading = read_plain(tmp_path, "listenPort=20911\nbindAddress=10.0.0.7\n" + group_text())
+    reading = read_standalone(tmp_path, "listenPort=20911\nbindAddress=10.0.0.7\n" + group_text())
     assert check_in_use(reading.config, reading.place, machine) == ([], [])
     assert machine.asked == {("10.0.0.7", 20911), ("10.0.0.7", 20909), ("127.0.0.1", 40911)}
 
 
 def test_reports_ports_in_use(tmp_path: Path, machine: Machine) -> None:
-    reading = read_plain(tmp_path, "listenPort=20911\n" + group_text())
+    reading = read_standalone(tmp_path, "listenPort=20911\n" + group_text())
     machine.taken = {20909: "taken by pid 7", 20922: "taken", 40911: "Permission denied"}
     vip, raft = check_in_use(reading.config, reading.place, machine).problems
     assert "listenPort - 2 (VIP) is 20909" in vip
@@ -208,7 +208,7 @@ def test_reports_ports_in_use(tmp_path: Path, machine: Machine) -> None:
 
 
 def test_a_master_without_the_port_of_slaves_is_warned(tmp_path: Path, machine: Machine) -> None:
-    reading = read_plain(tmp_path, "listenPort=20911\nhaListenPort=20999")
+    reading = read_standalone(tmp_path, "listenPort=20911\nhaListenPort=20999")
     machine.taken = {20999: "taken by pid 7"}
     problems, [warning] = check_in_use(reading.config, reading.place, machine)
     assert problems == []
@@ -221,7 +221,7 @@ def test_reports_a_store_in_use(
     tmp_path: Path, machine: Machine, root: Path, *, group: bool
 ) -> None:
     text = f"storePathRootDir={root}\n" + (group_text() if group else "")
-    reading = read_plain(tmp_path, text)
+    reading = read_standalone(tmp_path, text)
     machine.locked = {root / "dledger-n0/lock" if group else root / "lock"}
     [problem] = check_in_use(reading.config, reading.place, machine).problems
     assert "storePathRootDir is " in problem
@@ -235,7 +235,7 @@ def test_reports_what_two_slaves_share(tmp_path: Path, machine: Machine) -> None
         "brokerName=b (or c)\nbrokerId=1\nbrokerRole=SLAVE\n"
         f"storePathCommitLog={shared}/log\nstoreCheckpoint={shared}/checkpoint\n"
     )
-    reading = read_plain(tmp_path, text)
+    reading = read_standalone(tmp_path, text)
     config = reading.config
     machine.locked = {config.store_path_root_dir / "lock", config.commit_log_dir}
     root, others = check_in_use(config, reading.place, machine).problems

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from .config_files import load, read_plain
+from .config_files import load, read_standalone
 
 SECRET = "peerSecretFile=/s\n"
 CERTIFICATES = "tls.server.mode=enforcing\ntls.server.need.client.auth=require\n"
@@ -32,10 +32,12 @@ CERTIFICATES = "tls.server.mode=enforcing\ntls.server.need.client.auth=require\n
     ],
 )
 def test_ports_that_accounts_do_not_protect(tmp_path: Path, text: str, ports: list[str]) -> None:
-    warnings = read_plain(tmp_path, f"aclEnable=true\n{text}").warnings
+    warnings = read_standalone(tmp_path, f"aclEnable=true\n{text}").warnings
     assert [w for w in warnings if "does not protect" in w] == warnings
     assert [w.partition("not protect port ")[2].partition(":")[0] for w in warnings] == ports
-    assert not read_plain(tmp_path, text).warnings, "everything is open then, and the start says so"
+    assert not read_standalone(tmp_path, text).warnings, (
+        "everything is open then, and the start says so"
+    )
 
 
 def test_the_port_of_a_groups_nodes(tmp_path: Path) -> None:

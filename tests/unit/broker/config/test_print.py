@@ -256,7 +256,7 @@ def test_rows_say_where_a_key_has_an_effect_and_why_it_has_none() -> None:
     page = (ROOT / "docs" / "config.md").read_text()
     assert "| `storePathIndex` | both |" in page
     assert "| `dLegerPeers` | group |" in page
-    assert "| `syncFlushTimeout` | plain | yes | `5000` ms |" in page
+    assert "| `syncFlushTimeout` | standalone | yes | `5000` ms |" in page
     assert "| there are no commercial statistics | `commercialBaseCount`, `commercialBigC" in page
     assert "| `maxBrokers` | `10000` | yes | Limit on broker addresses" in page
     assert "| there is one speed | `highSpeedMode` |" in page

@@ -17,8 +17,8 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 
 # The first two levels.
 LEVELS_MS = (300, 600)

@@ -10,7 +10,7 @@ from ledgermq.broker.delivery import java_pops
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 REVIVE = "rmq_sys_REVIVE_LOG_DefaultCluster"
 POP = {"pt": 1797902463000, "c": "CG", "t": "T", "q": 0, "bn": "broker-a"}

@@ -11,7 +11,7 @@ from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_turn
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_records
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 from .test_popped import ack_request, pop_request
 

@@ -21,8 +21,8 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 
 LATER_MS = 60_000
 

@@ -13,8 +13,8 @@ from ledgermq.broker.delivery.removals import Removals
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 
 from .test_popped import ack_request, pop_all, pop_request
 from .test_transactions import COMMIT, producing

@@ -9,8 +9,8 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request
+from tests.support.standalone import StandaloneBroker
 from tests.unit.admin.conftest import mqadmin
 
 from .test_popped import pop_request

@@ -24,8 +24,8 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
 from tests.support.access import ADMIN, APP, READER, RULES, signed, write_rules
 from tests.support.brokers import Brokers, pull_all
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request, topic_request
+from tests.support.standalone import StandaloneBroker
 
 COMMIT, ROLLBACK, UNKNOWN = 8, 12, 0
 FAST = {"transaction_timeout_ms": 300, "transaction_check_interval_ms": 300}

@@ -16,7 +16,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 from .test_popped import ack_request, pop_all, pop_request
 

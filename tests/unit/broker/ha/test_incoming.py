@@ -19,7 +19,7 @@ from ledgermq.broker.ha.protocol import (
     encode_position,
     first_to_send,
 )
-from tests.unit.broker.standalone.plain_logs import SEGMENT_BYTES, open_plain, put
+from tests.unit.broker.standalone.standalone_logs import SEGMENT_BYTES, open_standalone, put
 from tests.unit.remoting.messages import record
 
 
@@ -27,7 +27,7 @@ from tests.unit.remoting.messages import record
 def whole_log() -> bytes:
     """A log of several files, up to its end."""
     with TemporaryDirectory() as folder:
-        log, _ = open_plain(Path(folder))
+        log, _ = open_standalone(Path(folder))
         put(log, [bytes([i]) * (i * 37 % 300) for i in range(40)])
         assert log.end_pos > 5 * SEGMENT_BYTES
         files = [log.read(base, SEGMENT_BYTES) for base in log.segments.bases]

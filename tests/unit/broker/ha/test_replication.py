@@ -15,9 +15,9 @@ from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.access import ADMIN, signed, write_rules
 from tests.support.brokers import HOST, start_name_server
-from tests.support.plain import StandaloneBroker
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
+from tests.support.standalone import StandaloneBroker
 
 SUCCESS, BUSY, TIMEOUT, NOT_AVAILABLE = 0, 2, 12, 11
 

@@ -25,7 +25,7 @@ from ledgermq.remoting.message.record import peek_record
 from tests.support import until
 from tests.support.disks import FaultyDisk
 from tests.unit.broker.group.replicas import FakeLog
-from tests.unit.broker.standalone.plain_logs import open_plain, put
+from tests.unit.broker.standalone.standalone_logs import open_standalone, put
 
 from .indexes import ENTRIES, EVER, FIRST_MS, SLOTS, contents, open_index
 
@@ -463,7 +463,7 @@ async def test_many_new_records_are_indexed_at_once_while_they_are_in_memory(
 
 @pytest.mark.compiled
 async def test_recent_keys_of_a_master_are_those_of_its_records(tmp_path: Path) -> None:
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     for n in range(20):
         name = "é" if n % 7 == 0 else "k"
         put(log, [bytes(20 * n)], properties=f"KEYS\x01{name}{n} x\x02".encode())

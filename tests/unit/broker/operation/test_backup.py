@@ -13,8 +13,8 @@ from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
 from tests.support.brokers import GROUP, broker_config
-from tests.support.plain import plain_config
-from tests.unit.broker.standalone import plain_logs
+from tests.support.standalone import standalone_config
+from tests.unit.broker.standalone import standalone_logs
 from tests.unit.dledger import logs
 
 PEERS = {"n0": ("127.0.0.1", 1), "n1": ("127.0.0.1", 2)}
@@ -27,8 +27,8 @@ def node(folder: Path, name: str = "n0", **more: Any) -> BrokerConfig:
 
 
 def master(folder: Path, **more: Any) -> BrokerConfig:
-    return plain_config(
-        folder, **({"mapped_file_size_commit_log": plain_logs.SEGMENT_BYTES} | more)
+    return standalone_config(
+        folder, **({"mapped_file_size_commit_log": standalone_logs.SEGMENT_BYTES} | more)
     )
 
 
@@ -95,22 +95,22 @@ def test_a_node_removes_old_files_meanwhile(tmp_path: Path, member: MemberStore)
 
 @pytest.mark.parametrize("removes", [False, True])
 def test_a_master(tmp_path: Path, *, removes: bool) -> None:
-    log, _ = plain_logs.open_plain(tmp_path / "old")
-    plain_logs.put(log, [b"x" * 300] * 9)
+    log, _ = standalone_logs.open_standalone(tmp_path / "old")
+    standalone_logs.put(log, [b"x" * 300] * 9)
     log.segments.sync()
-    plain_logs.mark(tmp_path / "old", log.end_pos)
-    plain_logs.put(log, [b"not synced"])
+    standalone_logs.mark(tmp_path / "old", log.end_pos)
+    standalone_logs.put(log, [b"not synced"])
     (tmp_path / "old" / "config").mkdir()
     (tmp_path / "old" / "config" / "topics.json").write_text("{}")
 
     def remove(line: str) -> None:
         if removes and line.startswith("log file 2"):
-            log.drop_below(2 * plain_logs.SEGMENT_BYTES)
+            log.drop_below(2 * standalone_logs.SEGMENT_BYTES)
 
     back_up(master(tmp_path / "old"), tmp_path / "backup", remove)
     restore(master(tmp_path / "new"), tmp_path / "backup", quiet)
-    again, recovered = plain_logs.open_plain(tmp_path / "new")
-    assert plain_logs.records(again) == plain_logs.records(log)
+    again, recovered = standalone_logs.open_standalone(tmp_path / "new")
+    assert standalone_logs.records(again) == standalone_logs.records(log)
     assert recovered.dispatch_from == log.begin_pos, "queues are made from the whole log"
     assert (tmp_path / "new" / "config" / "topics.json").read_text() == "{}"
     again.close()

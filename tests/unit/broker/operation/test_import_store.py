@@ -254,7 +254,7 @@ async def test_refusals(tmp_path: Path) -> None:
     assert "DLedger 0.4" in await refusal()
     (java / "commitlog").mkdir()
     (java / "commitlog" / f"{0:020d}").touch()
-    assert "plain commitlog" in await refusal()
+    assert "standalone commitlog" in await refusal()
     shutil.rmtree(java / "dledger-n1")
     assert "has the logs of 0 nodes" in await refusal()
 

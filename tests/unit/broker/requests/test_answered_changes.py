@@ -10,8 +10,8 @@ from ledgermq.broker.state.topics import REQUEST_MODE_ID
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from tests.support.brokers import Brokers
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 from tests.unit.broker.delivery.test_popped import pop_request
 
 NEVER_MS = 3_600_000

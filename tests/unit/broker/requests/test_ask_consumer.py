@@ -16,8 +16,8 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import ConnectionLostError, RequestTimeoutError
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.registry import ProcessorRegistry
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 from tests.unit.broker.fakes import Bench, FakeConnection
 
 CONSUMER = {"consumerGroup": "CG", "clientId": "c"}

@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support import until
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 WAIT_MS = 20_000
 

@@ -24,8 +24,8 @@ from ledgermq.remoting.errors import ConnectionLostError
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request, send_request
+from tests.support.standalone import StandaloneBroker
 
 COMMIT, SUSPEND, SUBSCRIPTION = 1, 2, 4
 WAIT = SUSPEND | SUBSCRIPTION

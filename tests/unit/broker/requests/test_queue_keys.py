@@ -9,8 +9,8 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request, response
 from ledgermq.remoting.registry import ProcessorRegistry
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import topic_request
+from tests.support.standalone import StandaloneBroker
 
 INFO = ConsumerRunningInfo(mq_table={MessageQueue(topic="T"): ProcessQueueInfo(commit_offset=1)})
 OFFSET = {"consumerGroup": "G", "topic": "T", "queueId": "0", "commitOffset": "0"}

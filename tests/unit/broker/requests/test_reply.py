@@ -13,7 +13,7 @@ from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageReques
 from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 TOPIC = "DefaultCluster_REPLY_TOPIC"
 

@@ -14,7 +14,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support import until
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 QUEUE = MessageQueue(broker_name="broker-a", queue_id=0, topic="T")
 STORED = b'{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"T"}:%d}}'

@@ -14,8 +14,8 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import pack_host
 from tests.support import until
 from tests.support.disks import FaultyDisk
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 
 SYNC = {"flush_disk_type": "SYNC_FLUSH"}
 

@@ -1,4 +1,4 @@
-"""Batches on a plain commitlog: placed as one, answered once, refused as a whole."""
+"""Batches on a standalone commitlog: placed as one, answered once, refused as a whole."""
 
 from pathlib import Path
 from typing import Any
@@ -10,7 +10,7 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message import pack_host
 from tests.support import until
 from tests.support.disks import FaultyDisk
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 SYNC = {"flush_disk_type": "SYNC_FLUSH"}
 KINDS = pytest.mark.parametrize("kind", ["SYNC_FLUSH", "ASYNC_FLUSH"])

@@ -11,7 +11,7 @@ from tests.support.disks import Call, FaultyDisk
 from tests.unit.dledger.logs import flip, overwrite
 from tests.unit.remoting.messages import record
 
-from .plain_logs import file_of, mark, open_plain, put, records
+from .standalone_logs import file_of, mark, open_standalone, put, records
 
 BODIES = [bytes([65 + i]) * 300 for i in range(8)]
 
@@ -19,7 +19,7 @@ BODIES = [bytes([65 + i]) * 300 for i in range(8)]
 @pytest.mark.parametrize("aborted", [True, False])
 def test_leftovers_of_java_truncation_are_not_damage(tmp_path: Path, aborted: bool) -> None:
     """After a loss of power the log ends before the broken record; later ones are dropped."""
-    log, _ = open_plain(tmp_path, segment_bytes=8192)
+    log, _ = open_standalone(tmp_path, segment_bytes=8192)
     placed = put(log, BODIES, store_timestamp_ms=1000)
     log.sync()
     log.close()
@@ -28,7 +28,7 @@ def test_leftovers_of_java_truncation_are_not_damage(tmp_path: Path, aborted: bo
     overwrite(file_of(tmp_path, 0, 8192), pos, newer)
     mark(tmp_path, 0, times=StoreTimes(90_000, 90_000, 0))
     overwrite(tmp_path / "checkpoint", 64, bytes(100))
-    log, _ = open_plain(tmp_path, segment_bytes=8192, aborted=aborted)
+    log, _ = open_standalone(tmp_path, segment_bytes=8192, aborted=aborted)
     assert records(log) == [*placed[:5], (pos, newer)]
     log.close()
 
@@ -37,13 +37,13 @@ def test_leftovers_of_java_truncation_are_not_damage(tmp_path: Path, aborted: bo
 def test_an_intact_record_is_found_behind_a_broken_one_however_long_they_are(
     tmp_path: Path, sizes: tuple[int, int]
 ) -> None:
-    log, _ = open_plain(tmp_path, segment_bytes=64 << 20)
+    log, _ = open_standalone(tmp_path, segment_bytes=64 << 20)
     placed = put(log, [b"a", *map(bytes, sizes)])
     log.sync()
     log.close()
     flip(file_of(tmp_path, 0, 64 << 20), placed[1][0] + 90)
     with pytest.raises(DamagedError, match="an intact record follows"):
-        open_plain(tmp_path, aborted=True, lost_power=False, segment_bytes=64 << 20)
+        open_standalone(tmp_path, aborted=True, lost_power=False, segment_bytes=64 << 20)
 
 
 def test_kill_during_cleanup_of_full_disk_allows_start(tmp_path: Path) -> None:
@@ -58,7 +58,7 @@ def test_kill_during_cleanup_of_full_disk_allows_start(tmp_path: Path) -> None:
         return False
 
     disk.fail("pwrite", when=copied)
-    log, _ = open_plain(tmp_path / "store", segment_bytes=64 << 10, disk=disk)
+    log, _ = open_standalone(tmp_path / "store", segment_bytes=64 << 10, disk=disk)
     kept = put(log, [b"kept"])
     disk.room = 20_000
     with pytest.raises(DiskFullError):
@@ -66,6 +66,6 @@ def test_kill_during_cleanup_of_full_disk_allows_start(tmp_path: Path) -> None:
     log.close()
     assert len(copies) > 3
     for copy in copies:
-        log, _ = open_plain(copy, aborted=True, lost_power=False, segment_bytes=64 << 10)
+        log, _ = open_standalone(copy, aborted=True, lost_power=False, segment_bytes=64 << 10)
         assert records(log)[:1] == kept
         log.close()

@@ -1,4 +1,4 @@
-"""Appending to a plain commitlog, reading it, dropping files."""
+"""Appending to a standalone commitlog, reading it, dropping files."""
 
 import errno
 import random
@@ -16,7 +16,7 @@ from ledgermq.dledger.store.segments import Segments
 from tests.support.disks import FaultyDisk
 from tests.unit.remoting.messages import record
 
-from .plain_logs import EMPTY_BYTES, SEGMENT_BYTES, open_plain, put, records, stage
+from .standalone_logs import EMPTY_BYTES, SEGMENT_BYTES, open_standalone, put, records, stage
 
 Opener = Callable[..., CommitLog]
 # The body of the longest record that a file holds.
@@ -30,7 +30,7 @@ def disk() -> FaultyDisk:
 
 @pytest.fixture
 def log(tmp_path: Path, disk: FaultyDisk) -> Iterator[CommitLog]:
-    log, _ = open_plain(tmp_path, disk=disk)
+    log, _ = open_standalone(tmp_path, disk=disk)
     yield log
     log.close()
 
@@ -133,7 +133,7 @@ def test_full_disk_appends_nothing(
         start = max(base, log.end_pos)
         assert not any(log.read(start, SEGMENT_BYTES))
     log.sync()
-    again, recovered = open_plain(tmp_path, aborted=True)
+    again, recovered = open_standalone(tmp_path, aborted=True)
     assert records(again) == placed
     assert recovered.truncated_bytes == 0
     again.close()
@@ -151,14 +151,14 @@ def test_disk_failure_raises(log: CommitLog, disk: FaultyDisk) -> None:
 
 def test_a_thread_writes_zeros_ahead(tmp_path: Path) -> None:
     mib = 1 << 20
-    log, _ = open_plain(tmp_path, segment_bytes=16 * mib)
+    log, _ = open_standalone(tmp_path, segment_bytes=16 * mib)
     with ThreadPoolExecutor(1) as pool:
         log.zero_ahead_in(pool)
         placed = [p for i in range(40) for p in put(log, [bytes([i]) * (900 << 10)])]
         log.close()
     files = list((tmp_path / "commitlog").iterdir())
     assert sum(f.stat().st_blocks * 512 for f in files) > log.end_pos
-    log, recovered = open_plain(tmp_path, segment_bytes=16 * mib, aborted=True)
+    log, recovered = open_standalone(tmp_path, segment_bytes=16 * mib, aborted=True)
     assert recovered.truncated_bytes == 0
     assert records(log) == placed
     log.close()
@@ -172,7 +172,7 @@ def test_closing_waits_for_the_zeros(tmp_path: Path, monkeypatch: pytest.MonkeyP
         done.append(self.read(start, 1))
 
     monkeypatch.setattr(Segments, "zero", zero)
-    log, _ = open_plain(tmp_path, segment_bytes=16 << 20)
+    log, _ = open_standalone(tmp_path, segment_bytes=16 << 20)
     with ThreadPoolExecutor(1) as pool, ThreadPoolExecutor(1) as other:
         log.zero_ahead_in(pool)
         put(log, [b"a"])
@@ -223,7 +223,7 @@ def test_a_file_that_is_full_to_its_blank_ends_there_in_memory_too(log: CommitLo
 
 def test_memory_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(commit_log._Recent.__init__, "__defaults__", (2000,))
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     starts = [put(log, [b"x" * 20])[0][0] for _ in range(100)]
     held = [pos for pos in starts if log.cached(pos, 1) is not None]
     assert held == starts[-len(held) :]
@@ -238,7 +238,7 @@ def test_memory_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize("seed", range(5))
 def test_cached_bytes_equal_file_bytes(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     placed = []
     for _ in range(20):
         bodies = [b"x" * chance.randrange(LONGEST) for _ in range(chance.randrange(1, 5))]
@@ -272,7 +272,7 @@ def test_old_files_are_removed_one_by_one_with_a_sync_after_each(
     assert records(log) == placed[3:]
     log.drop_below(3 * SEGMENT_BYTES)
     log.close()
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     assert (log.begin_pos, records(log)) == (3 * SEGMENT_BYTES, placed[3:])
     log.close()
 

@@ -6,11 +6,11 @@ from pathlib import Path
 from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.standalone.copies import Copies
 from ledgermq.dledger.host import Host
-from tests.support.plain import plain_config
+from tests.support.standalone import standalone_config
 
 
 async def test_fewer_wanted_copies_answer_those_who_wait(tmp_path: Path) -> None:
-    config = plain_config(tmp_path, broker_role="SYNC_MASTER", slave_timeout_ms=60_000)
+    config = standalone_config(tmp_path, broker_role="SYNC_MASTER", slave_timeout_ms=60_000)
     copies = Copies(config, Host())
     copies.has("slave", 0)
     last, answered = AppendResult(0, 0), asyncio.Event()

@@ -25,7 +25,7 @@ from ledgermq.remoting.message.properties import java_hash
 from tests.support import until
 from tests.unit.remoting.messages import record
 
-from .plain_logs import open_plain, put, stage
+from .standalone_logs import open_standalone, put, stage
 
 # A record of `put` with a body of 200 bytes.
 SIZE = len(record(topic=b"T", body=bytes(200)))
@@ -40,7 +40,7 @@ class World:
     """
 
     def __init__(self, folder: Path, threads: ThreadPoolExecutor, **more: Any) -> None:
-        self.log: CommitLog = more.get("log") or open_plain(folder)[0]
+        self.log: CommitLog = more.get("log") or open_standalone(folder)[0]
         self.queues = ConsumeQueues(folder / "consumequeue", 200, OsDisk(), threads)
         self.deleted: dict[str, int] = {}
         self.told: list[tuple[int, Arrivals]] = []
@@ -158,7 +158,7 @@ async def test_records_go_on_in_the_next_file(world: World) -> None:
 
 
 async def test_records_that_are_not_in_memory_are_read_from_disk(tmp_path: Path) -> None:
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     for offset in range(12):
         put(log, [bytes(200)], topic=b"T", queue_id=0, queue_offset=offset)
     log.close()

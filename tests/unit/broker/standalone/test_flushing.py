@@ -12,7 +12,7 @@ from ledgermq.dledger.host import Host
 from ledgermq.remoting.errors import StorageError
 from tests.support import until
 
-from .plain_logs import open_plain, put
+from .standalone_logs import open_standalone, put
 
 POLICY = FlushPolicy(500, 4, 10_000)
 
@@ -49,7 +49,7 @@ class Rig:
     """A log, its flusher, a clock that a test moves, and syncs that it lets go."""
 
     def __init__(self, folder: Path, policy: FlushPolicy | None) -> None:
-        self.log, _ = open_plain(folder)
+        self.log, _ = open_standalone(folder)
         self.go = threading.Event()
         self.go.set()
         self.syncs = 0

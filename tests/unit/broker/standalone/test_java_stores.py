@@ -15,10 +15,10 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import decode_records
 from tests.golden.captured import files, manifest, messages, rebuild
 from tests.support import until
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request
+from tests.support.standalone import StandaloneBroker
 
-from .plain_logs import open_plain, put
+from .standalone_logs import open_standalone, put
 
 
 @pytest.mark.parametrize("kind", ["clean", "kill9"])
@@ -210,7 +210,7 @@ def _size(description: dict[str, Any], folder: str) -> int:
 async def test_topic_recreated_by_java_starts_at_0(tmp_path: Path) -> None:
     broker = StandaloneBroker(tmp_path)
     broker.folder.mkdir()
-    log, _ = open_plain(broker.folder, segment_bytes=64 << 10)
+    log, _ = open_standalone(broker.folder, segment_bytes=64 << 10)
     for offset in range(5):
         put(log, [b"old%d" % offset], queue_offset=offset, topic=b"T", queue_id=0)
     for offset in range(3):

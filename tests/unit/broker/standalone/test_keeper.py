@@ -13,7 +13,7 @@ from ledgermq.broker.queues.consume_queue import unpack_unit
 from ledgermq.broker.standalone.checkpoint import Checkpoint
 from tests.support import until
 from tests.support.disks import Call, FaultyDisk
-from tests.support.plain import StandaloneBroker
+from tests.support.standalone import StandaloneBroker
 
 NEVER_MS = 3_600_000
 # The keeper saves soon after each change.

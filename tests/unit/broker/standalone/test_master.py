@@ -19,8 +19,8 @@ from ledgermq.dledger.store.last_run import LastRunFile
 from ledgermq.remoting.errors import CallerError, StorageError
 from tests.support import until
 from tests.support.output import read_line
-from tests.support.plain import StandaloneApp, StandaloneBroker, crash, plain_config
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneApp, StandaloneBroker, crash, standalone_config
 
 ANEW = "rebuilt from the log"
 
@@ -363,7 +363,7 @@ async def test_queues_and_index_follow_the_log(
 async def test_a_store_in_use_is_refused_by_name(tmp_path: Path) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         with pytest.raises(CallerError, match=f"{broker.folder} is in use by another broker"):
-            StandaloneApp(plain_config(broker.folder), OsDisk())
+            StandaloneApp(standalone_config(broker.folder), OsDisk())
         for field, key, name in (
             ("store_path_commit_log", "storePathCommitLog", "commitlog"),
             ("store_path_consume_queue", "storePathConsumeQueue", "consumequeue"),
@@ -371,11 +371,11 @@ async def test_a_store_in_use_is_refused_by_name(tmp_path: Path) -> None:
         ):
             more = {field: broker.folder / name}
             with pytest.raises(CallerError, match=f"{name} is in use .* a {key} of its own"):
-                StandaloneApp(plain_config(tmp_path / "other", **more), OsDisk())
+                StandaloneApp(standalone_config(tmp_path / "other", **more), OsDisk())
         await broker.create_topic("T")
         await broker.send("T")
         await broker.stop()
-        app = StandaloneApp(plain_config(broker.folder), OsDisk())
+        app = StandaloneApp(standalone_config(broker.folder), OsDisk())
         await app.start()
         await crash(app)
         await broker.start()
@@ -409,7 +409,7 @@ async def test_a_store_that_cannot_be_opened_leaves_nothing_open(tmp_path: Path,
     disk.fail("open", errno.EACCES, path="snapshot/" if part == "checkpoint" else part)
     before = path.read_bytes()
     with pytest.raises((StorageError, OSError)):
-        StandaloneApp(plain_config(broker.folder), disk)
+        StandaloneApp(standalone_config(broker.folder), disk)
     assert not disk.opened
     assert path.read_bytes() == before
     disk.repair()

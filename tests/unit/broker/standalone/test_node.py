@@ -14,8 +14,8 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from tests.support import until
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import send_request
+from tests.support.standalone import StandaloneBroker
 
 from .test_appends import outgoing
 

@@ -1,4 +1,4 @@
-"""Opening a plain commitlog after every kind of stop."""
+"""Opening a standalone commitlog after every kind of stop."""
 
 import contextlib
 import logging
@@ -20,13 +20,13 @@ from tests.support.disks import FaultyDisk, PowerCut
 from tests.unit.dledger.logs import flip, overwrite
 from tests.unit.dledger.power import PowerDisk
 
-from .plain_logs import (
+from .standalone_logs import (
     EMPTY_BYTES,
     SEGMENT_BYTES,
     Records,
     file_of,
     mark,
-    open_plain,
+    open_standalone,
     put,
     records,
 )
@@ -38,7 +38,7 @@ SIZE = EMPTY_BYTES + 300
 
 def written(folder: Path, bodies: list[bytes] = BODIES, **fields: Any) -> Records:
     """A log of these, closed."""
-    log, _ = open_plain(folder)
+    log, _ = open_standalone(folder)
     placed = put(log, bodies, **fields)
     log.sync()
     log.close()
@@ -46,7 +46,7 @@ def written(folder: Path, bodies: list[bytes] = BODIES, **fields: Any) -> Record
 
 
 def reopened(folder: Path, *, aborted: bool = True) -> Records:
-    log, _ = open_plain(folder, aborted=aborted)
+    log, _ = open_standalone(folder, aborted=aborted)
     found = records(log)
     log.close()
     return found
@@ -62,7 +62,7 @@ def break_record(folder: Path, placed: Records, index: int) -> tuple[Path, int]:
 def refused(folder: Path, *, aborted: bool = True) -> DamagedError:
     before = {p: p.read_bytes() for p in (folder / "commitlog").iterdir()}
     with pytest.raises(DamagedError) as caught:
-        open_plain(folder, aborted=aborted)
+        open_standalone(folder, aborted=aborted)
     assert {p: p.read_bytes() for p in (folder / "commitlog").iterdir()} == before
     return caught.value
 
@@ -73,7 +73,7 @@ def refused(folder: Path, *, aborted: bool = True) -> DamagedError:
 @pytest.mark.parametrize("aborted", [True, False])
 def test_a_missing_or_an_empty_folder_is_an_empty_log(tmp_path: Path, aborted: bool) -> None:
     for _ in range(2):
-        log, recovered = open_plain(tmp_path, aborted=aborted)
+        log, recovered = open_standalone(tmp_path, aborted=aborted)
         assert (log.begin_pos, log.end_pos, log.segments.bases) == (0, 0, [])
         assert (recovered.dispatch_from, recovered.truncated_bytes) == (0, 0)
         assert recovered.was_clean is not aborted
@@ -90,7 +90,7 @@ def test_reopened_log_has_all_records_and_accepts_more(
     if marked is not None:
         mark(tmp_path, placed[marked - 1][0] + SIZE if marked else 0)
     for body in (b"", b"x" * 800):
-        log, recovered = open_plain(tmp_path, aborted=aborted)
+        log, recovered = open_standalone(tmp_path, aborted=aborted)
         assert recovered.truncated_bytes == 0
         assert records(log) == placed
         placed += put(log, [body])
@@ -103,7 +103,7 @@ def test_a_log_may_begin_above_0(tmp_path: Path) -> None:
     placed = written(tmp_path)
     file_of(tmp_path, 0).unlink()
     for aborted in (True, False):
-        log, recovered = open_plain(tmp_path, aborted=aborted)
+        log, recovered = open_standalone(tmp_path, aborted=aborted)
         assert (log.begin_pos, recovered.checked_from >= SEGMENT_BYTES) == (SEGMENT_BYTES, True)
         assert records(log) == placed[2:]
         log.close()
@@ -114,7 +114,7 @@ def test_a_log_may_begin_above_0(tmp_path: Path) -> None:
 def test_an_empty_file_above_0_is_an_empty_log(tmp_path: Path) -> None:
     (tmp_path / "commitlog").mkdir()
     file_of(tmp_path, 5 * SEGMENT_BYTES).touch()
-    log, _ = open_plain(tmp_path, aborted=True)
+    log, _ = open_standalone(tmp_path, aborted=True)
     assert log.begin_pos == log.end_pos == 5 * SEGMENT_BYTES
     assert put(log, [b"x"])[0][0] == 5 * SEGMENT_BYTES
     log.close()
@@ -130,15 +130,15 @@ def test_records_longer_than_a_read(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_another_file_size_is_refused(tmp_path: Path) -> None:
     written(tmp_path)
     with pytest.raises(CallerError, match="mappedFileSizeCommitLog"):
-        open_plain(tmp_path, segment_bytes=2 * SEGMENT_BYTES)
+        open_standalone(tmp_path, segment_bytes=2 * SEGMENT_BYTES)
     os.truncate(file_of(tmp_path, SEGMENT_BYTES), 100)
     with pytest.raises(CallerError, match="1024 has 100 bytes"):
-        open_plain(tmp_path, aborted=True)
+        open_standalone(tmp_path, aborted=True)
     mark(tmp_path, 0)
     assert len(reopened(tmp_path)) == 2, "the mark is of this size: the file has lost its end"
     os.truncate(file_of(tmp_path, 0), 900)
     with pytest.raises(CallerError, match="0 has 900 bytes"):
-        open_plain(tmp_path, segment_bytes=2 * SEGMENT_BYTES)
+        open_standalone(tmp_path, segment_bytes=2 * SEGMENT_BYTES)
 
 
 # --- where it begins ------------------------------------------------------------------------------
@@ -149,15 +149,15 @@ def test_check_starts_at_mark(tmp_path: Path, aborted: bool) -> None:
     placed = written(tmp_path)
     end = placed[-1][0] + SIZE
     mark(tmp_path, placed[6][0], placed[3][0])
-    log, recovered = open_plain(tmp_path, aborted=aborted)
+    log, recovered = open_standalone(tmp_path, aborted=aborted)
     assert (recovered.checked_from, recovered.dispatch_from) == (placed[3][0], placed[3][0])
     log.close()
     mark(tmp_path, end)
-    log, recovered = open_plain(tmp_path, aborted=aborted)
+    log, recovered = open_standalone(tmp_path, aborted=aborted)
     assert (recovered.checked_from, recovered.dispatch_from) == (end, end)
     log.close()
     mark(tmp_path, placed[3][0], end)
-    log, recovered = open_plain(tmp_path, aborted=aborted)
+    log, recovered = open_standalone(tmp_path, aborted=aborted)
     assert (recovered.checked_from, recovered.dispatch_from) == (placed[3][0], end)
     log.close()
 
@@ -166,7 +166,7 @@ def test_without_a_mark_a_clean_log_is_checked_from_its_third_last_file(tmp_path
     placed = written(tmp_path, BODIES[:6])
     assert placed[-1][0] // SEGMENT_BYTES == 2
     assert open_and_close(tmp_path, aborted=False).checked_from == 0
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     put(log, BODIES)
     log.close()
     found = open_and_close(tmp_path, aborted=False)
@@ -174,7 +174,7 @@ def test_without_a_mark_a_clean_log_is_checked_from_its_third_last_file(tmp_path
 
 
 def open_and_close(folder: Path, *, aborted: bool) -> Any:
-    log, recovered = open_plain(folder, aborted=aborted)
+    log, recovered = open_standalone(folder, aborted=aborted)
     log.close()
     return recovered
 
@@ -192,7 +192,7 @@ def open_and_close(folder: Path, *, aborted: bool) -> Any:
 def test_an_unclean_stop_of_java_is_checked_from_a_time(
     tmp_path: Path, times: StoreTimes, start: int
 ) -> None:
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     for second in (8, 9, 10, 11):
         put(log, BODIES[:2], store_timestamp_ms=second * 1000)
     log.close()
@@ -239,7 +239,7 @@ def test_a_torn_tail_is_cut(
     pos = placed[victim][0]
     tear(file_of(tmp_path, pos), pos % SEGMENT_BYTES)
     end = placed[victim - 1][0] + SIZE
-    log, recovered = open_plain(tmp_path, aborted=True)
+    log, recovered = open_standalone(tmp_path, aborted=True)
     assert log.end_pos == end
     assert records(log) == placed[:victim]
     if victim == 7 and tear is zero_all:
@@ -269,7 +269,7 @@ def test_blank_at_end_of_log_is_removed(tmp_path: Path) -> None:
         if there:
             overwrite(file_of(tmp_path, 0), 2 * SIZE, scan.blank(SEGMENT_BYTES - 2 * SIZE))
             file_of(tmp_path, SEGMENT_BYTES).touch()
-        log, recovered = open_plain(tmp_path, aborted=True)
+        log, recovered = open_standalone(tmp_path, aborted=True)
         assert (log.end_pos, recovered.truncated_bytes) == (2 * SIZE, 8)
         assert records(log) == placed[:2]
         log.close()
@@ -292,7 +292,7 @@ def test_a_sector_that_was_not_written_is_noticed(tmp_path: Path) -> None:
     mark(tmp_path, placed[2][0] + len(placed[2][1]), 0)
     assert len(reopened(tmp_path)) == 3, "below the mark it was written so"
     mark(tmp_path, placed[1][0])
-    log, _ = open_plain(tmp_path)
+    log, _ = open_standalone(tmp_path)
     assert log.end_pos > end, "after a clean stop nothing is torn"
     log.close()
     assert reopened(tmp_path) == placed[:1]
@@ -302,7 +302,7 @@ def test_a_sector_that_was_not_written_is_noticed(tmp_path: Path) -> None:
 def test_unsynced_records_are_written_again(tmp_path: Path, failing: int) -> None:
     """A sync fails, the process ends, the next start reads what the disk lacks."""
     disk = PowerDisk()
-    log, _ = open_plain(tmp_path, disk=disk)
+    log, _ = open_standalone(tmp_path, disk=disk)
     placed = put(log, BODIES[:2])
     log.sync()
     mark(tmp_path, log.end_pos, disk=disk)
@@ -313,8 +313,8 @@ def test_unsynced_records_are_written_again(tmp_path: Path, failing: int) -> Non
     log.close()
     for _ in range(1, failing):
         with pytest.raises(StorageError, match="fdatasync failed"):
-            open_plain(tmp_path, disk=disk, aborted=True)
-    log, _ = open_plain(tmp_path, disk=disk, aborted=True)
+            open_standalone(tmp_path, disk=disk, aborted=True)
+    log, _ = open_standalone(tmp_path, disk=disk, aborted=True)
     assert records(log) == placed
     disk.lose_power(tmp_path)
     assert reopened(tmp_path) == placed
@@ -327,7 +327,7 @@ def test_a_crash_while_the_tail_is_cut(tmp_path: Path, calls: int) -> None:
     break_record(tmp_path, placed, 2)
     disk = FaultyDisk(dies_after=calls)
     with contextlib.suppress(PowerCut):
-        open_plain(tmp_path, disk=disk, aborted=True)
+        open_standalone(tmp_path, disk=disk, aborted=True)
     disk.close_all()
     assert reopened(tmp_path) == placed[:2]
 
@@ -336,7 +336,7 @@ def test_files_behind_the_end_are_removed_last_first_with_a_sync_after_each(tmp_
     placed = written(tmp_path)
     break_record(tmp_path, placed, 1)
     disk = FaultyDisk()
-    log, _ = open_plain(tmp_path, aborted=True, disk=disk)
+    log, _ = open_standalone(tmp_path, aborted=True, disk=disk)
     log.close()
     calls = [c for c in disk.calls if c.name in {"remove", "sync_folder"}]
     assert [c.name for c in calls] == ["sync_folder", *["remove", "sync_folder"] * 3]
@@ -349,12 +349,12 @@ def test_synced_records_are_not_written_again(tmp_path: Path, aborted: bool) -> 
     disk = FaultyDisk()
     mark(tmp_path, placed[6][0], 0)
     for _ in range(2):
-        log, _ = open_plain(tmp_path, aborted=aborted, disk=disk)
+        log, _ = open_standalone(tmp_path, aborted=aborted, disk=disk)
         log.close()
     assert disk.writes == [(0, 2 * SIZE)] * 2, "the last file, which is past the mark"
     disk.calls.clear()
     mark(tmp_path, placed[7][0], 0)
-    log, _ = open_plain(tmp_path, aborted=aborted, disk=disk)
+    log, _ = open_standalone(tmp_path, aborted=aborted, disk=disk)
     log.close()
     assert disk.writes == [(SIZE, SIZE)]
 
@@ -362,7 +362,7 @@ def test_synced_records_are_not_written_again(tmp_path: Path, aborted: bool) -> 
 def test_a_store_that_java_has_left_cleanly_is_only_read(tmp_path: Path) -> None:
     written(tmp_path)
     disk = FaultyDisk()
-    log, _ = open_plain(tmp_path, disk=disk)
+    log, _ = open_standalone(tmp_path, disk=disk)
     log.close()
     assert disk.writes == []
 
@@ -372,9 +372,9 @@ def test_start_reports_a_full_disk(tmp_path: Path) -> None:
     disk = FaultyDisk()
     disk.room = 0
     with pytest.raises(DiskFullError, match="no room left"):
-        open_plain(tmp_path, disk=disk, aborted=True)
+        open_standalone(tmp_path, disk=disk, aborted=True)
     mark(tmp_path, placed[-1][0] + SIZE)
-    log, _ = open_plain(tmp_path, disk=disk, aborted=True)
+    log, _ = open_standalone(tmp_path, disk=disk, aborted=True)
     assert records(log) == placed
     log.close()
 
@@ -450,7 +450,7 @@ def test_a_file_that_lost_its_bytes_is_damage(
     path = file_of(tmp_path, placed[victim][0])
     path.write_bytes(bytes(size))
     with pytest.raises(DamagedError, match=f"{path}: damaged at byte"):
-        open_plain(tmp_path, aborted=aborted)
+        open_standalone(tmp_path, aborted=aborted)
 
 
 def test_after_a_clean_stop_an_intact_record_behind_a_broken_one_is_damage(tmp_path: Path) -> None:
@@ -466,10 +466,10 @@ def test_a_killed_process_leaves_no_holes(tmp_path: Path) -> None:
     placed = written(tmp_path)
     break_record(tmp_path, placed, 5)
     with pytest.raises(DamagedError, match="an intact record follows"):
-        open_plain(tmp_path, aborted=True, lost_power=False)
+        open_standalone(tmp_path, aborted=True, lost_power=False)
     break_record(tmp_path, placed, 5)  # as it was
     break_record(tmp_path, placed, 7)
-    log, _ = open_plain(tmp_path, aborted=True, lost_power=False)
+    log, _ = open_standalone(tmp_path, aborted=True, lost_power=False)
     assert records(log) == placed[:7], "the last one may have been cut short by the kill"
     log.close()
 
@@ -479,7 +479,7 @@ def test_after_a_clean_stop_rubbish_is_cut(
 ) -> None:
     placed = written(tmp_path)
     break_record(tmp_path, placed, 7)
-    log, recovered = open_plain(tmp_path)
+    log, recovered = open_standalone(tmp_path)
     assert records(log) == placed[:7]
     assert recovered.truncated_bytes == SIZE
     log.close()
@@ -544,7 +544,7 @@ def test_a_store_of_java(tmp_path: Path, store: str, caplog: pytest.LogCaptureFi
     last = expected[-1]
     end = last["commitLogOffset"] + last["storeSize"]
     for was_aborted in (aborted, False, True):
-        log, recovered = open_plain(tmp_path, segment_bytes=size, aborted=was_aborted)
+        log, recovered = open_standalone(tmp_path, segment_bytes=size, aborted=was_aborted)
         assert (log.begin_pos, log.end_pos, recovered.truncated_bytes) == (0, end, 0)
         assert [pos for pos, _ in records(log)] == [m["commitLogOffset"] for m in expected]
         log.close()
@@ -558,7 +558,7 @@ def test_a_store_of_java(tmp_path: Path, store: str, caplog: pytest.LogCaptureFi
 
 def test_a_store_of_java_goes_on_with_a_mark(tmp_path: Path) -> None:
     rebuild("plain-4.9.5/kill9", tmp_path)
-    log, _ = open_plain(tmp_path, segment_bytes=65536, aborted=True)
+    log, _ = open_standalone(tmp_path, segment_bytes=65536, aborted=True)
     ours = put(log, [b"x" * 30_000] * 5)
     log.sync()
     before = records(log)
@@ -567,7 +567,7 @@ def test_a_store_of_java_goes_on_with_a_mark(tmp_path: Path) -> None:
     checkpoint.close()
     end = log.end_pos
     log.close()
-    log, recovered = open_plain(tmp_path, segment_bytes=65536)
+    log, recovered = open_standalone(tmp_path, segment_bytes=65536)
     assert recovered.dispatch_from == recovered.checked_from == end
     assert records(log) == before
     assert before[-5:] == ours

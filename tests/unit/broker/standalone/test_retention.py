@@ -1,4 +1,4 @@
-"""Old files of a plain commitlog: which go, when, and what holds them back."""
+"""Old files of a standalone commitlog: which go, when, and what holds them back."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Reads of a plain commitlog: damaged records are refused by file and byte, others are served."""
+"""Reads of a standalone commitlog: a damaged record is reported by file and byte."""
 
 import shutil
 from pathlib import Path
@@ -11,8 +11,8 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_record
 from ledgermq.remoting.message.ids import host_offset_msg_id, pack_host
-from tests.support.plain import StandaloneBroker
 from tests.support.requests import pull_request
+from tests.support.standalone import StandaloneBroker
 
 SEGMENT_BYTES = 64 << 10
 

@@ -35,7 +35,7 @@ FILES = ("topics.json", "subscriptionGroup.json", "consumerOffset.json")
 
 
 class Broker:
-    """Metadata that changes as the plain node changes it, and its files."""
+    """Metadata that changes as the standalone node changes it, and its files."""
 
     def __init__(self, folder: Path, disk: Disk, threads: ThreadPoolExecutor) -> None:
         self.folder = folder

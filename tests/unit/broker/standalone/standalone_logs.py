@@ -1,4 +1,4 @@
-"""Small plain commitlogs on disk for tests."""
+"""Small standalone commitlogs on disk for tests."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,7 +17,7 @@ EMPTY_BYTES = len(record(body=b""))
 Records = list[tuple[int, bytes]]
 
 
-def open_plain(
+def open_standalone(
     folder: Path,
     *,
     aborted: bool = False,

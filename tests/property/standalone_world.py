@@ -18,7 +18,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records, pack_host
 from tests.sim.world import Loss, Process, ProcessGone, S, World
 
-from .plain_truth import QUEUES, Broken, Sent, Topic
+from .standalone_truth import QUEUES, Broken, Sent, Topic
 
 ROOT = Path("/m/store")
 # Parts of the store that an operator or a bad disk may remove while the master is stopped.

@@ -10,7 +10,7 @@ from ledgermq.broker.config.keys import INERT
 from ledgermq.broker.config.load import KEYS, BrokerConfig, load_config
 from ledgermq.broker.config.values import show
 
-from .config_files import FIXTURES, GROUP, SERVERS, load, read_plain, short
+from .config_files import FIXTURES, GROUP, SERVERS, load, read_standalone, short
 
 # One file for each block of keys in the guides, with the same keys and values.
 MASTERS = ["async_master", "async_trailing_blanks", "first_steps", "noslave", "sync_a", "sync_b"]
@@ -27,7 +27,7 @@ def with_comments_on(name: str) -> dict[str, str]:
 def test_every_key_of_the_guides_has_an_effect_or_a_warning(name: str, tmp_path: Path) -> None:
     keys = with_comments_on(name)
     text = "".join(f"{k}={v}\n" for k, v in keys.items())
-    reading = read_plain(tmp_path, text)
+    reading = read_standalone(tmp_path, text)
     assert not [w for w in reading.warnings if "unknown" in w]
     by_name = {n: field for field, k in KEYS.items() for n in (k.name, *k.aliases)}
     for n, value in keys.items():
@@ -84,7 +84,7 @@ def test_paths_default_to_the_root_folder_and_can_be_set(tmp_path: Path) -> None
             "abortFile",
         )
     )
-    moved = read_plain(tmp_path, text).config
+    moved = read_standalone(tmp_path, text).config
     assert moved.commit_log_dir == tmp_path / "storePathCommitLog"
     assert moved.consume_queue_dir == tmp_path / "storePathConsumeQueue"
     assert moved.index_dir == tmp_path / "storePathIndex"
@@ -152,13 +152,13 @@ def test_numeric_defaults_are_those_of_upstream() -> None:
     ],
 )
 def test_refuses_slaves_without_id_and_unknown_roles(tmp_path: Path, text: str, says: str) -> None:
-    [problem] = short(tmp_path, read_plain(tmp_path, text).problems)
+    [problem] = short(tmp_path, read_standalone(tmp_path, text).problems)
     assert problem.startswith("broker.conf:1: brokerRole is ")
     assert says in problem
 
 
 def test_master_always_has_id_0(tmp_path: Path) -> None:
-    reading = read_plain(tmp_path, "brokerId=3")
+    reading = read_standalone(tmp_path, "brokerId=3")
     assert reading.config.broker_id == 0
     assert short(tmp_path, reading.warnings) == [
         "broker.conf:1: brokerId is 3, and brokerRole ASYNC_MASTER makes it 0. Write brokerId=0,"
@@ -175,7 +175,7 @@ def test_master_always_has_id_0(tmp_path: Path) -> None:
     ],
 )
 def test_number_of_slaves_that_a_master_waits_for(tmp_path: Path, text: str, slaves: int) -> None:
-    reading = read_plain(tmp_path, text)
+    reading = read_standalone(tmp_path, text)
     assert reading.warnings == []
     assert reading.config.copies_wanted == slaves
 
@@ -185,7 +185,7 @@ def test_number_of_slaves_that_a_master_waits_for(tmp_path: Path, text: str, sla
 
 def test_group_keys_warn_that_they_need_the_switch(tmp_path: Path) -> None:
     text = "".join(f"{k}={v}\n" for k, v in GROUP.items() if k != "enableDLegerCommitLog")
-    found = short(tmp_path, read_plain(tmp_path, text).warnings)
+    found = short(tmp_path, read_standalone(tmp_path, text).warnings)
     assert found == [
         f"broker.conf:{line}: key {key} has no effect here: only a node of a group"
         " (enableDLegerCommitLog=true) has peers"
@@ -205,22 +205,22 @@ def test_group_keys_warn_that_they_need_the_switch(tmp_path: Path) -> None:
         pytest.param("flushConsumerOffsetInterval=1", "records of the log", id="offsets"),
     ],
 )
-def test_keys_of_plain_brokers_warn_in_a_group(tmp_path: Path, line: str, reason: str) -> None:
+def test_keys_of_standalone_brokers_warn_in_a_group(tmp_path: Path, line: str, reason: str) -> None:
     key = line.partition("=")[0]
     _, warnings = load(tmp_path, line, SERVERS)
     assert [w for w in warnings if f"key {key} has no effect here: " in w and reason in w]
-    assert read_plain(tmp_path, line).warnings == []
+    assert read_standalone(tmp_path, line).warnings == []
 
 
 @pytest.mark.parametrize("line", ["storePathConsumeQueue=/x", "storePathIndex=/x", "abortFile=/x"])
 def test_paths_with_an_effect_in_both_kinds(tmp_path: Path, line: str) -> None:
-    assert load(tmp_path, line, SERVERS)[1] == read_plain(tmp_path, line).warnings == []
+    assert load(tmp_path, line, SERVERS)[1] == read_standalone(tmp_path, line).warnings == []
 
 
 def test_warning_about_an_inert_key_fits_the_kind_of_broker(tmp_path: Path) -> None:
-    [plain] = read_plain(tmp_path, "haMasterAddress=a:1").warnings
+    [standalone] = read_standalone(tmp_path, "haMasterAddress=a:1").warnings
     [group] = load(tmp_path, "haMasterAddress=a:1", SERVERS)[1]
-    assert plain.endswith("a slave learns its master's address from the name servers")
+    assert standalone.endswith("a slave learns its master's address from the name servers")
     assert group.endswith("there is no separate HA channel")
 
 
@@ -231,6 +231,6 @@ def test_every_inert_key_has_a_reason_for_each_kind() -> None:
 @pytest.mark.parametrize("value", ["true", "TRUE", "True"])
 def test_group_switch_may_follow_the_keys_that_need_it(tmp_path: Path, value: str) -> None:
     group = "".join(f"{k}={v}\n" for k, v in GROUP.items() if k != "enableDLegerCommitLog")
-    reading = read_plain(tmp_path, f"{group}enableDLegerCommitLog={value}")
+    reading = read_standalone(tmp_path, f"{group}enableDLegerCommitLog={value}")
     assert reading.config.in_group
     assert reading.warnings == reading.problems == []

@@ -1,9 +1,9 @@
 """Kills a real master, or cuts its power, at any call of its simulated disk.
 
-Guaranteed data must not be lost, changed, duplicated or reordered (checked by `plain_world`). With
+Guaranteed data must not be lost, changed, duplicated or reordered (see `standalone_world`). With
 SYNC_FLUSH all acknowledged messages are guaranteed. With ASYNC_FLUSH all of them survive a kill,
 and a prefix survives a loss of power. Acknowledged topics, groups and deletions are always
-guaranteed. `LEDGERMQ_PLAIN_SEEDS=500` runs more seeds.
+guaranteed. `LEDGERMQ_STANDALONE_SEEDS=500` runs more seeds.
 """
 
 import logging
@@ -12,11 +12,11 @@ from collections import Counter
 
 import pytest
 
-from .plain_world import StandaloneWorld
+from .standalone_world import StandaloneWorld
 
 pytestmark = pytest.mark.thorough
 
-SEEDS = int(os.environ.get("LEDGERMQ_PLAIN_SEEDS", "17"))
+SEEDS = int(os.environ.get("LEDGERMQ_STANDALONE_SEEDS", "17"))
 LIVES = 5
 # Minimum number of runs that end in each phase; with fewer the test proves too little.
 LEAST = {

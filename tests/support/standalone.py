@@ -41,7 +41,7 @@ SMALL: dict[str, Any] = {
 }
 
 
-def plain_config(folder: Path, **more: Any) -> BrokerConfig:
+def standalone_config(folder: Path, **more: Any) -> BrokerConfig:
     """Create the configuration of a single broker; `more` overrides the defaults."""
     values: dict[str, Any] = {
         "broker_name": "broker-a",
@@ -104,7 +104,7 @@ class StandaloneBroker:
     async def start(self, **more: Any) -> StandaloneApp:
         """Start or restart the broker; `more` changes its configuration permanently."""
         self._more.update(more)
-        self.app = StandaloneApp(plain_config(self.folder, **self._more), self.disk)
+        self.app = StandaloneApp(standalone_config(self.folder, **self._more), self.disk)
         await self.app.start()
         self._running.append(self.app)
         return self.app
