@@ -19,6 +19,7 @@ class ServerConfig:
         members: the addresses of all members, until the log has a list of them.
         security: what the other members must prove.
         bootstrap: an operator has confirmed that this store may vote, even after damage.
+        features: words that this member announces to the others.
     """
 
     raft: RaftConfig
@@ -33,6 +34,7 @@ class ServerConfig:
     listen_host: str = "0.0.0.0"
     security: PeerSecurity = NO_DEMANDS
     bootstrap: bool = False
+    features: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

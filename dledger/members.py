@@ -15,7 +15,7 @@ from ledgermq.remoting.errors import StorageError
 from .errors import DamagedError, DiskFullError
 from .ids import NodeId, Standing
 from .membership import MemberList, Members
-from .peers import RETRY_QUEUES, Peers
+from .peers import Peers
 from .raft.core import RaftCore
 from .raft.events import Event, GroupChanged
 from .store.member_store import MemberStore
@@ -191,8 +191,9 @@ class GroupMembers:
 
     @property
     def stores(self) -> dict[NodeId, str]:
-        """Store ids of this node and of the connected members that support lists in the log."""
-        return self._peers.stores | {self._core.self_id: self._store.store_id}
+        """Store ids of this node and of the connected members."""
+        others = {peer: hello.store_id for peer, hello in self._peers.greetings.items()}
+        return others | {self._core.self_id: self._store.store_id}
 
     @property
     def waiting_for(self) -> str:
@@ -220,9 +221,13 @@ class GroupMembers:
         return self.now.keys() - self._peers.unlinked - {self._core.self_id}
 
     @property
-    def without_retry_queues(self) -> list[NodeId]:
-        """The members that have not announced that they use all queues of a retry topic."""
-        return self._peers.lacking(RETRY_QUEUES)
+    def announcements(self) -> dict[str, list[str] | None]:
+        """The words that each other member has announced; None for one that is not connected."""
+        hellos = self._peers.greetings
+        return {
+            peer: hellos[peer].boot_id.split("+")[1:] if peer in hellos else None
+            for peer in self.now.keys() - {self._core.self_id}
+        }
 
     @property
     def is_misplaced(self) -> bool:

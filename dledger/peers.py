@@ -21,12 +21,8 @@ from .rpc.wire import Wire
 # Messages whose payload is the sender's clock; see `clocks`.
 _MESSAGES_WITH_CLOCK = VoteReply, HeartbeatReply
 _FRAMES_WITH_CLOCK = Kind.VOTE_REPLY, Kind.HEARTBEAT_REPLY
-# Words in `Hello.boot_id`: the node understands lists of members in the log; its store is new, or
-# the group has not listed it yet.
-_KNOWS_LISTS = "+lists"
+# In `Hello.boot_id`, behind the features: the node's store is new, or the group has not listed it.
 _NEW_STORE = "+new"
-# As a leader, the node reads and keeps all queues of a retry topic, not only queue 0.
-RETRY_QUEUES = "+rq"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +51,7 @@ class Peers:
         callbacks: PeerCallbacks,
         host: Host,
         security: PeerSecurity = NO_DEMANDS,
+        features: tuple[str, ...] = (),
     ) -> None:
         self._security = security
         self._self_id = self_id
@@ -67,7 +64,7 @@ class Peers:
             sender=self_id,
             receiver="",
             channel=0,
-            boot_id=host.new_id() + _KNOWS_LISTS + RETRY_QUEUES,
+            boot_id="+".join((host.new_id(), *features)),
             store_id=store_id,
             segment_bytes=segment_bytes,
             address=address,
@@ -194,16 +191,9 @@ class Peers:
         return self._server.has_connection_from(peer)
 
     @property
-    def stores(self) -> dict[NodeId, str]:
-        """The stores of the connected members that understand lists of members in the log."""
-        hellos = {peer: link.peer for peer, link in self._control.items() if link.up}
-        return {peer: h.store_id for peer, h in hellos.items() if h and _KNOWS_LISTS in h.boot_id}
-
-    def lacking(self, feature: str) -> list[NodeId]:
-        """Return the other members whose last greeting to this process lacked a feature's word."""
-        hellos = {peer: link.peer for peer, link in self._control.items()}
-        others = sorted(self._members.members.keys() - {self._self_id})
-        return [m for m in others if not (h := hellos.get(m)) or feature not in h.boot_id]
+    def greetings(self) -> dict[NodeId, Hello]:
+        """The HELLO of each member to which the control connection is up."""
+        return {peer: link.peer for peer, link in self._control.items() if link.up and link.peer}
 
     def _died(self, peer: NodeId) -> None:
         """Drop a dead peer's connections: their unread data must not look like a living peer."""

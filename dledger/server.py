@@ -206,6 +206,7 @@ class LogServer:
             ),
             host=self.host,
             security=config.security,
+            features=config.features,
         )
 
     # --- start and stop -----------------------------------------------------------------------

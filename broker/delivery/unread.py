@@ -20,7 +20,9 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_properties
 
 from .internal_queues import InternalQueues, NotStoredError, Stored
@@ -132,9 +134,11 @@ class UnreadMessages:
     async def _add_queue(self, name: str, queue_id: int) -> None:
         topic = self._metadata.topics.get(name)
         if topic is not None and topic.read_queue_nums <= queue_id:
-            if topic.read_queue_nums == 1 and (old := self._node.without_retry_queues):
-                raise NotStoredError(
-                    f"ordered messages need a second queue in {name}, which {', '.join(old)} may"
-                    " not know: start or upgrade that node"
-                )
+            if topic.read_queue_nums == 1:
+                try:
+                    self._node.require(Feature.RETRY_QUEUES)
+                except PeerError as e:
+                    raise NotStoredError(
+                        f"ordered messages need a second queue in {name}: {e.remark}"
+                    ) from e
             await self._node.put_topic(structs.replace(topic, read_queue_nums=queue_id + 1))

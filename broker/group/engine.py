@@ -17,6 +17,7 @@ from ledgermq.broker.log.closing import close_all
 from ledgermq.broker.log.engine import Engine, EngineEvents
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
+from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Change, ChangeKind, Metadata
 from ledgermq.broker.state.service import Event
 from ledgermq.broker.state.stats import BrokerStats
@@ -404,6 +405,7 @@ def _server_config(config: BrokerConfig, *, bootstrap: bool) -> ServerConfig:
             max_in_flight_bytes=config.peer_in_flight_bytes,
         ),
         group=config.dleger_group,
+        features=features.WORDS,
         members=members,
         folder=config.dledger_dir,
         data_folder=config.dledger_data_dir,

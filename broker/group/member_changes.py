@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ledgermq.broker.config.values import Address
+from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import MembersPut
 from ledgermq.broker.state.metadata_ops import decode_op
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
@@ -139,6 +140,9 @@ class MemberChanges:
         newest, new_id = log.members.newest, requested.add[0] if requested.add else None
         if log.core.commit < newest.index:
             return "waiting until a majority has the last step"
+        if new_id in newest.members and not newest.members[new_id].votes:
+            joining = {str(new_id): log.members.announcements[new_id]}
+            features.require_all_in_use(joining, self._node.metadata)
         # A member gets its vote together with the id of its store.
         lacks = log.core.lacks(new_id) if new_id in log.members.stores else None
         members = next_members(newest.members, requested, lacks)
@@ -151,18 +155,17 @@ class MemberChanges:
         if log.config.raft.self_id not in members:
             log.transfer()
             return f"{requested.remove} hands leadership over"
-        # A dead member may leave, whatever it runs.
-        dead = {i for i in newest.members if i == requested.remove and log.core.lacks(i) is None}
-        unable = newest.members.keys() - log.members.stores.keys() - dead
-        if unable and not newest.is_logged:
-            # Nodes of older versions stop when they read a list of members in the log.
-            raise PeerError(
-                ResponseCode.SYSTEM_ERROR,
-                f"{', '.join(sorted(unable))} cannot be reached, or runs an older ledgermq that"
-                " does not know changes of members. Start or upgrade it first",
-            )
+        if not newest.is_logged:
+            self._require_lists(requested.remove)
         names = (i if m.votes else f"{i} (without a vote)" for i, m in sorted(members.items()))
         return self._put(members) or f"the members become {', '.join(names)}"
+
+    def _require_lists(self, leaving: NodeId | None) -> None:
+        """Check that the members understand lists in the log; a dead one may leave anyway."""
+        log = self._node.log
+        dead = leaving if leaving is not None and log.core.lacks(leaving) is None else None
+        others = {i: words for i, words in log.members.announcements.items() if i != dead}
+        features.require(features.Feature.MEMBER_LISTS, others, self._node.metadata)
 
     def _filling(self, new_id: NodeId) -> str:
         core = self._node.log.core

@@ -6,7 +6,7 @@ does it know the next offset of each queue, so only then does it take sends and 
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.own_address import seen_from_here
@@ -19,7 +19,7 @@ from ledgermq.broker.interfaces import (
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import PendingAppends, awaited, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
-from ledgermq.broker.state import topics
+from ledgermq.broker.state import features, topics
 from ledgermq.broker.state.metadata import (
     GroupCreate,
     GroupDelete,
@@ -142,10 +142,9 @@ class Node(BrokerNode):
             return None
         return _address_of(self.log, core.leader)
 
-    @property
     @override
-    def without_retry_queues(self) -> Sequence[str]:
-        return self.log.members.without_retry_queues
+    def require(self, feature: features.Feature) -> None:
+        features.require(feature, self.log.members.announcements, self.metadata)
 
     def linked_addresses(self) -> list[str]:
         """Return the client addresses of the other members to which this node is connected."""

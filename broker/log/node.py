@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import (
@@ -12,6 +12,7 @@ from ledgermq.broker.interfaces import (
     OutgoingRecord,
     not_leader,
 )
+from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
@@ -94,10 +95,12 @@ class BrokerNode(ABC):
         """Whether this node is `ready` and not handing leadership over."""
         return self.ready
 
-    @property
-    def without_retry_queues(self) -> Sequence[str]:
-        """The other nodes that, as leaders, might ignore retry queues above queue 0."""
-        return ()
+    def require(self, feature: Feature) -> None:  # noqa: B027 - only a group has other members
+        """Check that all members understand a feature; call it before the feature's append.
+
+        Raises:
+            PeerError: names the members that are too old, or not connected at the first use.
+        """
 
     @property
     def leads_surely(self) -> bool:

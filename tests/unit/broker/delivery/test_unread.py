@@ -8,8 +8,7 @@ import pytest
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery.unread import UnreadMessages
-from ledgermq.broker.state import topics
-from ledgermq.dledger.peers import RETRY_QUEUES
+from ledgermq.broker.state import features, topics
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.errors import PeerError
@@ -123,20 +122,22 @@ async def test_a_second_retry_queue_waits_until_all_nodes_know_it(tmp_path, monk
     async with Brokers(tmp_path, nodes=3) as group:
         leader, (follower, _) = await group.leader(), await group.followers()
         name = follower.config.dleger_self_id
+        current = features.WORDS
 
-        async def restart(word: str, old: list[str]) -> None:
+        async def restart(words: tuple[str, ...]) -> None:
             await group.crash(name)
-            monkeypatch.setattr("ledgermq.dledger.peers.RETRY_QUEUES", word)
+            await until(lambda: name not in leader.node.log.members.linked)
+            monkeypatch.setattr(features, "WORDS", words)
             await group.start(name)
-            await until(lambda: leader.node.without_retry_queues == old)
+            await until(lambda: len(leader.node.log.members.linked) == 2)
 
         await create(group, leader, "T", f"{KEEP},+message.type=FIFO")
         await group.send("T")
         assert await leader.delivery.store_again(leader.engine.end_pos)
-        await restart("", [name])
+        await restart(("lists",))
         assert not await leader.delivery.store_again(leader.engine.end_pos)
-        assert f"which {name} may not know" in caplog.text
-        await restart(RETRY_QUEUES, [])
+        assert f"{name} runs an older ledgermq" in caplog.text
+        await restart(current)
         assert await leader.delivery.store_again(leader.engine.end_pos)
         assert leader.metadata.topics["%RETRY%CG_T"].read_queue_nums == 2
 

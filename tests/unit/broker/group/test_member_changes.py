@@ -119,13 +119,15 @@ def test_no_list_reaches_a_node_that_would_stop_at_it(lacks: int | None, refused
     """n1 is to leave, and runs the first release."""
     known = SimpleNamespace(newest=configured({i: m[:2] for i, m in THREE.items()}))
     known.stores = {"n0": "a", "n2": "c"}
+    known.announcements = {"n1": [] if refused else None, "n2": ["lists"]}
     core = SimpleNamespace(commit=2, lacks=lambda _: lacks, change_obstacle=lambda *_: "later")
     raft = SimpleNamespace(self_id="n0")
     node: Any = SimpleNamespace(
-        log=SimpleNamespace(members=known, core=core, config=SimpleNamespace(raft=raft))
+        log=SimpleNamespace(members=known, core=core, config=SimpleNamespace(raft=raft)),
+        metadata=Metadata(),
     )
     if refused:
-        with pytest.raises(PeerError, match="n1 cannot be reached, or runs an older"):
+        with pytest.raises(PeerError, match="n1 runs an older"):
             MemberChanges(node).advance({}, "n1")
     else:
         assert MemberChanges(node).advance({}, "n1")[0] == "later"
