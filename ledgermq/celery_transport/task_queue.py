@@ -9,15 +9,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 from kombu.utils.json import loads
 from kombu.utils.uuid import uuid
 
+from ledgermq.client.consumer.renewal import Held, RenewalQueue, Renewals, Schedule
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
-from ledgermq.client.errors import BrokerRefused, ClientError
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.client.errors import ClientError
+from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .bound import BoundQueue
@@ -36,14 +36,6 @@ _GATHER_S: Final = 0.02
 _QUICK_S: Final = 0.1
 # A task that is earlier than this goes back to the broker, which could not delay it for longer.
 _EARLY_S: Final = 1.0
-
-
-@dataclass(slots=True)
-class _Held:
-    """A message that is not settled, and when its invisible time began."""
-
-    message: MessageExt
-    since_s: float
 
 
 class TaskQueue:
@@ -80,20 +72,27 @@ class TaskQueue:
         self._queue = queue
         self._room = room
         self._on_arrival = on_arrival
-        self._held: dict[str, _Held] = {}
         self._has_room = asyncio.Event()
-        # A renewal gives a message a new handle; an acknowledgement with the old one has no effect.
-        self._settling = asyncio.Lock()
-        self._acks: list[MessageExt] = []
+        self._acks: list[Held[MessageExt]] = []
         self._consumer: SimpleConsumer | None = None
         self._opening = asyncio.Lock()
         self._receiving: asyncio.Task[None] | None = None
-        self._renewing: asyncio.Task[None] | None = None
         self._limiting: asyncio.Task[None] | None = None
         self._acknowledging: asyncio.Task[None] | None = None
         self._returning: set[asyncio.Task[None]] = set()
         self._bound = BoundQueue(link, queue)
         self._outage = Outage(f"queue {queue}")
+        self._invisible_ms = invisible_ms = round(options.invisible_s * 1000)
+        # A message is renewed after a third of its invisible time, which leaves time for retries.
+        schedule = Schedule([invisible_ms], invisible_ms * 2 // 3, check_ms=invisible_ms // 12)
+        # The messages that are not settled, by delivery tag.
+        self._held: Renewals[MessageExt] = Renewals(
+            self._renew,
+            schedule,
+            RenewalQueue(),
+            on_error=self._outage.failed,
+            on_lost=self._log_lost,
+        )
         link.users.add(self)
 
     @property
@@ -117,7 +116,6 @@ class TaskQueue:
                 options = self._link.options
                 consumer = SimpleConsumer(name, name, start="earliest", timeout=SEND_S, **options)
                 self._consumer = await consumer.start()
-                self._renewing = asyncio.get_running_loop().create_task(self._renew())
                 self._limiting = asyncio.create_task(catalog.set_limit(name, self._options))
         return self._consumer
 
@@ -161,8 +159,8 @@ class TaskQueue:
 
     def _is_quick(self) -> bool:
         """Whether the program has tasks, and will soon have settled some."""
-        oldest = next(iter(self._held.values()), None)
-        return oldest is not None and time.monotonic() - oldest.since_s < _QUICK_S
+        oldest = self._held.oldest()
+        return oldest is not None and mono_ms() - oldest.received_ms < _QUICK_S * 1000
 
     async def _receive_some(self, most: int, wait_s: float) -> int:
         """Receive up to `most` messages, and return their number."""
@@ -197,85 +195,71 @@ class TaskQueue:
                 early.append((message, payload))
                 continue
             # The sender's tag would be the same in a second delivery.
-            properties["delivery_tag"] = uuid()
+            properties["delivery_tag"] = tag = uuid()
             info["redelivered"] = PropertyName.FIRST_POP_TIME in message.properties
-            self._held[properties["delivery_tag"]] = _Held(message, time.monotonic())
+            self._held.add(tag, message, message.broker_name, self._invisible_ms)
             self.messages.append(payload)
         if self.messages:
             self._on_arrival()
         for message, payload in early:
             await self._link.put(self._queue, payload)
-            self._acknowledge(message)
+            self._acknowledge(Held(message))
 
     # --- settling -----------------------------------------------------------------------------
 
     def settle(self, delivery_tag: str, *, requeue: bool = False) -> None:
         """Acknowledge a message, or give it back."""
-        held = self._held.pop(delivery_tag, None)
+        held = self._held.remove(delivery_tag)
         if held is None:
             return
         if requeue:
-            task = asyncio.get_running_loop().create_task(self._give_back([held.message]))
+            task = asyncio.get_running_loop().create_task(self._give_back([held]))
             self._returning.add(task)
             task.add_done_callback(self._returning.discard)
         else:
-            self._acknowledge(held.message)
+            self._acknowledge(held)
 
     async def flush(self) -> None:
         """Wait until brokers know what is settled; an outage ends the wait after some seconds."""
         if running := [*self._returning, *filter(None, [self._acknowledging])]:
             await asyncio.wait(running, timeout=_CLOSE_S)
 
-    def _acknowledge(self, message: MessageExt) -> None:
+    def _acknowledge(self, held: Held[MessageExt]) -> None:
         """Acknowledge soon; what comes during one request is the next one."""
-        self._acks.append(message)
+        self._acks.append(held)
         if self._acknowledging is None or self._acknowledging.done():
             self._acknowledging = asyncio.get_running_loop().create_task(self._send_acks())
 
     async def _send_acks(self) -> None:
         consumer = await self._open()
         while self._acks:
-            async with self._settling:
-                batch, self._acks = self._acks[:_MAX_ACKS], self._acks[_MAX_ACKS:]
-                try:
-                    await consumer.ack(*batch)
-                except ClientError as e:
-                    self._outage.failed(e)
-                    self._acks += batch
+            batch, self._acks = self._acks[:_MAX_ACKS], self._acks[_MAX_ACKS:]
+            try:
+                await consumer.ack(*[await held.current() for held in batch])
+            except ClientError as e:
+                self._outage.failed(e)
+                self._acks += batch
             if self._acks:
                 await asyncio.sleep(0 if len(batch) == _MAX_ACKS else _PAUSE_S)
 
-    async def _give_back(self, messages: list[MessageExt]) -> None:
+    async def _give_back(self, held: list[Held[MessageExt]]) -> None:
         """Let other workers have them at once; that is no failure of the tasks."""
         consumer = await self._open()
-        async with self._settling:
-            returned = (consumer.change_invisible(m, 0, failed=False) for m in messages)
-            for error in await asyncio.gather(*returned, return_exceptions=True):
-                if isinstance(error, BaseException):
-                    log.warning("queue %s: a task comes again later: %s", self._queue, error)
 
-    async def _renew(self) -> None:
-        interval_s = self._options.invisible_s / 3
-        while True:
-            await asyncio.sleep(interval_s / 4)
-            due_s = time.monotonic() - interval_s
-            async with self._settling:
-                due = [(t, h) for t, h in self._held.items() if h.since_s < due_s]
-                await asyncio.gather(*(self._renew_one(tag, held) for tag, held in due))
+        async def release(one: Held[MessageExt]) -> None:
+            await consumer.change_invisible(await one.current(), 0, failed=False)
 
-    async def _renew_one(self, delivery_tag: str, held: _Held) -> None:
+        for error in await asyncio.gather(*map(release, held), return_exceptions=True):
+            if isinstance(error, BaseException):
+                log.warning("queue %s: a task comes again later: %s", self._queue, error)
+
+    async def _renew(self, message: MessageExt, invisible_ms: int) -> MessageExt:
         consumer = await self._open()
-        now_s = time.monotonic()
-        try:
-            await consumer.change_invisible(held.message, self._options.invisible_s)
-            held.since_s = now_s
-        except BrokerRefused as e:
-            if e.code != ResponseCode.NO_MESSAGE:
-                self._outage.failed(e)
-            elif self._held.pop(delivery_tag, None):
-                log.warning("queue %s: another worker gets a task of this one: %s", self._queue, e)
-        except ClientError as e:
-            self._outage.failed(e)
+        await consumer.change_invisible(message, invisible_ms / 1000)
+        return message
+
+    def _log_lost(self, _delivery_tag: str, reason: str) -> None:
+        log.warning("queue %s: another worker gets a task of this one: %s", self._queue, reason)
 
     # --- the end ------------------------------------------------------------------------------
 
@@ -285,11 +269,11 @@ class TaskQueue:
             self._receiving.cancel()
             await asyncio.wait([self._receiving])
         await self._bound.stop()
-        unseen: list[MessageExt] = []
+        unseen: list[Held[MessageExt]] = []
         while self.messages:
             tag = self.messages.popleft()["properties"]["delivery_tag"]
-            if held := self._held.pop(tag, None):
-                unseen.append(held.message)
+            if held := self._held.remove(tag):
+                unseen.append(held)
         if unseen:
             await self._give_back(unseen)
 
@@ -299,12 +283,12 @@ class TaskQueue:
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
                 await self.cancel()
-                held, self._held = self._held, {}
-                if held:
-                    await self._give_back([h.message for h in held.values()])
+                if held := self._held.remove_all():
+                    await self._give_back(held)
                 await self.flush()
                 await self._link.flush()
-        for task in (self._renewing, self._limiting, self._acknowledging):
+        self._held.remove_all()  # after a timeout
+        for task in (self._limiting, self._acknowledging):
             if task is not None:
                 task.cancel()
         if self._consumer is not None:

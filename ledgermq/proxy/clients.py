@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.errors import ClientError, NameServerUnreachable
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Identity
@@ -20,7 +21,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config import ProxyConfig
-from .renewal import RenewalQueue, Renewals
+from .receipts import new_renewals, release
 from .status import Code, Refusal
 from .upstream import Upstream
 
@@ -93,7 +94,7 @@ class Client:
         self._instance = self._upstream.instance
         self.calls = self._upstream.calls
         self.sender = Sender(self._instance)
-        self.renewals = Renewals(self.calls, config, renewal_queue)
+        self.renewals = new_renewals(self.calls, config, renewal_queue)
         self.open = self._upstream.open
         self._jobs: set[asyncio.Task[None]] = set()
 
@@ -175,7 +176,8 @@ class Client:
         for job in self._jobs:
             job.cancel()
         await asyncio.gather(*self._jobs, return_exceptions=True)
-        await self.renewals.close()
+        receipts = [await held.current() for held in self.renewals.remove_all()]
+        await release(self.calls, receipts, failed=True)
         self.sender.close()
         await self._upstream.close()
 

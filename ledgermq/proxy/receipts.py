@@ -1,20 +1,32 @@
-"""How clients name the messages that they have received, and what they do with them."""
+"""Receipt handles, which identify received messages, and the broker requests that use them."""
 
-from typing import NamedTuple, Self
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import Final, NamedTuple, Self
 
 from ledgermq.client.consumer.pop_handle import PopHandle
+from ledgermq.client.consumer.renewal import MAX_IN_FLIGHT, RenewalQueue, Renewals, Schedule
+from ledgermq.client.errors import BrokerRefused, ClientError
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.pop import (
-    ChangeInvisibleTimeResponse,
-)
+from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse
 from ledgermq.remoting.headers.send import SendBackRequest
+from ledgermq.remoting.logger import get_logger
 
+from .config import ProxyConfig
 from .status import Code, Refusal
 
-# A delay level that sends a message to the dead letters.
-_NO_MORE_DELIVERIES = -1
+log = get_logger(__name__)
+
+# The delay level that dead-letters a message.
+_NO_MORE_DELIVERIES: Final = -1
+# The invisible time after each renewal, as with RocketMQ's own proxy.
+_RENEWAL_STEPS_MS: Final = tuple(minutes * 60_000 for minutes in (1, 3, 5, 10, 30, 60))
+# A released message is redelivered after this time.
+_RELEASE_MS: Final = 1000
+_TIMEOUT_MS: Final = 3000
 
 
 class Receipt(NamedTuple):
@@ -23,8 +35,8 @@ class Receipt(NamedTuple):
     Attributes:
         group: the consumer group that has received it.
         topic: the topic to which it was sent.
-        handle: by which its broker knows it.
-        physical_offset: its place in the broker's log.
+        handle: the broker's pop handle.
+        physical_offset: its offset in the broker's log.
     """
 
     group: str
@@ -34,20 +46,20 @@ class Receipt(NamedTuple):
 
     @classmethod
     def parse(cls, group: str, topic: str, text: str) -> Self:
-        """Read the text that a client has received.
+        """Parse a client's receipt handle.
 
         Raises:
-            Refusal: it is another text.
+            Refusal: the text is malformed.
         """
         handle, _, offset = text.rpartition(" ")
         try:
             return cls(group, topic, PopHandle.parse(handle), int(offset))
         except ValueError:
-            reason = f"{text[:100]!r} is no receipt handle of a received message"
+            reason = f"{text[:100]!r} is not the receipt handle of a received message"
             raise Refusal(Code.INVALID_RECEIPT_HANDLE, reason) from None
 
     def text(self) -> str:
-        """Return the text for the client."""
+        """Return the receipt handle for the client."""
         return f"{self.handle.text()} {self.physical_offset}"
 
     def check_in_time(self, now_ms: int) -> None:
@@ -65,16 +77,16 @@ class Receipt(NamedTuple):
         return MessageQueue(self.topic, self.handle.broker_name, self.handle.queue_id)
 
     async def acknowledge(self, calls: LeaderCalls, timeout_ms: int) -> None:
-        """Tell the broker that the message is processed."""
+        """Acknowledge the message at its broker."""
         header = self.handle.ack_request(self.group, self.topic)
         await calls.ask("ack", self._queue, RequestCode.ACK_MESSAGE, header, timeout_ms)
 
-    async def hide(
+    async def change_invisible(
         self, calls: LeaderCalls, invisible_ms: int, timeout_ms: int, *, failed: bool = True
     ) -> Self:
-        """Let the message come again after a time from now; return its new receipt.
+        """Set the message's invisible time, counted from now; return its new receipt.
 
-        `failed`: that delivery counts as one after a failure.
+        `failed`: the redelivery counts as a retry.
         """
         header = self.handle.hide_request(self.group, self.topic, invisible_ms, failed=failed)
         code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
@@ -82,8 +94,8 @@ class Receipt(NamedTuple):
         changed = ChangeInvisibleTimeResponse.from_ext(reply.ext)
         return self._replace(handle=self.handle.renewed(changed))
 
-    async def bury(self, calls: LeaderCalls, message_id: str, timeout_ms: int) -> None:
-        """Move the message to the dead letters of its group."""
+    async def dead_letter(self, calls: LeaderCalls, message_id: str, timeout_ms: int) -> None:
+        """Move the message to the dead-letter topic of its consumer group."""
         header = SendBackRequest(
             offset=self.physical_offset,
             group=self.group,
@@ -95,3 +107,35 @@ class Receipt(NamedTuple):
         code = RequestCode.CONSUMER_SEND_MSG_BACK
         await calls.ask("send to dead letters", self._queue, code, header, timeout_ms)
         await self.acknowledge(calls, timeout_ms)
+
+
+def new_renewals(calls: LeaderCalls, config: ProxyConfig, queue: RenewalQueue) -> Renewals[Receipt]:
+    """Return the renewals of one push consumer; the keys are the receipt handles that it knows."""
+    ahead_ms = config.renew_ahead_time_millis
+    return Renewals(
+        lambda receipt, invisible_ms: receipt.change_invisible(calls, invisible_ms, _TIMEOUT_MS),
+        Schedule(_RENEWAL_STEPS_MS, ahead_ms, ahead_ms // 2, config.renew_max_time_millis),
+        queue,
+        on_error=lambda error: log.info("a message could not be renewed: %s", error),
+        on_lost=lambda key, reason: log.warning("message %s will be redelivered: %s", key, reason),
+    )
+
+
+async def release(calls: LeaderCalls, receipts: list[Receipt], *, failed: bool) -> None:
+    """Have messages redelivered soon; `failed`: the redelivery counts as a retry.
+
+    After the first request without a response, the rest are left to their invisible time.
+    """
+    waiting = deque(receipts)
+
+    async def work() -> None:
+        try:
+            while waiting:
+                receipt = waiting.popleft()
+                with suppress(BrokerRefused):  # the message is visible already
+                    await receipt.change_invisible(calls, _RELEASE_MS, _TIMEOUT_MS, failed=failed)
+        except ClientError as e:
+            log.debug("%d messages were not released: %s", len(waiting) + 1, e)
+            waiting.clear()
+
+    await asyncio.gather(*(work() for _ in range(min(len(waiting), MAX_IN_FLIGHT))))

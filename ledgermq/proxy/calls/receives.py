@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Any, NamedTuple
 
 from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
@@ -13,8 +14,7 @@ from ledgermq.proxy.clients import Client
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import delivered
-from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.renewal import give_back
+from ledgermq.proxy.receipts import Receipt, release
 from ledgermq.proxy.schema import pb, set_ms, to_ms
 from ledgermq.proxy.status import Code, Refusal, check_entries, set_error, summarize
 from ledgermq.remoting.acl.rules import Need, Perm
@@ -81,7 +81,7 @@ async def receive_message(caller: Caller, request: Any) -> list[Any]:
             await received.receipt.acknowledge(client.calls, caller.left_ms)
         elif received.attempt > max_attempts(settings):
             message_id = received.message.msg_id
-            await received.receipt.bury(client.calls, message_id, caller.left_ms)
+            await received.receipt.dead_letter(client.calls, message_id, caller.left_ms)
         elif problem := received.message.unpack_error:
             # It stays invisible, is retried, and ends in the dead letters with its body intact.
             log.error("cannot deliver %s of %s: %s", received.message.msg_id, topic, problem)
@@ -95,7 +95,10 @@ async def receive_message(caller: Caller, request: Any) -> list[Any]:
             set_ms(message.system_properties.invisible_duration, header.invisible_time)
             answers.append(pb.ReceiveMessageResponse(message=message))
             if request.auto_renew and caller.endpoint.config.enable_proxy_auto_renew:
-                client.renewals.add(received.receipt)
+                receipt = received.receipt
+                client.renewals.add(
+                    handle, receipt, receipt.handle.broker_name, receipt.handle.invisible_time
+                )
     if len(answers) > 1:
         answers[0].status.code = Code.OK
     else:
@@ -171,7 +174,7 @@ async def _receive(
             RequestCode.POP_MESSAGE,
             header,
             timeout_ms,
-            on_late=lambda _, late: client.run(_give_back(client, late, header, broker_name)),
+            on_late=lambda _, late: client.run(_release_late(client, late, header, broker_name)),
         )
         return _decode(reply, header, broker_name)
     except BrokerRefused as e:
@@ -182,7 +185,7 @@ async def _receive(
         raise
 
 
-async def _give_back(
+async def _release_late(
     client: Client, reply: RemotingCommand, header: PopMessageRequest, broker_name: str
 ) -> None:
     if reply.code != ResponseCode.SUCCESS:
@@ -193,7 +196,7 @@ async def _give_back(
         log.debug("nobody waits for the messages of %s any more: %s", header.consumer_group, e)
     else:
         receipts = [received.receipt for received in found]
-        await give_back(client.calls, receipts, failed=False)  # the client never got them
+        await release(client.calls, receipts, failed=False)  # the client never got them
 
 
 def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str) -> list[Received]:
@@ -243,7 +246,7 @@ async def ack_message(caller: Caller, request: Any) -> Any:
             message_id=entry.message_id, receipt_handle=entry.receipt_handle
         )
         try:
-            async with client.renewals.ending(_receipt(request, entry.receipt_handle)) as receipt:
+            async with _settling(client, request, entry.receipt_handle) as receipt:
                 now_ms = wall_ms()
                 # Brokers confirm a late acknowledgement and ignore it. It is sent all the same,
                 # so that a wrong clock on this machine cannot cause endless redelivery.
@@ -262,8 +265,8 @@ async def change_invisible_duration(caller: Caller, request: Any) -> Any:
     """A message comes again after another time; returns its new receipt handle."""
     client = await caller.consumer(request.group.name)
     invisible_ms = _invisible_ms(request, 0, caller.endpoint.config)
-    async with client.renewals.ending(_receipt(request, request.receipt_handle)) as receipt:
-        changed = await receipt.hide(
+    async with _settling(client, request, request.receipt_handle) as receipt:
+        changed = await receipt.change_invisible(
             client.calls, invisible_ms, caller.left_ms, failed=not request.suspend
         )
     return pb.ChangeInvisibleDurationResponse(receipt_handle=changed.text())
@@ -272,10 +275,12 @@ async def change_invisible_duration(caller: Caller, request: Any) -> Any:
 async def forward_to_dead_letters(caller: Caller, request: Any) -> Any:
     """A message that a consumer in order cannot process goes to the dead letters."""
     client = await caller.consumer(request.group.name)
-    async with client.renewals.ending(_receipt(request, request.receipt_handle)) as receipt:
-        await receipt.bury(client.calls, request.message_id, caller.left_ms)
+    async with _settling(client, request, request.receipt_handle) as receipt:
+        await receipt.dead_letter(client.calls, request.message_id, caller.left_ms)
     return pb.ForwardMessageToDeadLetterQueueResponse()
 
 
-def _receipt(request: Any, text: str) -> Receipt:
-    return Receipt.parse(request.group.name, request.topic.name, text)
+def _settling(client: Client, request: Any, handle: str) -> AbstractAsyncContextManager[Receipt]:
+    """Stop renewing a message, and yield its latest receipt: the client knows only the first."""
+    receipt = Receipt.parse(request.group.name, request.topic.name, handle)
+    return client.renewals.settling(receipt.text(), receipt)

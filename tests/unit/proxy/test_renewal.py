@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
+from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.config import ProxyConfig
-from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.renewal import RenewalQueue, Renewals
+from ledgermq.proxy.receipts import Receipt, new_renewals, release
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.command import response
 from tests.support import until
@@ -39,7 +39,12 @@ def receipt(offset, broker="b", invisible_ms=1):
 
 
 def renewals_of(leaders, queue):
-    return Renewals(leaders, ProxyConfig(renew_ahead_time_millis=100), queue)
+    return new_renewals(leaders, ProxyConfig(renew_ahead_time_millis=100), queue)
+
+
+def add(renewals, receipt):
+    handle = receipt.handle
+    renewals.add(receipt.text(), receipt, handle.broker_name, handle.invisible_time)
 
 
 async def test_renewals_are_paced_for_each_broker_group():
@@ -47,15 +52,15 @@ async def test_renewals_are_paced_for_each_broker_group():
     clients = [renewals_of(leaders, queue) for _ in range(2)]
     for offset in range(200):
         for client in clients:
-            client.add(receipt(offset, "stuck"))
-            client.add(receipt(offset))
+            add(client, receipt(offset, "stuck"))
+            add(client, receipt(offset))
     await until(lambda: leaders.done["b"] == 400, what="the renewals at the healthy broker")
     assert leaders.peak == {"b": 64, "stuck": 64}
     leaders.unstuck.set()
     await until(lambda: leaders.done["stuck"] == 400, what="the other renewals")
     for client in clients:
-        await client.close()
-    assert leaders.done == {"b": 800, "stuck": 800}, "each is given back"
+        await release(leaders, [held.message for held in client.remove_all()], failed=True)
+    assert leaders.done == {"b": 800, "stuck": 800}, "each is released"
     assert leaders.peak == {"b": 64, "stuck": 64}
     assert queue.held == 0
 
@@ -65,22 +70,46 @@ async def test_renewals_start_earlier_when_there_are_many(others, is_due):
     leaders, queue = Leaders(), RenewalQueue()
     queue.held = others
     client = renewals_of(leaders, queue)
-    client.add(receipt(0, invisible_ms=60_000))
-    client._queue_due(mono_ms() + 35_000)
+    add(client, receipt(0, invisible_ms=60_000))
+    client.renew_due(mono_ms() + 35_000)
     await asyncio.sleep(0)
     assert leaders.peak["b"] == is_due
-    await client.close()
+    client.remove_all()
 
 
 async def test_a_repeated_acknowledgement_uses_the_renewed_receipt():
     leaders = Leaders()
     client, first = renewals_of(leaders, RenewalQueue()), receipt(0)
-    client.add(first)
+    add(client, first)
     await until(lambda: leaders.done["b"], what="the renewal")
     with pytest.raises(BrokerRefused):
-        async with client.ending(first):
+        async with client.settling(first.text(), first):
             raise BrokerRefused("b", 2, "busy")
-    async with client.ending(first) as current:
+    async with client.settling(first.text(), first) as current:
         assert current.handle.pop_time == RENEWED_MS
     assert not client
-    await client.close()
+    client.remove_all()
+
+
+async def test_a_removed_message_waits_for_its_running_renewal():
+    leaders = Leaders()
+    client, first = renewals_of(leaders, RenewalQueue()), receipt(0, "stuck")
+    add(client, first)
+    await until(lambda: leaders.running["stuck"], what="the renewal")
+    (held,) = client.remove_all()
+    leaders.unstuck.set()
+    assert (await held.current()).handle.pop_time == RENEWED_MS
+
+
+@pytest.mark.parametrize(("code", "is_held"), [(2, True), (208, False)], ids=["busy", "expired"])
+async def test_a_rejected_renewal_is_retried_unless_the_message_is_visible(caplog, code, is_held):
+    class Rejecting:
+        async def ask(self, *_):
+            raise BrokerRefused("b", code, "no")
+
+    client, first = renewals_of(Rejecting(), RenewalQueue()), receipt(0)
+    add(client, first)
+    client.renew_due(mono_ms())
+    await asyncio.sleep(0)
+    assert (first.text() in client, "redelivered" in caplog.text) == (is_held, not is_held)
+    client.remove_all()
