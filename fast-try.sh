@@ -20,7 +20,7 @@ case " $* " in
 esac
 
 case ${1:-help} in
-help | -h | --help) sed 's/PROGRAM/fast-try.sh/' "$root/local/usage.txt" ;;
+help | -h | --help) sed 's/PROGRAM/fast-try.sh/' "$root/ledgermq/local/usage.txt" ;;
 start | restart | demo | chaos) run_module ledgermq "$@" ;;
 *) run_installed ledgermq "$@" ;;
 esac

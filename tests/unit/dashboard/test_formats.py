@@ -12,7 +12,7 @@ from ledgermq.dashboard.history import Election
 from ledgermq.dashboard.pages.raft import time_without_leader
 from ledgermq.dashboard.texts import LANGUAGES, catalogue, preferred
 
-FOLDER = Path(__file__).resolve().parents[3] / "dashboard"
+FOLDER = Path(__file__).resolve().parents[3] / "ledgermq" / "dashboard"
 MINUTE_MS = 60_000
 
 

@@ -142,7 +142,7 @@ def test_keeps_the_test_packages_after_a_change(checkout: Path, fake_venv: Path)
     sh.call("ensure_venv test", root=checkout)
     sh.call("ensure_venv", root=checkout)
     assert installs(fake_venv) == [".[test]"]
-    (checkout / "admin" / "b.py").touch()
+    (checkout / "broker" / "b.py").touch()
     sh.call("ensure_venv", root=checkout)
     assert installs(fake_venv) == [".[test]", ".[test]"]
 
