@@ -59,7 +59,7 @@ def require_tools() -> None:
         )
 
 
-def jars(artifact: str, version: str) -> Path:
+def jars(artifact: str, version: str, group: str = "org.apache.rocketmq") -> Path:
     """Return the folder with the jars of an artifact and its dependencies; fetch them if missing.
 
     Raises:
@@ -69,7 +69,7 @@ def jars(artifact: str, version: str) -> Path:
     with locked(folder):
         if not folder.exists():
             part = _fresh(folder)
-            _maven(artifact, version, part)
+            _maven(group, artifact, version, part)
             part.rename(folder)
     return folder
 
@@ -108,9 +108,9 @@ def environment() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(drop)}
 
 
-def _maven(artifact: str, version: str, folder: Path) -> None:
+def _maven(group: str, artifact: str, version: str, folder: Path) -> None:
     argv = ["mvn", "-B", "-q", "-ntp", "-f", str(JAVA / "pom.xml")]
-    argv += [f"-Dartifact={artifact}", f"-Dversion.rocketmq={version}"]
+    argv += [f"-Dgroup={group}", f"-Dartifact={artifact}", f"-Drelease={version}"]
     argv += [f"-DoutputDirectory={folder}", "dependency:copy-dependencies"]
     done = subprocess.run(
         argv, check=False, capture_output=True, text=True, timeout=FETCH_TIMEOUT_S

@@ -1,6 +1,7 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Fetches one published artifact with everything it needs: mvn -Dartifact=… -Dversion.rocketmq=…
-     dependency:copy-dependencies. The sources beside it are compiled by javac, against each set. -->
+<!-- Fetches one published artifact with everything it needs: mvn -Dgroup=… -Dartifact=…
+     -Drelease=… dependency:copy-dependencies. The sources beside it are compiled by javac, against
+     each set. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>ledgermq.tests</groupId>
@@ -9,9 +10,9 @@
   <packaging>pom</packaging>
   <dependencies>
     <dependency>
-      <groupId>org.apache.rocketmq</groupId>
+      <groupId>${group}</groupId>
       <artifactId>${artifact}</artifactId>
-      <version>${version.rocketmq}</version>
+      <version>${release}</version>
     </dependency>
   </dependencies>
 </project>
