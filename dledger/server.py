@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
+from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.latency import CommitTimer
 
@@ -140,7 +141,7 @@ class LogServer:
         )
         # Whether written entries count before they are synced.
         self._counts_written = not config.sync_flush
-        self._steady = self._make_steady() if steady.IS_COMPILED else None
+        self._steady = self._make_steady() if IS_COMPILED else None
         self.stopped = self._closed = False
         self.members = GroupMembers(
             configured(config.members),

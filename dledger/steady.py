@@ -8,9 +8,9 @@ them in one push every `MAX_HOLD_MS`, which saves their wake-ups, writes and ack
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from ledgermq.compiled import load
+from ledgermq.compiled import IS_COMPILED
 
 from .ids import NodeId
 from .peers import Peers
@@ -18,11 +18,9 @@ from .raft.core import RaftCore
 from .rpc.codec import Channel, Kind, head_start
 from .timers import Timers
 
-if TYPE_CHECKING:
-    from ledgermq.compiled._steady import SteadyFollower, SteadyLeader
+if IS_COMPILED:
+    from ledgermq.compiled._steady import MAX_FOLLOWERS, SteadyFollower, SteadyLeader
 
-_compiled: Any = load("_steady")
-IS_COMPILED = _compiled is not None
 # Entries for spare followers are held until a push has waited this long for its commit, or for the
 # next push: the longest delay if a commit needs a spare follower after all.
 HOLD_MS = 5
@@ -143,7 +141,7 @@ class SteadyReplication:
             run: Any = self._core.run
             if frame[_KIND_AT] == _PUSH:
                 return self._append_push(peer, frame, run or self._follow())
-            if frame[_KIND_AT] != _PUSH_REPLY or not isinstance(run, _compiled.SteadyLeader):
+            if frame[_KIND_AT] != _PUSH_REPLY or not isinstance(run, SteadyLeader):
                 return False
             committed = run.commit
             if not run.acknowledge(peer, frame, self._mono_ms()):
@@ -155,7 +153,7 @@ class SteadyReplication:
         return True
 
     def _append_push(self, peer: NodeId, frame: bytes, run: Any) -> bool:
-        if not isinstance(run, _compiled.SteadyFollower) or peer != self._leader:
+        if not isinstance(run, SteadyFollower) or peer != self._leader:
             return False
         found = run.read(frame)
         if found is None or not self._append(*found):
@@ -177,7 +175,7 @@ class SteadyReplication:
         try:
             committed = run.commit
             run.sync(index)
-            if isinstance(run, _compiled.SteadyFollower):
+            if isinstance(run, SteadyFollower):
                 self._reply(run.acknowledgement())
             if run.commit > committed:
                 self._on_commit(run.commit, True)
@@ -188,7 +186,7 @@ class SteadyReplication:
     def _lead(self) -> "SteadyLeader | None":
         self.release()
         begin = None if self._is_changing() else self._core.leader_run()
-        if begin is None or len(begin.followers) > _compiled.MAX_FOLLOWERS:
+        if begin is None or len(begin.followers) > MAX_FOLLOWERS:
             return None
         followers = []
         for follower in begin.followers:
@@ -202,7 +200,7 @@ class SteadyReplication:
                 push = head_start(_PUSH_FIELDS, self._core.self_id, begin.term, session)
                 ack = head_start(_REPLY_FIELDS, peer, begin.term, session, True)
             followers.append((follower, push, ack, write))
-        run: SteadyLeader = _compiled.SteadyLeader(begin, followers)
+        run: SteadyLeader = SteadyLeader(begin, followers)
         self._core.run = run
         return run
 
@@ -216,6 +214,6 @@ class SteadyReplication:
         self._leader, self._reply = begin.leader, reply
         push = head_start(_PUSH_FIELDS, begin.leader, begin.term, begin.session)
         ack = head_start(_REPLY_FIELDS, self._core.self_id, begin.term, begin.session, True)
-        run: SteadyFollower = _compiled.SteadyFollower(begin, push, ack)
+        run: SteadyFollower = SteadyFollower(begin, push, ack)
         self._core.run = run
         return run

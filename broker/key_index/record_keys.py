@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
-from ledgermq.compiled import load, twin_in
+from ledgermq.compiled import IS_COMPILED, twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.properties import (
     HASH_BLOCK_CHARS,
@@ -18,7 +18,7 @@ from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
 from ledgermq.remoting.message.types import SysFlag
 
 # Bytes of records whose keys are read within a few milliseconds.
-TURN_BYTES = 256 << 10 if load("_record_keys") is None else 1 << 20
+TURN_BYTES = 1 << 20 if IS_COMPILED else 256 << 10
 _INTERNAL = INTERNAL_TOPIC.encode()
 _UNIQ_KEY = PropertyName.UNIQ_KEY.encode() + b"\x01"
 _LATER_UNIQ_KEY = b"\x02" + _UNIQ_KEY
@@ -65,12 +65,8 @@ def unpack_keys(packed: bytes) -> list[HashedKey]:
     return list(PACKED_KEY.iter_unpack(packed))
 
 
-@twin_in("_record_keys")
-def read_keys(data: bytes, places: Sequence[Place]) -> RecordKeys:
-    """Return the keys of the records at these places in `data`.
-
-    Records of the internal topic have no keys.
-    """
+def _read_any_keys(data: bytes, places: Sequence[Place]) -> RecordKeys:
+    """Implement `read_keys`; the twins call it for damaged records and non-ASCII keys."""
     unreadable: list[tuple[int, str]] = []
     # Keys to be hashed: (hash of "topic#", key, physical offset, store time).
     waiting: list[tuple[int, bytes, int, int]] = []
@@ -90,12 +86,31 @@ def read_keys(data: bytes, places: Sequence[Place]) -> RecordKeys:
     return RecordKeys(pack_keys(_hash_keys(waiting)), unreadable)
 
 
-@twin_in("_record_keys")
+@twin_in("_record_keys", RecordKeys=RecordKeys, pure_read_keys=_read_any_keys)
+def read_keys(data: bytes, places: Sequence[Place]) -> RecordKeys:
+    """Return the keys of the records at these places in `data`.
+
+    Records of the internal topic have no keys.
+    """
+    return _read_any_keys(data, places)
+
+
+@twin_in("_record_keys", cut_short=entry.cut_short)
 def read_entry_keys(*batches: bytes) -> RecordKeys:
     """Return the keys of the records in these batches of log entries."""
     data, head = b"".join(batches), entry.HEADER_BYTES
     places = [(e.pos + head, at + head, at + e.size) for at, e in entry.walk(data)]
     return read_keys(data, places)
+
+
+@twin_in("_record_keys")
+def read_record_keys(data: bytes, pos: int) -> tuple[RecordKeys, int, int] | None:  # noqa: ARG001
+    """Return the keys of the records in `data`, and the last record's start and end in the log.
+
+    `data` starts at byte `pos` of a log without entries. With None, the caller finds the records
+    itself and calls `read_keys`. Pure Python always returns None, because that is as fast there.
+    """
+    return None
 
 
 def _read_fields(data: bytes, begin: int, end: int) -> tuple[bytes, bytes, int, int]:

@@ -318,7 +318,7 @@ def unpack_unit(data: bytes) -> Unit:
     return Unit._make(_UNIT.unpack(data))
 
 
-@twin_in("_pulls")
+@twin_in("_pulls", Unit=Unit)
 def unpack_units(data: bytes) -> list[Unit]:
     """Decode consecutive units."""
     return [Unit._make(u) for u in _UNIT.iter_unpack(data)]

@@ -61,7 +61,7 @@ class _Message(NamedTuple):
     unit: bytes
 
 
-@twin_in("_queue_runs")
+@twin_in("_queue_runs", QueueRun=QueueRun, QueueRuns=QueueRuns)
 def read_runs(
     data: bytes, at: int, log_index: int, codes: TagsCodes
 ) -> tuple[QueueRuns, int] | None:
@@ -104,6 +104,16 @@ def read_runs(
     }
     store_ms = max([message.store_ms for run in by_queue.values() for message in run])
     return QueueRuns(runs, next_index - 1, end_pos, term, store_ms), end
+
+
+@twin_in("_queue_runs")
+def read_record_runs(data: bytes, pos: int, codes: TagsCodes) -> QueueRuns | None:  # noqa: ARG001
+    """Like `read_runs`, for a log without entries; `data` starts at byte `pos` of the log.
+
+    Physical offsets take the place of log indexes. With None, the caller dispatches the records one
+    at a time. Pure Python always returns None, because that is as fast there.
+    """
+    return None
 
 
 def _decode_message(

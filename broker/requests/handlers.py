@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ledgermq.broker.group.forward import Gate
+from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand
@@ -42,7 +43,7 @@ from . import (
     transactions,
 )
 from .broker import Broker
-from .send_batcher import IS_COMPILED, SendBatcher
+from .send_batcher import SendBatcher
 from .send_fast_path import SendFastPath
 
 

@@ -8,11 +8,10 @@ answers a send exactly as they do.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.compiled import load
+from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -22,11 +21,8 @@ from .recent_sends import RecentSends, Sent
 from .send_answers import SendAnswers
 from .send_fast_path import PLAIN_FLAGS, SPECIAL_PROPERTIES, SendFastPath, refuse
 
-if TYPE_CHECKING:
-    from ledgermq.compiled._sends import SendTopic, SentRun
-
-_compiled: Any = load("_sends")
-IS_COMPILED = _compiled is not None
+if IS_COMPILED:
+    from ledgermq.compiled._sends import SendEncoder, SendTopic, SentRun
 
 
 class SendBatcher:
@@ -58,7 +54,7 @@ class SendBatcher:
         special = [text.encode() for text in SPECIAL_PROPERTIES]
         if not config.in_group:
             special.append(b"\0")  # see `RecordBuilder.misfit`
-        self._encoder = _compiled.SendEncoder(
+        self._encoder = SendEncoder(
             find_topic=self._find_topic,
             first_offset=pending.first_offset,
             sent=Sent,
@@ -122,7 +118,7 @@ class SendBatcher:
         queues = self._others.queues_of(name)
         if not queues:
             return None
-        found: SendTopic = _compiled.SendTopic(name, queues)
+        found = SendTopic(name, queues)
         self._topics[name] = config, found
         return found
 

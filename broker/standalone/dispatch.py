@@ -16,12 +16,11 @@ from contextlib import suppress
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
-from ledgermq.broker.queues.queue_runs import QueueKey, QueueRun, QueueRuns
+from ledgermq.broker.queues.queue_runs import QueueKey, QueueRun, read_record_runs
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.queues.tags_codes import TagsCodes, delivery_ms, is_queued
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.topics import SCHEDULE_TOPIC, topic_name_problem
-from ledgermq.compiled import load
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.errors import LedgerMQError, StorageError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
@@ -32,10 +31,6 @@ from .commit_log import CommitLog
 from .places import Places
 
 log = logging.getLogger(__name__)
-
-_read_runs: Callable[[bytes, int, TagsCodes], QueueRuns | None] | None = getattr(
-    load("_queue_runs"), "read_record_runs", None
-)
 
 _PROGRESS_S = 2.0
 # Most units of all queues that wait in memory for a write during a start.
@@ -204,7 +199,7 @@ class StandaloneDispatcher(Dispatched):
 
     def _apply_runs(self, data: bytes, arrivals: Arrivals) -> None:
         """Apply the first records in compiled code, unless one of them needs a closer look."""
-        found = _read_runs(data, self.applied, self._codes) if _read_runs is not None else None
+        found = read_record_runs(data, self.applied, self._codes)
         if found is None or not all(self._goes_on(*row) for row in found.runs.items()):
             return
         for key, run in found.runs.items():

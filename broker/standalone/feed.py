@@ -6,18 +6,14 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
-from ledgermq.broker.key_index.record_keys import RecordKeys
-from ledgermq.compiled import load
+from ledgermq.broker.key_index.record_keys import read_record_keys
+from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.override import override
 
 from . import scan
 from .commit_log import CommitLog
 
 log = logging.getLogger(__name__)
-
-_read_keys: Callable[[bytes, int], tuple[RecordKeys, int, int] | None] | None = getattr(
-    load("_record_keys"), "read_record_keys", None
-)
 
 _KEYS_BYTES = 256 << 10
 # More than a damaged record and the next one.
@@ -43,10 +39,10 @@ class StandaloneFeed(Feed):
     @override
     def recent_keys(self, pos: int) -> KeyChunk | None:
         left = self._applied() - pos
-        if _read_keys is None or left <= 0:
+        if not IS_COMPILED or left <= 0:
             return None
         data = self._log.cached(pos, min(_KEYS_BYTES, left))
-        found = _read_keys(data, pos) if data is not None else None
+        found = read_record_keys(data, pos) if data is not None else None
         return KeyChunk(*found) if found is not None else None
 
     @override

@@ -127,8 +127,12 @@ def walk(data: Buffer, at: int = 0) -> Iterator[tuple[int, EntryHeader]]:
         yield at, header
         at += size
     if at < end:
-        header = decode(data, at)
-        raise EntryError(f"entry {header.log_index} is cut short")
+        raise cut_short(data, at)
+
+
+def cut_short(data: Buffer, at: int) -> EntryError:
+    """Return the error for an incomplete entry at `at`; raises as `decode` if it has no header."""
+    return EntryError(f"entry {decode(data, at).log_index} is cut short")
 
 
 def blank(left: int) -> bytes:

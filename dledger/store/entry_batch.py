@@ -29,7 +29,7 @@ def encode_run(
     return b"".join(parts), b"".join(units), chain
 
 
-@twin_in("_entries")
+@twin_in("_entries", decode=entry.decode, cut_short=entry.cut_short)
 class EntryBatch:
     """The whole entries in `data`, numbered from 0.
 

@@ -1,21 +1,21 @@
-"""Compiled versions ("twins") of a few performance-critical functions; see docs/performance.md.
+"""Optional Cython versions ("twins") of the functions and classes that every message passes.
 
-A twin has the same name, arguments and results as a pure Python function and replaces it if the
-twins are built. `LEDGERMQ_PURE=1` disables the twins.
+A twin has the name, arguments and results of a Python definition, and `twin_in` puts it in that
+definition's place. Type checkers see only the Python definition. The modules here import nothing
+from the rest of ledgermq. `LEDGERMQ_PURE=1` disables the twins. See docs/adr/0005.
 """
 
 import logging
 import os
 from collections.abc import Callable
 from importlib import import_module
-from types import ModuleType
 from typing import NamedTuple, TypeVar
 
 log = logging.getLogger(__name__)
 
-# Each compiled module must have this value in its INTERFACE. Increase it with every change to the
-# arguments or results of a twin, so that modules of an older build are not used.
-INTERFACE = 8
+# Increase it, here and in `_interface.pyx`, with every change to the arguments or results of a
+# twin, so that an older build is not used.
+INTERFACE = 9
 
 T = TypeVar("T")
 
@@ -30,18 +30,45 @@ class Pair(NamedTuple):
 PAIRS: list[Pair] = []
 
 
-def twin_in(module: str) -> Callable[[T], T]:
-    """Return a decorator that replaces a pure function or class by its twin, if there is one.
+def wants_pure() -> bool:
+    """Whether `LEDGERMQ_PURE=1` asks for pure Python."""
+    return os.environ.get("LEDGERMQ_PURE", "") not in ("", "0")
+
+
+def _is_built() -> bool:
+    """Whether the twins are built for these sources; a build makes all modules or none."""
+    try:
+        built = import_module(f"{__name__}._interface")
+    except ModuleNotFoundError:
+        return False
+    except ImportError as e:
+        log.warning("the compiled functions cannot be loaded, pure Python replaces them: %s", e)
+        return False
+    if built.INTERFACE != INTERFACE:
+        log.warning("%s was built for another version and is not used; rebuild it", built.__file__)
+        return False
+    return True
+
+
+# Whether this process uses the twins.
+IS_COMPILED = not wants_pure() and _is_built()
+
+
+def twin_in(module: str, **needs: object) -> Callable[[T], T]:
+    """Return a decorator that replaces a pure function or class by its twin, if `IS_COMPILED`.
 
     Args:
         module: the compiled module in this package that has the twin, under the same name.
+        **needs: types and functions of the caller that the twin uses. They become globals of the
+            compiled module, which may not import them.
     """
 
     def choose(pure: T) -> T:
-        name: str = getattr(pure, "__name__", "")
-        twin: T | None = getattr(load(module), name, None)
-        if twin is None:
+        if not IS_COMPILED:
             return pure
+        names = vars(import_module(f"{__name__}.{module}"))
+        names.update(needs)
+        twin: T = names[getattr(pure, "__name__", "")]
         PAIRS.append(Pair(pure, twin))
         return twin
 
@@ -49,11 +76,8 @@ def twin_in(module: str) -> Callable[[T], T]:
 
 
 def describe_mode() -> str:
-    """Describe whether this process uses compiled functions and, if not, how to build them.
-
-    Call it after importing the modules that have twins: the import selects them.
-    """
-    if PAIRS:
+    """Describe whether this process uses compiled functions and, if not, how to build them."""
+    if IS_COMPILED:
         return "compiled"
     if wants_pure():
         return "pure Python, because LEDGERMQ_PURE is set"
@@ -62,29 +86,3 @@ def describe_mode() -> str:
         " headers of Python and zlib (Debian, Ubuntu: apt-get install gcc python3-dev zlib1g-dev),"
         " then install ledgermq again"
     )
-
-
-def wants_pure() -> bool:
-    """Whether `LEDGERMQ_PURE=1` asks for pure Python."""
-    return os.environ.get("LEDGERMQ_PURE", "") not in ("", "0")
-
-
-def load(module: str) -> ModuleType | None:
-    """Return a compiled module of this package; None: it is not built, or not wanted."""
-    if wants_pure():
-        return None
-    name = f"{__name__}.{module}"
-    try:
-        found = import_module(name)
-    except ModuleNotFoundError as e:
-        if e.name == name:
-            return None  # not built
-        log.warning("%s is not used: %s", name, e)
-        return None
-    except ImportError as e:
-        log.warning("%s is not used, pure Python replaces it: %s", name, e)
-        return None
-    if getattr(found, "INTERFACE", None) != INTERFACE:
-        log.warning("%s was built for another version and is not used; rebuild it", found.__file__)
-        return None
-    return found

@@ -5,8 +5,6 @@ from posix.time cimport clock_gettime, timespec
 
 from ._bytes cimport int64_t
 
-INTERFACE = 8
-
 cdef extern from *:
     """
     #include <time.h>

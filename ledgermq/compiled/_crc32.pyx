@@ -5,8 +5,6 @@ from cpython.buffer cimport PyBUF_SIMPLE, Py_buffer, PyBuffer_Release, PyObject_
 
 from ._checksum cimport crc32 as checksum, uint8_t, uint32_t
 
-INTERFACE = 8
-
 cdef enum:
     # Other threads wait for this long at most: some µs.
     LONG_BYTES = 16384

@@ -5,8 +5,6 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 
 from ._bytes cimport int64_t, load32, uint8_t
 
-INTERFACE = 8
-
 
 def split_frames(bytes data not None, int64_t at, int64_t max_frame_bytes, list frames not None):
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data)

@@ -10,36 +10,32 @@ from libc.string cimport memcmp
 
 from ._bytes cimport int32_t, int64_t, load32, load64, uint8_t, uint32_t
 from ._checksum cimport crc32
-
-INTERFACE = 8
+from ._entry cimport (
+    ENTRY_HEADER_BYTES, entry_index, entry_pos, entry_size, has_intact_body, is_whole_entry,
+)
 
 cdef enum:
     UNIT_BYTES = 20
     MAX_GAP_BYTES = 64 << 10
-    ENTRY_HEAD_BYTES = 48
-    ENTRY_MAGIC = 1
     # Of a record with IPv4 hosts.
     BODY_AT = 88
     HOSTS_V6 = 0x30
 
 # Makes a named tuple without a call of Python code.
 cdef object _new_tuple = tuple.__new__
-cdef object _unit = None
+# Set by `twin_in`.
+Unit = None
 
 
 def unpack_units(bytes data not None):
-    global _unit
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef const uint8_t *end = p + PyBytes_GET_SIZE(data)
     cdef list units = []
-    if _unit is None:  # imported on first use, because that module imports this one
-        from ledgermq.broker.queues.consume_queue import Unit
-        _unit = Unit
     if (end - p) % UNIT_BYTES:
         raise ValueError(f"{end - p} bytes are no whole units")
     while p < end:
         fields = <int64_t>load64(p), <int32_t>load32(p + 8), <int64_t>load64(p + 12)
-        units.append(_new_tuple(_unit, fields))
+        units.append(_new_tuple(Unit, fields))
         p += UNIT_BYTES
     return units
 
@@ -104,17 +100,16 @@ def usual_entry_records(
     cdef const uint8_t *head
     cdef int64_t size
     for unit, offset in zip(units, offsets):
-        p = _find(data, start, unit, offset, queue, ENTRY_HEAD_BYTES)
+        p = _find(data, start, unit, offset, queue, ENTRY_HEADER_BYTES)
         if p == NULL:
             break
-        head, size = p - ENTRY_HEAD_BYTES, load32(p)
+        head, size = p - ENTRY_HEADER_BYTES, load32(p)
         if (
-            load32(head) != ENTRY_MAGIC
-            or <int32_t>load32(head + 4) != ENTRY_HEAD_BYTES + size
-            or <int64_t>load64(head + 8) > last_index
-            or <int64_t>load64(head + 24) != <int64_t>load64(p + 28) - ENTRY_HEAD_BYTES
-            or <int32_t>load32(head + 44) != size
-            or load32(head + 40) != crc32(0, p, size)
+            not is_whole_entry(head, ENTRY_HEADER_BYTES + size)
+            or entry_size(head) != ENTRY_HEADER_BYTES + size
+            or entry_index(head) > last_index
+            or entry_pos(head) != <int64_t>load64(p + 28) - ENTRY_HEADER_BYTES
+            or not has_intact_body(head)
         ):
             break
         found.append(p[:size])

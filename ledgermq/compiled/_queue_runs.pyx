@@ -1,31 +1,27 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `read_runs` in `broker/queues/queue_runs.py` and of `may_have_internal` in
-`broker/group/member_changes.py`. `read_record_runs` is for a log without entries."""
+"""Twins of `broker/queues/queue_runs.py`, and of `may_have_internal` in `member_changes.py`."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from cpython.object cimport PyObject
 from libc.string cimport memcmp
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
-
 from ._bytes cimport int32_t, int64_t, load32, load64, store32, store64, uint8_t, uint32_t
-from ._record cimport Record, Value, java_hash, last_value, read_record
-
-INTERFACE = 8
+from ._entry cimport (
+    ENTRY_HEADER_BYTES, entry_index, entry_pos, entry_size, entry_term, is_whole_entry,
+)
+from ._record cimport (
+    PHYSICAL_OFFSET_AT, PREPARED, ROLLBACK, TRANSACTION_MASK, Record, Value, is_internal, java_hash,
+    last_value, read_record,
+)
 
 cdef enum:
-    HEADER_BYTES = 48
     UNIT_BYTES = 20
-    # A record's size, magic, CRC, queue id, flag and queue offset; its physical offset follows.
-    OFFSET_AT = 28
-    MAGIC = 1
-    TRANSACTION_MASK = 0xC
-    PREPARED = 0x4
-    ROLLBACK = 0xC
     RECENT = 256
 
-cdef bytes INTERNAL = INTERNAL_TOPIC.encode()
+# Set by `twin_in`.
+QueueRun = QueueRuns = None
+
 # Makes a named tuple without a call of Python code.
 cdef object _new_tuple = tuple.__new__
 
@@ -147,13 +143,12 @@ cdef class _Found:
         cdef bytes units
         cdef list codes
         cdef dict made = {}
-        run = _pure().QueueRun
         for key, number in self.numbers.items():
             queue = &self.queues[<Py_ssize_t>number]
             if queue.count:
                 units = PyBytes_FromStringAndSize(NULL, queue.count * UNIT_BYTES)
                 codes = [0] * queue.count
-                made[key] = _new_tuple(run, (queue.log_index, queue.first, units, codes))
+                made[key] = _new_tuple(QueueRun, (queue.log_index, queue.first, units, codes))
                 # `made` keeps them alive.
                 queue.next_unit, queue.codes = <uint8_t *>PyBytes_AS_STRING(units), <PyObject *>codes
                 queue.count = 0
@@ -169,18 +164,6 @@ cdef class _Found:
         return made
 
 
-cdef object _module = None
-
-
-cdef object _pure():
-    # Imported on first use, because that module imports this one.
-    global _module
-    if _module is None:
-        from ledgermq.broker.queues import queue_runs
-        _module = queue_runs
-    return _module
-
-
 def read_runs(bytes data not None, Py_ssize_t at, int64_t log_index, codes):
     cdef Py_ssize_t end = PyBytes_GET_SIZE(data)
     cdef const uint8_t *start = <const uint8_t *>PyBytes_AS_STRING(data)
@@ -189,42 +172,32 @@ def read_runs(bytes data not None, Py_ssize_t at, int64_t log_index, codes):
     cdef int64_t size, pos, term = 0, end_pos = 0
     cdef _Found found = _Found()
     cdef int64_t index = log_index
-    while 0 <= at and at + HEADER_BYTES <= end:
+    while 0 <= at < end and is_whole_entry(start + at, end - at):
         p = start + at
-        size, pos = <int32_t>load32(p + 4), <int64_t>load64(p + 24)
-        if load32(p) != MAGIC or size <= HEADER_BYTES or at + size > end:
+        size, pos = entry_size(p) - ENTRY_HEADER_BYTES, entry_pos(p) + ENTRY_HEADER_BYTES
+        if entry_index(p) != index or not read_record(p + ENTRY_HEADER_BYTES, size, &record):
             break
-        if <int32_t>load32(p + 44) != size - HEADER_BYTES or <int64_t>load64(p + 8) != index:
+        if not found.add(&record, <uint32_t>size, pos, index, codes):
             break
-        size -= HEADER_BYTES
-        if not read_record(p + HEADER_BYTES, size, &record):
-            break
-        if not found.add(&record, <uint32_t>size, pos + HEADER_BYTES, index, codes):
-            break
-        size += HEADER_BYTES
-        term, end_pos = <int64_t>load64(p + 16), pos + size
+        term, end_pos = entry_term(p), pos + size
         index += 1
-        at += size
+        at += entry_size(p)
     if not found.count:
         return None
-    return _new_tuple(_pure().QueueRuns, (found.runs(), index - 1, end_pos, term, found.store_ms)), at
+    return _new_tuple(QueueRuns, (found.runs(), index - 1, end_pos, term, found.store_ms)), at
 
 
 def read_record_runs(bytes data not None, int64_t pos, codes):
-    """Return the messages of the records in `data`, which is the log from byte `pos` on.
-
-    They end where `read_runs` would end. Physical offsets stand for the indexes of entries.
-    """
     cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(data)
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef Record record
     cdef int64_t size, last = 0
     cdef _Found found = _Found()
-    while at + OFFSET_AT + 8 <= end:
+    while at + PHYSICAL_OFFSET_AT + 8 <= end:
         size = <int32_t>load32(p + at)
         if size <= 0 or at + size > end or not read_record(p + at, size, &record):
             break
-        if <int64_t>load64(p + at + OFFSET_AT) != pos + at:
+        if <int64_t>load64(p + at + PHYSICAL_OFFSET_AT) != pos + at:
             break
         if not found.add(&record, <uint32_t>size, pos + at, pos + at, codes):
             break
@@ -232,7 +205,7 @@ def read_record_runs(bytes data not None, int64_t pos, codes):
         at += size
     if not found.count:
         return None
-    return _pure().QueueRuns(found.runs(), last, pos + at, 0, found.store_ms)
+    return QueueRuns(found.runs(), last, pos + at, 0, found.store_ms)
 
 
 def may_have_internal(bytes entries not None):
@@ -241,26 +214,20 @@ def may_have_internal(bytes entries not None):
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(entries)
     cdef Record record
     while at < end:
-        size = <int32_t>load32(p + at + 4) if at + HEADER_BYTES <= end else 0
-        if size <= HEADER_BYTES or at + size > end:
+        if not is_whole_entry(p + at, end - at):
             return True
-        if not read_record(p + at + HEADER_BYTES, size - HEADER_BYTES, &record):
+        size = entry_size(p + at)
+        if not read_record(p + at + ENTRY_HEADER_BYTES, size - ENTRY_HEADER_BYTES, &record):
             return True
-        if _is_internal(&record):
+        if is_internal(&record):
             return True
         at += size
     return False
 
 
-cdef bint _is_internal(Record *record):
-    if record.topic_bytes != <uint32_t>PyBytes_GET_SIZE(INTERNAL):
-        return False
-    return memcmp(record.topic, PyBytes_AS_STRING(INTERNAL), record.topic_bytes) == 0
-
-
 cdef bint _is_queued(Record *record):
     cdef int32_t kind = record.sys_flag & TRANSACTION_MASK
-    return kind != PREPARED and kind != ROLLBACK and not _is_internal(record)
+    return kind != PREPARED and kind != ROLLBACK and not is_internal(record)
 
 
 cdef int64_t _tags_code(Record *record, object codes) except? -1:

@@ -1,6 +1,16 @@
 # The parts of a stored message; remoting/message/record.py describes the layout.
 
+from libc.string cimport memcmp
+
 from ._bytes cimport int32_t, int64_t, uint8_t, uint32_t
+
+cdef enum:
+    # Offset of the physical offset; size, magic, CRC, queue id, flag and queue offset precede it.
+    PHYSICAL_OFFSET_AT = 28
+    # Bits of the system flag.
+    TRANSACTION_MASK = 0xC
+    PREPARED = 0x4
+    ROLLBACK = 0xC
 
 cdef struct Record:
     const uint8_t *topic
@@ -29,3 +39,8 @@ cdef Value last_value(Record *record, const char *name, uint32_t name_bytes, bin
 cdef uint32_t java_hash(
     const uint8_t *text, uint32_t size, uint32_t value, bint *is_ascii
 ) noexcept nogil
+
+
+cdef inline bint is_internal(const Record *record) noexcept nogil:
+    """Whether the record belongs to `INTERNAL_TOPIC` of broker/state/topics.py."""
+    return record.topic_bytes == 21 and memcmp(record.topic, b"RMQ_SYS_LEDGERMQ_META", 21) == 0

@@ -10,8 +10,6 @@ from ._bytes cimport (
 )
 from ._checksum cimport crc32
 
-INTERFACE = 8
-
 cdef enum:
     # Size to born time; store time; reconsume times, prepared transaction offset, body size.
     HEAD_BYTES = 48
@@ -21,6 +19,9 @@ cdef enum:
     STORE_HOST_V6 = 0x20
     MAX_TOPIC_V1_BYTES = 0x7F
     MAX_BYTES = 0x7FFF
+
+# Set by `twin_in`.
+too_long = out_of_range = None
 
 cdef uint32_t MAGIC_V1 = 0xDAA320A7
 cdef uint32_t MAGIC_V2 = 0xDAA320AB
@@ -163,11 +164,11 @@ cdef bytes _encode(
     cdef const uint8_t *text = <const uint8_t *>PyBytes_AS_STRING(body)
     cdef int32_t flags
     if properties_bytes > MAX_BYTES or topic_bytes > MAX_BYTES:
-        raise _too_long(topic_bytes, properties_bytes)
+        raise too_long(topic_bytes, properties_bytes)
     size = HEAD_BYTES + born_bytes + TIME_BYTES + store_bytes + TAIL_BYTES
     size += body_bytes + prefix + topic_bytes + 2 + properties_bytes
     if size > 0xFFFFFFFF or body_bytes > 0x7FFFFFFF:
-        raise _out_of_range(f"{size} bytes")
+        raise out_of_range(f"{size} bytes")
     made = PyBytes_FromStringAndSize(NULL, size)
     q = <uint8_t *>PyBytes_AS_STRING(made)
     try:
@@ -191,7 +192,7 @@ cdef bytes _encode(
         q = store32(q + store_bytes, <uint32_t><int32_t>reconsume_times)
         q = store64(q, <int64_t>prepared_transaction_offset)
     except OverflowError as e:
-        raise _out_of_range(str(e)) from e
+        raise out_of_range(str(e)) from e
     q = store32(q, <uint32_t>body_bytes)
     memcpy(q, text, body_bytes)
     q += body_bytes
@@ -204,14 +205,3 @@ cdef bytes _encode(
     q = store16(q + topic_bytes, <unsigned short>properties_bytes)
     memcpy(q, PyBytes_AS_STRING(properties), properties_bytes)
     return made
-
-
-cdef object _too_long(Py_ssize_t topic_bytes, Py_ssize_t properties_bytes):
-    # Imported on first use, because that module imports this one.
-    from ledgermq.remoting.message.record import too_long
-    return too_long(topic_bytes, properties_bytes)
-
-
-cdef object _out_of_range(str what):
-    from ledgermq.remoting.message.record import out_of_range
-    return out_of_range(what)

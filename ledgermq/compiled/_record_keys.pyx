@@ -1,8 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `read_keys`, `read_entry_keys` and `chain_entries` in `broker/key_index/`.
-
-`read_record_keys` is for a log without entries.
-"""
+"""Twins of `broker/key_index/record_keys.py`, and of `chain_entries` in `index_builder.py`."""
 
 from cpython.buffer cimport (
     PyBUF_ANY_CONTIGUOUS, PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer,
@@ -12,10 +9,11 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from libc.string cimport memchr, memcmp, memcpy
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
-
 from ._bytes cimport int32_t, int64_t, load32, load64, store32, store64, uint8_t, uint32_t
-from ._record cimport Record, java_hash, read_record
+from ._entry cimport ENTRY_HEADER_BYTES, entry_pos, entry_size, is_whole_entry
+from ._record cimport (
+    PHYSICAL_OFFSET_AT, ROLLBACK, TRANSACTION_MASK, Record, is_internal, java_hash, read_record,
+)
 
 cdef extern from *:
     """
@@ -27,40 +25,16 @@ cdef extern from *:
     """
     void prefetch(void *p) nogil
 
-INTERFACE = 8
-
 cdef enum:
-    HEADER_BYTES = 48
-    MAGIC = 1
     KEY_BYTES = 20
     ENTRY_BYTES = 20
     PAGE_SLOTS = 1024
     # Slots are spread over 20 MB: each is fetched while those before it are used.
     AHEAD = 8
     MAX_SECONDS = 0x7FFFFFFF
-    TRANSACTION_MASK = 0xC
-    ROLLBACK = 0xC
-    # A record's size, magic, CRC, queue id, flag and queue offset; its physical offset follows.
-    OFFSET_AT = 28
 
-
-cdef bytes INTERNAL = INTERNAL_TOPIC.encode()
-cdef object _record_keys = None
-cdef object _pure_read_keys = None
-cdef object _pure_read_entry_keys = None
-
-
-cdef int _load() except -1:
-    # Imported on first use, because that module imports this one.
-    global _record_keys, _pure_read_keys, _pure_read_entry_keys
-    if _pure_read_keys is None:
-        from ledgermq.broker.key_index import record_keys
-        from ledgermq.compiled import PAIRS
-        pure = {pair.twin: pair.pure for pair in PAIRS}
-        _record_keys = record_keys.RecordKeys
-        _pure_read_entry_keys = pure[read_entry_keys]
-        _pure_read_keys = pure[read_keys]
-    return 0
+# Set by `twin_in`.
+RecordKeys = pure_read_keys = cut_short = None
 
 
 cdef class _Keys:
@@ -80,7 +54,7 @@ cdef class _Keys:
         PyMem_Free(self.packed)
 
     cdef object found(self):
-        return _record_keys(
+        return RecordKeys(
             PyBytes_FromStringAndSize(<char *>self.packed, self.size), self.unreadable
         )
 
@@ -105,7 +79,7 @@ cdef class _Keys:
 
     cdef int leave(self, bytes data, place) except -1:
         """Leave a record to the pure function: it is incomplete, or its keys are not ASCII."""
-        found = _pure_read_keys(data, (place,))
+        found = pure_read_keys(data, (place,))
         cdef bytes packed = found.keys
         self.unreadable += found.unreadable
         if packed:
@@ -128,9 +102,7 @@ cdef class _Keys:
         if not self.topic_bytes or record.topic_bytes != self.topic_bytes or memcmp(
             record.topic, self.topic, self.topic_bytes
         ):
-            if record.topic_bytes == <uint32_t>PyBytes_GET_SIZE(INTERNAL) and memcmp(
-                record.topic, PyBytes_AS_STRING(INTERNAL), record.topic_bytes
-            ) == 0:
+            if is_internal(record):
                 return True
             self.prefix = 31 * java_hash(record.topic, record.topic_bytes, 0, &is_ascii) + 35  # "#"
             self.topic, self.topic_bytes = record.topic, record.topic_bytes if is_ascii else 0
@@ -174,7 +146,6 @@ def read_keys(bytes data not None, places):
     cdef Py_ssize_t size = PyBytes_GET_SIZE(data), begin, end
     cdef int64_t offset
     cdef _Keys keys = _Keys()
-    _load()
     for place in places:
         offset, begin, end = place
         if 0 <= begin <= end <= size:
@@ -186,39 +157,30 @@ def read_keys(bytes data not None, places):
 
 def read_entry_keys(*batches):
     cdef Py_ssize_t at, end
-    cdef int64_t size
+    cdef int64_t size, pos
     cdef const uint8_t *p
     cdef _Keys keys = _Keys()
-    _load()
     for batch in batches:
         data = <bytes?>batch
         at, end, p = 0, len(data), <const uint8_t *>PyBytes_AS_STRING(data)
         while at < end:
-            size = <int32_t>load32(p + at + 4) if at + HEADER_BYTES <= end else 0
-            if size <= HEADER_BYTES or at + size > end or load32(p + at) != MAGIC or (
-                <int32_t>load32(p + at + 44) != size - HEADER_BYTES
-            ):
-                return _pure_read_entry_keys(*batches)  # raises why
-            keys.read(data, at + HEADER_BYTES, at + size, <int64_t>load64(p + at + 24) + HEADER_BYTES)
+            if not is_whole_entry(p + at, end - at):
+                raise cut_short(data, at)
+            size, pos = entry_size(p + at), entry_pos(p + at)
+            keys.read(data, at + ENTRY_HEADER_BYTES, at + size, pos + ENTRY_HEADER_BYTES)
             at += size
     return keys.found()
 
 
 def read_record_keys(bytes data not None, int64_t pos):
-    """Return the keys of the records in `data`, which is the log from byte `pos` on.
-
-    The physical offset of the last record follows, and the position after it. None if there is no
-    record at `pos`.
-    """
     cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(data)
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef int64_t size, last = 0
     cdef Record record
     cdef _Keys keys = _Keys()
-    _load()
-    while at + OFFSET_AT + 8 <= end:
+    while at + PHYSICAL_OFFSET_AT + 8 <= end:
         size = <int32_t>load32(p + at)
-        if size <= 0 or at + size > end or <int64_t>load64(p + at + OFFSET_AT) != pos + at:
+        if size <= 0 or at + size > end or <int64_t>load64(p + at + PHYSICAL_OFFSET_AT) != pos + at:
             break
         if not read_record(p + at, size, &record):
             break

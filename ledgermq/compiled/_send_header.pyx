@@ -5,8 +5,6 @@ from libc.string cimport memcmp, memcpy
 
 from ._record cimport Record, last_value
 
-INTERFACE = 8
-
 cdef enum:
     SEND_MESSAGE_V2 = 310
     SEND_BATCH_MESSAGE = 320

@@ -15,17 +15,12 @@ from ledgermq.broker.interfaces import AppendResult
 
 from ._bytes cimport int32_t, int64_t, load16, load32, store16, store32, store64, uint8_t, uint32_t
 from ._checksum cimport crc32
+from ._entry cimport ENTRY_HEADER_BYTES, INDEX_UNIT_BYTES, store_entry_header, store_index_unit
 from ._record cimport Value
 from ._send_header cimport MAX_PROPERTIES_BYTES, Send, find_unique, read_send
 
-INTERFACE = 8
-
 cdef enum:
     MAX_HEADER_BYTES = 64 << 10
-    ENTRY_HEAD_BYTES = 48
-    CHAIN_AT = 36
-    UNIT_BYTES = 32
-    ENTRY_MAGIC = 1
     # A record without hosts, topic, body and properties.
     RECORD_BYTES = 75
     BORN_HOST_V6 = 0x10
@@ -221,7 +216,7 @@ cdef class SendEncoder:
         bytes store_host not None, bytes cluster_property not None, tuple texts not None,
         tuple special not None, int plain_flags, bint has_entries,
     ):
-        self._head_bytes = ENTRY_HEAD_BYTES if has_entries else 0
+        self._head_bytes = ENTRY_HEADER_BYTES if has_entries else 0
         self._find_topic, self._first_offset, self._sent = find_topic, first_offset, sent
         self._admits, self._next_offsets = admits, next_offsets
         self._store_host, self._cluster_property = store_host, cluster_property
@@ -320,7 +315,7 @@ cdef class SendEncoder:
         known = PyDict_GetItem(self._next_offsets, queue)
         queue_offset = <object>known if known != NULL else self._first_offset(queue)
         _make_room(&self._data, records + count * self._head_bytes)
-        _make_room(&self._units, count * UNIT_BYTES)
+        _make_room(&self._units, count * INDEX_UNIT_BYTES)
         _make_room(&self._places, count * sizeof(Place))
         for n in range(count):
             self._write(&messages[n], queue_offset + n, born_host, 0 if n else count)
@@ -479,18 +474,10 @@ cdef class SendEncoder:
 
     cdef int _write_entry(self, uint8_t *start, Py_ssize_t size) except -1:
         """Write the header of the entry around a record of this size, and its index unit."""
-        cdef uint8_t *unit = _extend(&self._units, UNIT_BYTES)
-        cdef uint8_t *q = store32(store32(start, ENTRY_MAGIC), <uint32_t>(ENTRY_HEAD_BYTES + size))
-        cdef uint32_t chain
-        q = store64(store64(store64(q, self._index), self._term), self._pos)
-        q = store32(q, 0)
-        store32(store32(q + 4, crc32(0, start + ENTRY_HEAD_BYTES, size)), <uint32_t>size)
-        chain = crc32(self._chain, start, CHAIN_AT)
-        chain = crc32(chain, start + CHAIN_AT + 4, ENTRY_HEAD_BYTES - CHAIN_AT - 4 + size)
-        self._chain = chain if chain else 1
-        store32(q, self._chain)
-        unit = store32(store64(store32(unit, ENTRY_MAGIC), self._pos), <uint32_t>(ENTRY_HEAD_BYTES + size))
-        store64(store64(unit, self._index), self._term)
+        self._chain = store_entry_header(
+            start, self._index, self._term, self._pos, start + ENTRY_HEADER_BYTES, size, self._chain
+        )
+        store_index_unit(_extend(&self._units, INDEX_UNIT_BYTES), start)
         self._index += 1
         return 0
 

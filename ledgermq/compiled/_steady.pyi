@@ -3,6 +3,8 @@ from collections.abc import Callable
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.steady import FollowerProgress, FollowerRun, SteadyState
 
+MAX_FOLLOWERS: int
+
 class SteadyLeader:
     @property
     def last_index(self) -> int: ...

@@ -11,8 +11,6 @@ from libc.string cimport memcmp, memcpy
 from ._bytes cimport int64_t, load16, load32, load64, store16, store32, store64, uint8_t, uint32_t
 from ._checksum cimport crc32
 
-INTERFACE = 8
-
 cdef enum:
     FOLLOWERS = 16
     VERSION = 3

@@ -88,7 +88,20 @@ class _Layout(NamedTuple):
     end: int
 
 
-@twin_in("_record")
+def too_long(topic_bytes: int, properties_bytes: int) -> RecordError:
+    """Make the error for a record whose topic or properties are too long."""
+    return RecordError(
+        f"topic of {topic_bytes} bytes or properties of {properties_bytes} are over 32767",
+        ResponseCode.MESSAGE_ILLEGAL,
+    )
+
+
+def out_of_range(what: str) -> RecordError:
+    """Make the error for a record with a number that does not fit its field."""
+    return RecordError(f"a field is out of range: {what}", ResponseCode.MESSAGE_ILLEGAL)
+
+
+@twin_in("_record", too_long=too_long, out_of_range=out_of_range)
 def encode_record(
     *,
     topic: bytes,
@@ -146,19 +159,6 @@ def encode_record(
         )
     except struct.error as e:
         raise out_of_range(str(e)) from e
-
-
-def too_long(topic_bytes: int, properties_bytes: int) -> RecordError:
-    """Make the error for a record whose topic or properties are too long."""
-    return RecordError(
-        f"topic of {topic_bytes} bytes or properties of {properties_bytes} are over 32767",
-        ResponseCode.MESSAGE_ILLEGAL,
-    )
-
-
-def out_of_range(what: str) -> RecordError:
-    """Make the error for a record with a number that does not fit its field."""
-    return RecordError(f"a field is out of range: {what}", ResponseCode.MESSAGE_ILLEGAL)
 
 
 def _with_host_flags(sys_flag: int, born_host: bytes, store_host: bytes) -> int:

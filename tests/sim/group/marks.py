@@ -3,7 +3,7 @@
 from collections import Counter
 from enum import Enum
 
-from ledgermq.compiled import load
+from ledgermq.compiled import IS_COMPILED
 
 
 class Mark(Enum):
@@ -28,8 +28,6 @@ class Mark(Enum):
 
 # Minimum number of seeds of a CI run in which each must occur.
 LEAST_SEEDS = 20
-# Ask another module than that of the sends: a build in which only that one fails must not pass.
-IS_COMPILED = load("_frames") is not None
 # Those that this build can reach.
 POSSIBLE = [mark for mark in Mark if IS_COMPILED or mark is not Mark.COMPILED_SEND]
 # Each run with clients must have these.

@@ -5,7 +5,9 @@ from collections import Counter
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from .marks import IS_COMPILED, LEAST_SEEDS, POSSIBLE
+from ledgermq.compiled import IS_COMPILED
+
+from .marks import LEAST_SEEDS, POSSIBLE
 from .run import Outcome
 
 # Leader changes and faults that 95 % of the seeds must have.

@@ -66,7 +66,7 @@ def test_every_twin_is_built() -> None:
         "EntryBatch", "chain_entries", "crc32", "encode", "encode_record", "encode_records",
         "encode_run", "group_for_reading", "lease_ms", "may_have_internal", "mono_ms",
         "read_entry_keys", "read_keys", "read_runs", "split_frames", "unpack_units",
-        "usual_entry_records", "usual_records",
+        "usual_entry_records", "usual_records", "read_record_keys", "read_record_runs",
     }  # fmt: skip
 
 
