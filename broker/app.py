@@ -290,7 +290,7 @@ class BrokerApp:
     async def _stop_services(self) -> None:
         """Answer the held pops, and append nothing more on this node's own account."""
         self.requests.waiting_pops.close()
-        self.requests.waiting_questions.close()
+        self.requests.waiting_notifications.close()
         await self.delivery.close()
 
     async def _keep_last_offsets(self) -> None:

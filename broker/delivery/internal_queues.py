@@ -19,7 +19,7 @@ from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import DiskGauge
 from ledgermq.broker.state.topics import KEEP_UNREAD_FOR, LOG_POSITION_ID
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 
 from .delay_rules import QueueKey
@@ -32,6 +32,9 @@ _MAX_COUNT: Final = 128
 _MAX_BYTES: Final = 1 << 20
 # Copies may fill the disk up to this ratio. The rest is for notes, offsets and snapshots.
 _MAX_USED_RATIO: Final = 0.98
+
+# Called once: with None after the commit, else with the error.
+OnWritten = Callable[[PeerError | None], None]
 
 
 class NotStoredError(LedgerMQError):

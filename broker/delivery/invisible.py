@@ -17,7 +17,7 @@ from .ordered_leases import OrderedLease
 
 # Source: maxInvisibleTimeMills of RocketMQ's proxy.
 _MAX_INVISIBLE_MS: Final = 12 * 3_600_000
-# Behind every position of a log: messages that are popped in order stay in their queue.
+# Greater than every log position: the messages of an ordered pop stay in their queue.
 _NO_POSITION: Final = 1 << 62
 
 
@@ -50,9 +50,9 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
         offsets: queue offsets of the messages that are not acknowledged, ascending.
         pos: position in the log of the first message.
         following: queue offset of the group's next pop; None: unchanged.
-        turn: set by `turn_note` only.
-        failed: whether their next delivery is one after a failure, and counts. Nodes that do not
-            know this field skip it and count each delivery.
+        lease: set by `lease_note` only.
+        failed: whether the redelivery counts as a retry after a failure. Older nodes skip this
+            field and count every redelivery.
     """
 
     handle: Handle
@@ -60,21 +60,21 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
     offsets: list[int]
     pos: int
     following: int | None = None
-    turn: OrderedLease | None = None
+    lease: OrderedLease | None = None
     failed: bool = True
 
     def visible_ms(self, now_ms: int) -> int:
-        """When the messages are delivered again, ms since 1970.
+        """Return when the messages are redelivered, ms since 1970.
 
-        If the clock of an earlier leader was ahead, they count as popped now.
+        If the clock of an earlier leader was ahead, the messages count as popped now.
         """
-        if self.turn is not None:
-            return self.turn.visible_ms
+        if self.lease is not None:
+            return self.lease.visible_ms
         return min(self.handle.pop_ms, now_ms) + self.invisible_ms
 
 
 class Ended(msgspec.Struct, array_like=True, tag="ended"):
-    """The note that messages are acknowledged, or delivered again."""
+    """The note that messages are acknowledged or redelivered."""
 
     handle: Handle
     offsets: list[int]
@@ -83,14 +83,14 @@ class Ended(msgspec.Struct, array_like=True, tag="ended"):
 Note = Popped | Ended
 
 
-def turn_key(queue: GroupQueue) -> Handle:
-    """The handle that all notes about the turns of a queue have."""
+def lease_key(queue: GroupQueue) -> Handle:
+    """Return the handle that all notes about the leases of a queue share."""
     return Handle(queue, -1, 0)
 
 
-def turn_note(queue: GroupQueue, turn: OrderedLease) -> Popped:
-    """The note of a pop in order and of each change to it; it replaces the queue's last one."""
-    return Popped(turn_key(queue), turn.visible_ms, [], _NO_POSITION, turn=turn)
+def lease_note(queue: GroupQueue, lease: OrderedLease) -> Popped:
+    """Return the note of a new or changed lease; it replaces the queue's previous note."""
+    return Popped(lease_key(queue), lease.visible_ms, [], _NO_POSITION, lease=lease)
 
 
 @dataclass(slots=True, eq=False)
@@ -100,7 +100,7 @@ class Invisible:
     Attributes:
         note_offset: queue offset of the message that holds their note.
         note_pos: a position in the log after the messages, and not after their note.
-        visible_ms: when the messages are delivered again, ms since 1970.
+        visible_ms: when the messages are redelivered, ms since 1970.
     """
 
     note: Popped
@@ -127,7 +127,7 @@ class InvisibleTable:
     # --- reading ------------------------------------------------------------------------------
 
     def get(self, handle: Handle) -> Invisible | None:
-        """The messages of a pop; None: all are acknowledged, or their time is over."""
+        """Return the messages of a pop; None: all are acknowledged or expired."""
         return self._pops.get(handle)
 
     def count(self, queue: GroupQueue) -> int:
@@ -140,19 +140,19 @@ class InvisibleTable:
         return self._by_time[0].visible_ms if self._by_time else None
 
     def due(self, now_ms: int) -> list[Invisible]:
-        """The messages whose invisible time is over."""
+        """Return the messages whose invisible time has expired."""
         return list(self._by_time.irange_key(max_key=now_ms))
 
     def of(self, queue: GroupQueue) -> list[Invisible]:
-        """The pops of a group from a queue."""
+        """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]
 
     def stored_before(self, pos: int) -> list[Invisible]:
-        """The pops with a message before a position of the log."""
+        """Return the pops with a message before a position of the log."""
         return [i for i in self._pops.values() if i.note.pos < pos]
 
     def noted_before(self, pos: int) -> list[Invisible]:
-        """The pops whose note is before a position of the log."""
+        """Return the pops whose note is before a position of the log."""
         return list(takewhile(lambda i: i.note_pos < pos, self._pops.values()))
 
     @property
@@ -167,28 +167,28 @@ class InvisibleTable:
         before = self._pops.get(note.handle)
         if before is not None:
             self._remove(before)
-        if note.offsets or (note.turn is not None and note.turn.waiting):
+        if note.offsets or (note.lease is not None and note.lease.waiting):
             invisible = Invisible(note, note_offset, note_pos, note.visible_ms(now_ms))
             self._pops[note.handle] = invisible
             self._by_time.add(invisible)
             self._counts[note.handle.queue] += len(note.offsets)
 
     def clock_set(self, step_ms: int) -> None:
-        """Keep the rest of all invisible times after a step of the clock."""
+        """Apply a clock step, so that all remaining invisible times stay the same."""
         self._by_time.clear()
         for invisible in self._pops.values():
             invisible.visible_ms += step_ms
         self._by_time.update(self._pops.values())
 
     def move_note(self, invisible: Invisible, note_offset: int, note_pos: int) -> None:
-        """Store the place of a newer note about the messages, if they are still invisible."""
+        """Record the position of a rewritten note, if its messages are still invisible."""
         if invisible in self:
             invisible.note_offset, invisible.note_pos = note_offset, note_pos
             handle = invisible.note.handle
             self._pops[handle] = self._pops.pop(handle)
 
     def end(self, handle: Handle, offsets: Collection[int]) -> Ended | None:
-        """Remove messages; returns the note about those that were invisible, None if none was."""
+        """Remove messages; return the note for those that were invisible, None if none was."""
         invisible = self._pops.get(handle)
         if invisible is None:
             return None
@@ -198,12 +198,12 @@ class InvisibleTable:
             self._remove(invisible)
         else:
             # A new list: a pending note may have the old one.
-            invisible.note.offsets = [offset for offset in before if offset not in ended]
+            invisible.note.offsets = [offset for offset in before if offset not in offsets]
             self._count_less(handle.queue, len(ended))
         return Ended(handle, ended) if ended else None
 
     def clear(self) -> None:
-        """Remove all."""
+        """Remove all messages."""
         self._pops.clear()
         self._by_time.clear()
         self._counts.clear()
@@ -221,7 +221,7 @@ class InvisibleTable:
 
 
 def check_invisible_time(time_ms: int) -> None:
-    """Refuse an invisible time that is negative or too long."""
+    """Reject an invisible time that is negative or too long."""
     if not 0 <= time_ms <= _MAX_INVISIBLE_MS:
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Final
 
 from ledgermq.broker.interfaces import Arrivals
@@ -12,25 +13,25 @@ from ledgermq.remoting.errors import LedgerMQError, PeerError
 log = logging.getLogger(__name__)
 
 _RETRY_S: Final = 0.5
-# A problem is logged once it occurs this often in a row; a hand-over causes one.
+# A problem is logged once it occurs this often in a row; a leadership transfer causes one.
 _LOGGED_AT: Final = 4
 # How long a request waits while a new leader reads the state of the service from the log.
 _READY_S: Final = 3.0
 
 
 class LeaderService(ABC):
-    """Reads its state from the log when this node begins to take messages, then works in rounds.
+    """Recovers its state from the log when this node becomes the leader, then works in rounds.
 
     Attributes:
-        state: the name of what it reads from the log.
+        state: the name of the recovered state, such as "open transactions".
     """
 
     def __init__(self, failure: str, state: str) -> None:
-        """Nothing happens before `lead`.
+        """Create the service; `lead` starts it.
 
         Args:
-            failure: begins the warning about rounds that fail.
-            state: what the service reads from the log; named in refusals until it is read.
+            failure: the start of the warning about failed rounds.
+            state: see the attribute; errors name it until the recovery is complete.
         """
         self._failure = failure
         self.state = state
@@ -41,7 +42,7 @@ class LeaderService(ABC):
         self._tasks: list[asyncio.Task[None]] = []
 
     def lead(self, ready: bool) -> None:
-        """Start when this node takes messages, and stop when it no longer does."""
+        """Start when this node accepts messages, and stop when it no longer does."""
         for task in self._tasks:
             task.cancel()
         self._tasks.clear()
@@ -58,42 +59,50 @@ class LeaderService(ABC):
     @property
     @abstractmethod
     def is_idle(self) -> bool:
-        """Whether the service has read its state, and has nothing to wait for."""
+        """Whether the service has recovered its state, and no message waits in it."""
 
     @abstractmethod
     def arrived(self, arrivals: Arrivals | None) -> None:
-        """Note new messages, some of which may be for this service; None: there may be any."""
+        """Handle new messages, which may be for this service; None: any queue may have some."""
 
     @abstractmethod
     async def store_again(self, pos: int) -> None:
         """Append the needed messages before `pos` again, because their log file will be removed.
 
         Raises:
-            LedgerMQError: some are not stored again, so the file must stay.
+            LedgerMQError: some messages were not copied, so the file must stay.
         """
 
     async def ready(self) -> None:
-        """Wait until the state is read.
+        """Wait until the state is recovered.
 
         Raises:
-            PeerError: 14, it was not in time.
+            PeerError: 14, timeout.
         """
+        if self._is_ready.is_set():
+            return
         try:
             async with asyncio.timeout(_READY_S):
                 await self._is_ready.wait()
         except TimeoutError:
             raise PeerError(
                 ResponseCode.SERVICE_NOT_AVAILABLE,
-                f"this broker still reads the {self.state} from its log; try again",
+                f"this broker is still recovering the {self.state} from its log; try again",
             ) from None
 
     @abstractmethod
     async def _recover(self) -> None:
-        """Read the state from the log."""
+        """Recover the state from the log."""
 
     @abstractmethod
     async def _work(self) -> None:
         """Do one round, then wait until there may be more to do."""
+
+    async def _wait_for_change(self, timeout_ms: float | None) -> None:
+        """Wait until `_changed` is set, or until the timeout; None: no timeout."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
+                await self._changed.wait()
 
     async def _run(self) -> None:
         problem, times = "", 0
@@ -108,5 +117,5 @@ class LeaderService(ABC):
                 times = times + 1 if str(e) == problem else 1
                 problem = str(e)
                 if times == _LOGGED_AT:
-                    log.warning("%s at present: %s", self._failure, e)
+                    log.warning("%s at the moment: %s", self._failure, e)
                 await asyncio.sleep(_RETRY_S)

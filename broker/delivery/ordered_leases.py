@@ -1,8 +1,8 @@
-"""Pops in order: a group gets no further messages of a queue before it has acknowledged its last.
+"""Ordered pops: a consumer group leases the next messages of a queue until it acknowledges them.
 
-The messages stay in their queue, and the group's offset moves on as they are acknowledged. If their
-time is over before, the next pop begins again at the first that is left. Source:
-ConsumerOrderInfoManager of RocketMQ. Pure.
+The group gets no further messages of the queue during the lease. The messages stay in their queue,
+and the group's offset advances with the acks. If the lease expires first, the next pop starts at
+the first unacknowledged message. Source: ConsumerOrderInfoManager of RocketMQ. Pure.
 """
 
 from collections.abc import Collection, Sequence
@@ -17,8 +17,8 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         pop_ms: time of the pop, ms since 1970.
         end: queue offset after the last message.
         waiting: the messages that are not acknowledged: queue offset -> when it is visible again.
-        times: how often the first of them was delivered before. Deliveries behind another message
-            that failed do not count: the consumer may not have seen it.
+        times: how often the first of them was delivered before. Deliveries behind a failed message
+            do not count, because the consumer may not have processed them.
         attempt: the client's id of the request; a request that repeats it gets the messages again.
     """
 
@@ -43,31 +43,31 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         return now_ms < self.visible_ms and not (attempt and attempt == self.attempt)
 
     def acknowledged(self, offsets: Collection[int]) -> "OrderedLease":
-        """The turn without some of its messages."""
+        """Return the lease without some of its messages."""
         left = {offset: ms for offset, ms in self.waiting.items() if offset not in offsets}
         times = 0 if self.first in offsets else self.times
         return msgspec.structs.replace(self, waiting=left, times=times)
 
     def clock_set(self, step_ms: int) -> "OrderedLease":
-        """The turn after a step of the clock: the rest of each time stays."""
+        """Return the lease after a clock step; the remaining times stay the same."""
         left = {offset: ms + step_ms for offset, ms in self.waiting.items()}
         return msgspec.structs.replace(self, waiting=left)
 
     def taken_over(self, now_ms: int) -> "OrderedLease":
-        """The turn for a new leader; it begins now if the clock of the last leader was ahead."""
+        """Return the lease for a new leader; it starts now if the old leader's clock was ahead."""
         ahead_ms = self.pop_ms - now_ms
         is_ahead = ahead_ms > 0 and self.pop_ms <= self.visible_ms
         return self.clock_set(-ahead_ms) if is_ahead else self
 
     def prolonged(self, offset: int, visible_ms: int) -> "OrderedLease":
-        """The turn with another time for one of its messages."""
+        """Return the lease with a new expiry for one of its messages."""
         return msgspec.structs.replace(self, waiting=self.waiting | {offset: visible_ms})
 
 
-def next_turn(
+def next_lease(
     last: OrderedLease | None, pop_ms: int, offsets: Sequence[int], visible_ms: int, attempt: str
 ) -> OrderedLease:
-    """The turn after the last one of a queue, if there was one."""
+    """Return the lease of a new pop; `last` is the queue's previous lease, if any."""
     times = 0
     if last is not None and last.first == offsets[0]:
         is_repeat = bool(attempt) and attempt == last.attempt

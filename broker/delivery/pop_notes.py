@@ -1,4 +1,4 @@
-"""The notes about popped messages in `POP_TOPIC`: written, many in one message, and read again."""
+"""Writes and reads the notes of pops and acks; one message of `POP_TOPIC` holds many notes."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -14,7 +14,7 @@ from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 
-from .internal_queues import InternalQueues, NotStoredError
+from .internal_queues import InternalQueues, NotStoredError, OnWritten
 from .invisible import Invisible, InvisibleTable, Note, Popped
 
 _QUEUE: Final = (topics.POP_TOPIC, 0)
@@ -28,16 +28,13 @@ _TRIES, _PAUSE_S = 20, 0.05
 _encoder: Final = msgspec.json.Encoder()
 _decoder: Final = msgspec.json.Decoder(list[Note])
 
-# Called once: with None when the notes are committed, else with the refusal.
-OnWritten = Callable[[PeerError | None], None]
-
 
 class _Write(NamedTuple):
-    """Notes to append at once.
+    """Notes that must be appended together.
 
     Attributes:
         copies: messages to append before them.
-        again: set if these notes replace older ones: the messages that they are about.
+        again: the invisible messages whose older notes these notes replace, if any.
         on_done: see `OnWritten`.
     """
 
@@ -53,7 +50,7 @@ def read_notes(record: bytes) -> list[Note]:
 
 
 class PopNotes:
-    """The queue of notes; it takes notes between `open` and `close`.
+    """The queue of notes; it accepts notes between `open` and `close`.
 
     Attributes:
         waiting: the writes that no append has taken yet.
@@ -68,15 +65,15 @@ class PopNotes:
         now_ms: Callable[[], int],
         on_commit: Callable[[list[Popped], int, int], None],
     ) -> None:
-        """Nothing happens before `open`.
+        """Create the queue, closed.
 
         Args:
             queues: has the queue of notes.
-            reader: knows the bounds of the queue.
+            reader: has the bounds of the queue.
             invisible: the messages whose notes a new leader needs.
             now_ms: returns the time, ms since 1970.
-            on_commit: is called with new notes of pops, the queue offset of the message that has
-                them, and a position in the log before it.
+            on_commit: called with the new notes of pops, the queue offset of their message, and
+                a log position before that message.
         """
         self._queues = queues
         self._reader = reader
@@ -94,11 +91,11 @@ class PopNotes:
         return bool(self.waiting) or self.appending.locked()
 
     def open(self) -> None:
-        """Take notes."""
+        """Accept notes."""
         self._is_open = True
 
     def close(self, reason: PeerError) -> None:
-        """Refuse notes, also those that wait."""
+        """Reject further notes, and fail those that wait."""
         self._is_open = False
         writes, self.waiting = self.waiting, []
         for write in writes:
@@ -111,7 +108,7 @@ class PopNotes:
         copies: Sequence[OutgoingRecord] = (),
         again: Sequence[Invisible] = (),
     ) -> None:
-        """Append notes soon; for the arguments see `_Write`."""
+        """Queue notes for the next append; for the arguments see `_Write`."""
         if self._is_open:
             self.waiting.append(_Write(notes, copies, again, on_done))
             self._has_writes.set()
@@ -124,13 +121,13 @@ class PopNotes:
         copies: Sequence[OutgoingRecord] = (),
         again: Sequence[Invisible] = (),
     ) -> "asyncio.Future[None]":
-        """Like `write`; the result is set when the notes are committed."""
+        """Like `write`; the future is done when the notes are committed."""
         done, settle = awaited()
         self.write(notes, settle, copies, again)
         return done
 
     async def append_all(self) -> None:
-        """Append the notes that were added during the last append, in one message, until one fails.
+        """Append the waiting notes, one batch at a time, until an append fails.
 
         Raises:
             PeerError: some of the notes may be in the log. Call `close`, and `read` them.
@@ -147,10 +144,10 @@ class PopNotes:
         writes = self._next_writes()
         is_last, oldest = not self.waiting, self._invisible.oldest_note
         pos = self._queues.end_pos()
-        refusal: PeerError | None = not_leader()  # if this task is cancelled
+        error: PeerError | None = not_leader()  # if this task is cancelled
         try:
             await self._append(writes)
-            refusal = None
+            error = None
             # Only this task appends to the queue, so its last message has these notes.
             offset = self._reader.max_offset(*_QUEUE) - 1
             for invisible in (i for write in writes for i in write.again):
@@ -160,17 +157,18 @@ class PopNotes:
             if is_last:
                 self.store_progress(oldest)
         except PeerError as e:
-            refusal = e
+            error = e
             raise
         finally:
             for write in writes:
-                write.on_done(refusal)
+                write.on_done(error)
 
     def _next_writes(self) -> list[_Write]:
-        size = count = 0
+        size = notes = count = 0
         for write in self.waiting[:_MAX_NOTES]:
             size += sum(len(copy.body) for copy in write.copies)
-            if count and size > _MAX_COPY_BYTES:
+            notes += len(write.notes)
+            if count and (size > _MAX_COPY_BYTES or notes > _MAX_NOTES):
                 break
             count += 1
         writes, self.waiting = self.waiting[:count], self.waiting[count:]
@@ -194,23 +192,23 @@ class PopNotes:
         """Store the offset of the oldest note that is needed.
 
         Args:
-            before: the oldest one before the writes that wait now: they may replace it.
+            before: the oldest needed note before the waiting writes, which may replace it.
         """
         needed = (self._invisible.oldest_note, before if self.waiting else None)
         following = self._reader.max_offset(*_QUEUE)
         self._queues.store(_QUEUE, min((n for n in needed if n is not None), default=following))
 
     async def write_again(self, pos: int) -> None:
-        """Append the notes before a position again, so that a new leader has less to read."""
+        """Rewrite the notes before a log position, so that a new leader has less to read."""
         old = self._invisible.noted_before(pos)
-        for begin in range(0, len(old), _MAX_NOTES):
-            run = [i for i in old[begin : begin + _MAX_NOTES] if i in self._invisible]
-            notes = [msgspec.structs.replace(invisible.note, following=None) for invisible in run]
-            if run:
-                await self.written(notes, again=run)
+        for start in range(0, len(old), _MAX_NOTES):
+            batch = [i for i in old[start : start + _MAX_NOTES] if i in self._invisible]
+            notes = [msgspec.structs.replace(invisible.note, following=None) for invisible in batch]
+            if batch:
+                await self.written(notes, again=batch)
 
     async def read(self) -> AsyncIterator[tuple[Note, int, int]]:
-        """The notes from the oldest needed one on, with queue offset and position in the log."""
+        """Yield the notes from the oldest needed one on, with queue offset and log position."""
         offset = max(self._queues.offset(_QUEUE), self._reader.min_offset(*_QUEUE))
         while messages := await self._queues.read(_QUEUE, offset):
             for stored in messages:

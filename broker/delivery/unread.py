@@ -1,12 +1,12 @@
-"""Keeps messages that a consumer group has not received, for topics that say so.
+"""Keeps messages that a consumer group has not received, for topics that ask for it.
 
 The topic's attribute `keep.unread.for` names the group. Before a log file is removed, the messages
 in it that the group has not received move to the group's retry topic: one append has their copies,
 and the note that moves the group's offset past them.
 
 A group that pops in order reads the retry topic first, from its last queue down to queue 0. When
-copies must move again, they go to the next higher queue: in their own one they would be behind
-younger messages. Other groups have only queue 0.
+copies must move again, they go to the next higher queue, because in their own queue they would
+follow newer messages. Other groups have only queue 0.
 """
 
 import asyncio
@@ -28,20 +28,21 @@ from ledgermq.remoting.message import decode_properties
 from .internal_queues import InternalQueues, NotStoredError, Stored
 from .invisible import GroupQueue, Handle, Popped
 from .popped import PoppedMessages
+from .redelivery import prepare_copy
 from .retries import own_copies, retry_queues, to_retry
 
-# The removal of a file waits for the rest until the next check, which reports the disk's use.
+# Time limit for one pass, so that disk checks keep running; the file stays until the next pass.
 _LONGEST_S: Final = 30.0
-# Each pop looks at all queues of the retry topic. Messages that move more often stay in the last.
+# Each pop reads all queues of the retry topic. Messages that move more often stay in the last.
 _MAX_RETRY_QUEUES: Final = 1024
-# Messages of one append.
+# Maximum number of messages in one append.
 _MAX_MOVED: Final = 128
-# Other tasks run after this many queues; a queue without unread messages is read without a wait.
+# Yield to other tasks after this many queues: checking a fully consumed queue never suspends.
 _QUEUES_AT_ONCE: Final = 128
 
 
 class UnreadMessages:
-    """What groups have not received of the topics that keep it for them."""
+    """Moves the unread messages of topics with `keep.unread.for` out of old log files."""
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class UnreadMessages:
         return True
 
     def _kept(self) -> Iterator[tuple[str, GroupQueue]]:
-        """The queues whose unread messages stay, each with the topic that has the attribute."""
+        """Yield each queue whose unread messages are kept, and the topic with the attribute."""
         known = self._metadata.topics
         for name, topic in known.items():
             if group := topic.attributes.get(topics.KEEP_UNREAD_FOR):
@@ -101,7 +102,7 @@ class UnreadMessages:
         return True
 
     async def _unread(self, queue: GroupQueue, pos: int, max_count: int) -> list[Stored]:
-        """The first unread messages of a queue, as far as they are before `pos`."""
+        """Return the first unread messages of a queue that are stored before `pos`."""
         begin = max(self._popped.position(queue) or 0, self._reader.min_offset(*queue[1:]))
         found = await self._queues.read(queue[1:], begin, max_count)
         return [stored for stored in found if stored.peek.physical_offset < pos]
@@ -109,7 +110,7 @@ class UnreadMessages:
     async def _copies(
         self, topic: str, note: Popped, old: Sequence[Stored]
     ) -> list[OutgoingRecord]:
-        """The copies of unread messages; creates their group, topic and queue if necessary."""
+        """Return the copies of unread messages; create their group, topic and queue if needed."""
         queue, groups = note.handle.queue, self._metadata.groups
         group = topics.find_group(groups, queue.group)
         if group is None:
@@ -118,7 +119,7 @@ class UnreadMessages:
         if own := own_copies(queue.topic, queue.group, groups):
             old = [s for s in old if own.matches(decode_properties(s.peek.properties))]
         made = (to_retry(group, note, read_stored(stored.record)) for stored in old)
-        copies = [copy for copy in made if await self._popped.prepare(copy)]
+        copies = [copy for copy in made if await prepare_copy(self._node, copy)]
         if copies and queue.topic != topic and self._is_ordered(topic, group):
             queue_id = min(queue.queue_id + 1, _MAX_RETRY_QUEUES - 1)
             await self._add_queue(queue.topic, queue_id)

@@ -108,7 +108,7 @@ class Waiting:
     def retries(self) -> Iterator[OutgoingRecord]:
         """Yield the messages that were popped and not acknowledged, for their retry topics."""
         # Those that are popped in order stay in their queue, and the group's offset before them.
-        popped = [i for i in self._invisible.due(_END) if i.note.turn is None]
+        popped = [i for i in self._invisible.due(_END) if i.note.lease is None]
         wanted: dict[QueueKey, dict[int, list[Invisible]]] = defaultdict(lambda: defaultdict(list))
         for invisible in popped:
             for offset in invisible.note.offsets:

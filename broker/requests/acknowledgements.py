@@ -5,7 +5,9 @@ Source: AckMessageProcessor and ChangeInvisibleTimeProcessor of RocketMQ.
 
 import base64
 import binascii
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, check_invisible_time
@@ -28,48 +30,47 @@ _MAX_BITS_CHARS: Final = 1 << 16
 
 
 def acknowledge(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """200051: a message is processed."""
+    """200051: acknowledge one message."""
+    if not broker.popped.is_ready:
+        return _when_ready(broker, partial(_add_ack, broker, connection, command))
+    _add_ack(broker, connection, command)
+    return None
+
+
+def _add_ack(broker: Broker, connection: Connection, command: RemotingCommand) -> None:
     header = AckMessageRequest.of(command)
-    _check_offset(broker, header)
-    return _acknowledge(broker, connection, command, [(_handle(header), [header.offset])])
+    key = header.consumer_group, header.topic, header.queue_id, *header.extra_info.split(" ", 2)[:2]
+    handle, offsets = broker.acks.checked.get(key) or (None, ())
+    if handle is None or header.offset not in offsets:
+        offsets = _check_offset(broker, header)
+        handle = _handle(header)
+        broker.acks.checked[key] = handle, offsets
+    broker.acks.add(connection, command, ((handle, (header.offset,)),))
 
 
 def acknowledge_batch(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """200151: several messages are processed."""
+    """200151: acknowledge several messages."""
     acks = BatchAckRequest.decode(command.body).acks
     if not acks:
         raise PeerError(ResponseCode.NO_MESSAGE, "the request acknowledges no message")
-    return _acknowledge(broker, connection, command, [_batch_ack(ack) for ack in acks])
-
-
-def _acknowledge(
-    broker: Broker,
-    connection: Connection,
-    command: RemotingCommand,
-    acks: list[tuple[Handle, list[int]]],
-) -> HandlerResult:
-    """Answer once the acknowledgements are committed, without a task for each request."""
-
-    def answer(error: PeerError | None) -> None:
-        code, remark = (error.code, error.remark) if error else (ResponseCode.SUCCESS, None)
-        connection.reply(command, response(code, remark))
-
-    async def acknowledge_later() -> None:
-        await broker.popped.ready()
-        broker.popped.acknowledge(acks, answer)
-
+    add = partial(broker.acks.add, connection, command, [_batch_ack(ack) for ack in acks])
     if not broker.popped.is_ready:
-        return acknowledge_later()
-    broker.popped.acknowledge(acks, answer)
+        return _when_ready(broker, add)
+    add()
     return None
+
+
+async def _when_ready(broker: Broker, add: Callable[[], None]) -> None:
+    await broker.popped.ready()
+    add()
 
 
 async def change_time(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """200053: a message stays invisible for another time, which begins now."""
+    """200053: restart the invisible time of a message, with a new duration."""
     header = ChangeInvisibleTimeRequest.of(command)
     _check_offset(broker, header)
     check_invisible_time(header.invisible_time)
@@ -81,14 +82,15 @@ async def change_time(
         raise PeerError(
             ResponseCode.NO_MESSAGE,
             f"message {header.offset} of {header.topic}/{header.queue_id} is not invisible any"
-            " more: it was acknowledged, or its time is over and it is delivered again",
+            " more: it was acknowledged, or its invisible time has expired and it is redelivered",
         )
     pop_ms, invisible_ms = changed
     reply = ChangeInvisibleTimeResponse(pop_time=pop_ms, invisible_time=invisible_ms, revive_qid=0)
     return response(ResponseCode.SUCCESS, ext=reply.to_ext())
 
 
-def _check_offset(broker: Broker, header: AckMessageRequest) -> None:
+def _check_offset(broker: Broker, header: AckMessageRequest) -> range:
+    """Check the queue and the offset of a request; return the valid offsets of the queue."""
     topics.refuse_internal(header.topic)
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     begin = broker.reader.min_offset(header.topic, header.queue_id)
@@ -99,10 +101,11 @@ def _check_offset(broker: Broker, header: AckMessageRequest) -> None:
             f"{header.topic}/{header.queue_id} has the messages {begin} to {end - 1}, not"
             f" {header.offset}",
         )
+    return range(begin, end + 1)
 
 
 def _handle(header: AckMessageRequest) -> Handle:
-    """The handle in the property POP_CK: "start popTime …"."""
+    """Parse the handle in the property POP_CK: "start popTime …"."""
     with suppress(ValueError):
         start, pop_ms = map(int, header.extra_info.split(" ", 2)[:2])
         return Handle(

@@ -17,6 +17,7 @@ from ledgermq.remoting.bodies.replication import ReplicationInfo
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.connection import Connection
 
+from .ack_batcher import AckBatcher
 from .answered_reset import AnsweredReset
 from .client_manager import ClientManager
 from .leader_hint import LeaderHint
@@ -68,7 +69,8 @@ class Broker:
         find_queues: returns the readable queues of a topic in the whole cluster.
         polling: the held pulls.
         waiting_pops: the held pops.
-        waiting_questions: the held questions whether a pop would find a message.
+        waiting_notifications: the held requests that ask whether a pop would find a message.
+        acks: batches the acks of popped messages.
         manager: applies the changes of the client table.
         recent: recognises sends that repeat an earlier one.
         leader_hint: suggests to consumers from which node to pull next.
@@ -103,7 +105,8 @@ class Broker:
         self.find_queues = find_queues
         self.polling = LongPolling()
         self.waiting_pops = WaitingPops()
-        self.waiting_questions = WaitingPops()
+        self.waiting_notifications = WaitingPops()
+        self.acks = AckBatcher(delivery.popped)
         self.locks = OrderLocks()
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendAnswers(config)
@@ -113,7 +116,7 @@ class Broker:
         self.leader_hint = LeaderHint(config.dleger_self_id)
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
-        delivery.popped.on_turn_end = self._turn_ended
+        delivery.popped.on_lease_end = self._lease_ended
 
     # --- events -------------------------------------------------------------------------------
 
@@ -121,18 +124,18 @@ class Broker:
         """Release what only a leader holds, when this node no longer takes messages."""
         if not ready:
             self.waiting_pops.wake_all()
-            self.waiting_questions.wake_all()
+            self.waiting_notifications.wake_all()
             self.locks.clear()
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run held pulls and pops for new messages; None: run all."""
         if arrivals is None or self.polling.held:
             self.polling.arrived(arrivals)
-        if arrivals is None or self.waiting_pops.names or self.waiting_questions.names:
+        if arrivals is None or self.waiting_pops.names or self.waiting_notifications.names:
             self.waiting_pops.arrived(arrivals)
-            self.waiting_questions.arrived(arrivals)
+            self.waiting_notifications.arrived(arrivals)
 
-    def _turn_ended(self, queue: GroupQueue) -> None:
-        """Run what waits until a group may pop from a queue in order again."""
-        self.waiting_pops.turn_ended(queue)
-        self.waiting_questions.turn_ended(queue)
+    def _lease_ended(self, queue: GroupQueue) -> None:
+        """Wake the held requests that wait for the end of a queue's ordered lease."""
+        self.waiting_pops.lease_ended(queue)
+        self.waiting_notifications.lease_ended(queue)

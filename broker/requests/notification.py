@@ -1,6 +1,6 @@
-"""Questions before a pop: 200054, whether there is a message, and 200055, how many pops wait.
+"""Notification requests (200054: is there a message to pop?) and polling information (200055).
 
-Proxies hold many clients with one question each. Source: NotificationProcessor and
+A proxy serves many clients with one such request. Source: NotificationProcessor and
 PollingInfoProcessor of RocketMQ.
 """
 
@@ -31,7 +31,7 @@ from .waiting_pops import ANY_QUEUE
 async def notify(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand | None:
-    """200054: answer as soon as there is a message for the group, or when the time is over."""
+    """200054: respond as soon as there is a message for the group, or at the deadline."""
     header = NotificationRequest.of(command)
     await _ensure_group(broker, header.consumer_group)
     return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
@@ -50,29 +50,29 @@ async def _run(
     deadline_ms: int,
 ) -> RemotingCommand | None:
     if not broker.node.takes_appends:
-        return _answer(has_message=False)  # the client asks again, and reaches the leader
+        return _response(has_message=False)  # the client retries, and reaches the leader
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     check_reader(broker.config, broker.metadata, group, topic, queue_id)
     await broker.popped.ready()
     if any(_has_message(broker, header, queue) for queue in _queues(broker, header)):
-        return _answer(has_message=True)
+        return _response(has_message=True)
     if mono_ms() >= deadline_ms or refuse_oversized(command) is not None:
-        return _answer(has_message=False)
+        return _response(has_message=False)
 
     def wake(time_is_over: bool) -> None:
         connection.serve(
-            command, lambda _c, _r: _answer(has_message=False) if time_is_over else again()
+            command, lambda _c, _r: _response(has_message=False) if time_is_over else again()
         )
 
     again = partial(_run, broker, connection, command, header, deadline_ms)
     held = HeldPull(deadline_ms, None, wake, lambda: connection.closed)
-    if broker.waiting_questions.hold(group, topic, max(queue_id, ANY_QUEUE), held):
+    if broker.waiting_notifications.hold(group, topic, max(queue_id, ANY_QUEUE), held):
         return None
-    return _answer(has_message=False, is_full=True)
+    return _response(has_message=False, is_full=True)
 
 
 def _queues(broker: Broker, header: NotificationRequest) -> Iterator[GroupQueue]:
-    """The queues from which the next pop would take messages."""
+    """Yield the queues from which the next pop would take messages."""
     group, topic = header.consumer_group, header.topic
     if header.queue_id > ANY_QUEUE:
         yield GroupQueue(group, topic, header.queue_id)
@@ -88,7 +88,7 @@ def _has_message(broker: Broker, header: NotificationRequest, queue: GroupQueue)
     return not (waits or popped.is_full(queue)) and popped.has_unread(queue)
 
 
-def _answer(*, has_message: bool, is_full: bool = False) -> RemotingCommand:
+def _response(*, has_message: bool, is_full: bool = False) -> RemotingCommand:
     ext = NotificationResponse(has_msg=has_message, polling_full=is_full).to_ext()
     return response(ResponseCode.SUCCESS, ext=ext)
 

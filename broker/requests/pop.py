@@ -44,12 +44,14 @@ class _Pop:
         codes: tags codes that the consumer wants; None for all.
         sql: its filter, if it is not one by tags.
         pop_ms: ms since 1970.
-        rest: number of messages that are left.
+        rest: number of messages that are left in the queues.
+        count: number of messages found.
+        size: bytes of their records.
         notes: of the messages, one for each queue.
-        commits: are set when the notes are committed.
+        commits: futures that are done when the notes are committed.
         read_to: queue offset up to which each queue was read.
-        waiting_for: queues of which the group must acknowledge messages first.
-        times: of a pop in order: how often the first message of a queue was delivered before.
+        waiting_for: queues in which the group must acknowledge earlier messages first.
+        times: for an ordered pop, how often the first message of a queue was delivered before.
     """
 
     connection: Connection
@@ -58,22 +60,14 @@ class _Pop:
     sql: Filter | None
     pop_ms: int
     rest: int = 0
+    count: int = 0
+    size: int = 0
     notes: list[Popped] = field(default_factory=list)
     records: list[bytes] = field(default_factory=list)
     commits: "list[asyncio.Future[None]]" = field(default_factory=list)
     read_to: dict[GroupQueue, int] = field(default_factory=dict)
     waiting_for: list[GroupQueue] = field(default_factory=list)
     times: dict[GroupQueue, int] = field(default_factory=dict)
-
-    @property
-    def count(self) -> int:
-        """Number of messages."""
-        return sum(len(note.offsets) for note in self.notes)
-
-    @property
-    def size(self) -> int:
-        """Bytes of the messages."""
-        return sum(map(len, self.records))
 
 
 async def pop(
@@ -87,7 +81,7 @@ async def pop(
 
 
 def _check(broker: Broker, header: PopMessageRequest) -> None:
-    """Refuse a request that is not possible."""
+    """Reject an invalid request."""
     group = check_reader(
         broker.config, broker.metadata, header.consumer_group, header.topic, header.queue_id
     )
@@ -108,9 +102,9 @@ async def _run(
     header: PopMessageRequest,
     deadline_ms: int,
 ) -> RemotingCommand | None:
-    """Pop; without a message wait until the deadline, on the clock of `mono_ms`."""
+    """Pop; if there is no message, hold the request until the deadline (`mono_ms`)."""
     if not broker.node.takes_appends:
-        # The client repeats the request, which then reaches the leader.
+        # The client retries the request, which then reaches the leader.
         return _reply(_Pop(connection, header, None, None, 0), ResponseCode.POLLING_TIMEOUT)
     _check(broker, header)
     queues = list(_queues(broker, header))  # now: the topic may be deleted meanwhile
@@ -123,7 +117,8 @@ async def _run(
         if not await _take(broker, p, queue):
             end = broker.reader.max_offset(*queue[1:])
             p.rest += max(end - (broker.popped.position(queue) or 0), 0)
-    await asyncio.gather(*p.commits)
+    for commit in p.commits:
+        await commit
     if p.notes:
         if p.rest:
             broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
@@ -137,7 +132,7 @@ async def _run(
 def _hold(
     broker: Broker, command: RemotingCommand, p: _Pop, deadline_ms: int
 ) -> RemotingCommand | None:
-    """Run a pop again when a message arrives."""
+    """Hold a pop, and run it again when a message arrives."""
     connection, header, waiting = p.connection, p.header, broker.waiting_pops
 
     def wake(time_is_over: bool) -> None:
@@ -150,15 +145,15 @@ def _hold(
         return _reply(p, ResponseCode.POLLING_FULL)
     has_arrived = any(broker.reader.max_offset(*q[1:]) > end for q, end in p.read_to.items())
     if has_arrived or not all(_waits(broker, p, queue) for queue in p.waiting_for):
-        # A message arrived, or was acknowledged, while another queue was read.
+        # A message or an ack arrived while another queue was read.
         waiting.wake_next(header.consumer_group, header.topic, header.queue_id)
     return None
 
 
 def _queues(broker: Broker, header: PopMessageRequest) -> Iterator[GroupQueue]:
-    """The queues to read, in a random order; the retry topic is usually the last.
+    """Yield the queues to read in a random order; the retry topic is usually the last.
 
-    A pop in order reads it first: its messages are older than those in the topic.
+    An ordered pop reads the retry topic first, because that has the oldest messages.
     """
     group, topic = header.consumer_group, header.topic
     is_first = header.order or not randrange(_RETRY_FIRST)
@@ -177,7 +172,7 @@ def _queues(broker: Broker, header: PopMessageRequest) -> Iterator[GroupQueue]:
 
 
 async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
-    """Take the next messages of a queue; False: no room, or too many of them are invisible."""
+    """Take the next messages of a queue; False: the pop is full, or too many are invisible."""
     popped = broker.popped
     if queue.topic not in broker.metadata.topics:
         p.read_to[queue] = 0  # the retry topic, before its first message
@@ -195,7 +190,7 @@ async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
             p.read_to[queue] = offset
             return True
         read = await _read(broker, p, queue, offset)
-        await popped.ready()  # the notes may be read again meanwhile, after a failed append
+        await popped.ready()  # a failed append may have started a recovery in the meantime
         if read is None or popped.position(queue) != offset or _waits(broker, p, queue):
             continue  # the messages were removed, or another pop has taken them
         found, records = read
@@ -216,25 +211,27 @@ def _max_bytes(broker: Broker) -> int:
 
 
 def _keep(broker: Broker, p: _Pop, queue: GroupQueue, found: PullResult, records: bytes) -> None:
-    """Make the messages found invisible, and add them to the answer."""
+    """Make the messages found invisible, and add them to the response."""
     first = found.offsets[0] if found.units else found.next_offset
     pos = found.units[0].physical_offset if found.units else 0
     handle = Handle(queue, first, p.pop_ms)
     note = Popped(handle, p.header.invisible_time, list(found.offsets), pos)
     if p.header.order and found.units:
-        turn, commit = broker.popped.pop_in_order(note, p.header.attempt_id)
-        p.times[handle.queue] = turn.times
+        lease, commit = broker.popped.pop_in_order(note, p.header.attempt_id)
+        p.times[handle.queue] = lease.times
     else:
         commit = broker.popped.pop(note, found.next_offset)
     p.commits.append(commit)
     if found.units:
         p.notes.append(note)
         p.records.append(_without_handles(found, records))
+        p.count += len(found.offsets)
+        p.size += len(p.records[-1])
         p.rest += max(found.max_offset - found.next_offset, 0)
 
 
 def _without_handles(found: PullResult, records: bytes) -> bytes:
-    """The records without the handles of earlier pops, which a consumer may have sent on."""
+    """Remove the handles of earlier pops, which a consumer may have forwarded with a message."""
     if _HANDLE not in records:
         return records
     ends = accumulate((unit.size for unit in found.units), initial=0)
@@ -245,10 +242,10 @@ def _without_handles(found: PullResult, records: bytes) -> bytes:
 async def _read(
     broker: Broker, p: _Pop, queue: GroupQueue, offset: int
 ) -> tuple[PullResult, bytes] | None:
-    """The next messages that match, from an offset on; None: they were removed meanwhile."""
+    """Read the next matching messages from an offset on; None: they were just removed."""
     reader = broker.reader
-    is_again = queue.topic != p.header.topic
-    codes, sql = (None, None) if is_again else (p.codes, p.sql)
+    is_retry = queue.topic != p.header.topic
+    codes, sql = (None, None) if is_retry else (p.codes, p.sql)
     sql = sql or own_copies(queue.topic, queue.group, broker.metadata.groups)
     limits = (p.header.max_msg_nums - p.count, _max_bytes(broker) - p.size)
     count, size = sql_limits(sql.comparisons) if sql else limits
@@ -277,7 +274,7 @@ def _matches(sql: Filter, record: bytes) -> bool:
 
 
 def _first_offset(broker: Broker, header: PopMessageRequest, queue: GroupQueue) -> int:
-    """Where a new group begins. Source: PopMessageProcessor.getInitOffset of RocketMQ."""
+    """Return where a new group starts. Source: PopMessageProcessor.getInitOffset of RocketMQ."""
     _, topic, queue_id = queue
     begin, end = (
         broker.reader.min_offset(topic, queue_id),

@@ -1,4 +1,4 @@
-"""What pops and the questions before them have in common: who may read, and how long they wait."""
+"""Rules that pops and notification requests share: permissions, deadlines and order."""
 
 from collections.abc import Mapping
 from itertools import takewhile
@@ -19,12 +19,12 @@ from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.headers.pop import NotificationRequest, PopMessageRequest
 
 _MAX_POLL_MS: Final = 60_000
-# A follower that has forwarded a request does not wait longer for the answer.
+# A follower waits no longer than this for the response to a forwarded request.
 _MAX_FORWARDED_MS: Final = 500
 
 
 def deadline_of(command: RemotingCommand, poll_ms: int) -> int:
-    """Until when the request may be held, on the clock of `mono_ms`."""
+    """Return until when the request may be held, on the clock of `mono_ms`."""
     longest_ms = _MAX_POLL_MS if command.field(HOP_FIELD) is None else _MAX_FORWARDED_MS
     return mono_ms() + min(poll_ms, longest_ms)
 
@@ -36,10 +36,10 @@ def waits_in_order(
     queue: GroupQueue,
     read_to: Mapping[GroupQueue, int],
 ) -> bool:
-    """Whether a pop in order gets nothing of a queue, because older messages are left.
+    """Whether an ordered pop must skip a queue because older messages are left.
 
-    They are in the queue's last turn, or in a retry queue that is read before it. Those that the
-    same pop has taken do not count: `read_to` has the offsets up to which it has read.
+    The older messages are leased, or in a retry queue that is read first. Messages that this pop
+    has taken do not count: `read_to` has the offsets up to which it has read.
     """
     if not header.order:
         return False
@@ -53,10 +53,10 @@ def waits_in_order(
 def check_reader(
     config: BrokerConfig, metadata: Metadata, group_name: str, topic_name: str, queue_id: int
 ) -> SubscriptionGroupConfig:
-    """The settings of a consumer group that may pop from a queue; below 0: from all queues.
+    """Check that a consumer group may pop from a queue (below 0: all), and return its settings.
 
     Raises:
-        PeerError: 16, it may not; 17, the topic is unknown; 29, the topic has no such queue.
+        PeerError: 16, no permission; 17, the topic is unknown; 29, the topic has no such queue.
     """
     if not config.broker_permission & topics.PERM_READ:
         raise PeerError(ResponseCode.NO_PERMISSION, "this broker is not readable")

@@ -1,6 +1,6 @@
-"""Holds pops, and questions before them, that found no message until one arrives for their group.
+"""Holds pops and notification requests that found no message, until one arrives for their group.
 
-If several of a group wait for the same queue, each new message wakes only one of them.
+If several requests of a group wait for the same queue, each new message wakes only one of them.
 """
 
 from typing import Final
@@ -39,7 +39,7 @@ class WaitingPops:
         return self._polling.count(f"{topic}@{group}", queue_id)
 
     def arrived(self, arrivals: Arrivals | None) -> None:
-        """Run pops for new messages; None: run all."""
+        """Wake pops for new messages; None: wake all."""
         if arrivals is None:
             self._polling.arrived(None)
             return
@@ -48,10 +48,10 @@ class WaitingPops:
             if names is None:
                 continue
             # Pops take all messages of the retry topic, whatever their filter.
-            is_again = is_retry(topic)
+            accepts_all = is_retry(topic)
             for name, wanted_id in list(names):
-                if is_again or wanted_id in (ANY_QUEUE, queue_id):
-                    self._wake(topic, name, wanted_id, [] if is_again else codes)
+                if accepts_all or wanted_id in (ANY_QUEUE, queue_id):
+                    self._wake(topic, name, wanted_id, [] if accepts_all else codes)
 
     def _wake(self, topic: str, name: str, queue_id: int, codes: list[int]) -> None:
         self._polling.wake_one(name, queue_id, codes)
@@ -62,11 +62,11 @@ class WaitingPops:
                 del self.names[topic]
 
     def wake_next(self, group: str, topic: str, queue_id: int) -> None:
-        """Run the next held pop of a group, because an earlier one has left messages."""
+        """Wake the next held pop of a group, because an earlier pop has left messages behind."""
         self._polling.wake_one(f"{topic}@{group}", queue_id, [])
 
-    def turn_ended(self, queue: GroupQueue) -> None:
-        """Run a held pop, because the group may pop from a queue in order again."""
+    def lease_ended(self, queue: GroupQueue) -> None:
+        """Wake a held pop, because the ordered lease of a queue has ended."""
         if is_retry(queue.topic):
             # Pops of every queue of the topic wait for the messages of its retry topic.
             self.arrived({queue[1:]: []})
@@ -75,9 +75,9 @@ class WaitingPops:
             self.wake_next(queue.group, queue.topic, queue_id)
 
     def wake_all(self) -> None:
-        """Run all: the node stops, or its role changed."""
+        """Wake all pops, because the node stops, or its role changed."""
         self._polling.wake_all()
 
     def close(self) -> None:
-        """Answer all and stop."""
+        """Respond to all pops and stop."""
         self._polling.close()

@@ -49,6 +49,8 @@ _FREQUENT = frozenset(
         RequestCode.SEND_MESSAGE_V2,
         RequestCode.SEND_BATCH_MESSAGE,
         RequestCode.PULL_MESSAGE,
+        RequestCode.ACK_MESSAGE,
+        RequestCode.END_TRANSACTION,
     }
 )
 _encode = msgspec.json.Encoder().encode
@@ -80,7 +82,7 @@ def refuse_long(header: bytes) -> NoReturn:
 def decode(header: bytes, body: bytes, max_bytes: int = 1 << 24) -> RemotingCommand:
     """Decode one JSON header.
 
-    Above `max_bytes` only sends and pulls can be served: their handlers read single fields.
+    Above `max_bytes` only the frequent requests can be served: their handlers read single fields.
 
     Raises:
         FrameError: not a JSON object with an integer `code`, or too long.

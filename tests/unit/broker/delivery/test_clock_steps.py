@@ -121,17 +121,17 @@ def test_steps_count_for_what_was_stored_before_them() -> None:
 @pytest.mark.parametrize("step_ms", [-HOUR_MS, HOUR_MS], ids=["back", "forward"])
 def test_a_step_changes_no_invisible_time(step_ms: int) -> None:
     now_ms, queue = 10 * HOUR_MS, GroupQueue("g", "T", 0)
-    table, turn = InvisibleTable(), OrderedLease(now_ms, 2, {1: now_ms + 50}).clock_set(step_ms)
+    table, lease = InvisibleTable(), OrderedLease(now_ms, 2, {1: now_ms + 50}).clock_set(step_ms)
     table.add(Popped(Handle(queue, 0, now_ms), 50, [0], 0), 0, 0, now_ms)
     table.clock_set(step_ms)
     later_ms = now_ms + step_ms + 49
     assert [len(table.due(ms)) for ms in (later_ms, later_ms + 1)] == [0, 1]
-    assert [turn.excludes("", ms) for ms in (later_ms, later_ms + 1)] == [True, False]
+    assert [lease.excludes("", ms) for ms in (later_ms, later_ms + 1)] == [True, False]
 
 
 def test_a_new_leader_does_not_wait_for_the_clock_of_the_last_one() -> None:
     now_ms = 10 * HOUR_MS
     popped = Popped(Handle(GroupQueue("g", "T", 0), 0, now_ms + HOUR_MS), 50, [0], 0)
-    turn = OrderedLease(now_ms + HOUR_MS, 2, {1: now_ms + HOUR_MS + 50})
-    assert popped.visible_ms(now_ms) == turn.taken_over(now_ms).visible_ms == now_ms + 50
-    assert turn.taken_over(now_ms + 2 * HOUR_MS) is turn
+    lease = OrderedLease(now_ms + HOUR_MS, 2, {1: now_ms + HOUR_MS + 50})
+    assert popped.visible_ms(now_ms) == lease.taken_over(now_ms).visible_ms == now_ms + 50
+    assert lease.taken_over(now_ms + 2 * HOUR_MS) is lease

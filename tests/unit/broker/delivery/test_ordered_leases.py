@@ -7,7 +7,7 @@ import pytest
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import popped as popped_messages
-from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_turn
+from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_lease
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_records
 from tests.support.brokers import Brokers
@@ -44,18 +44,18 @@ def offsets(reply: RemotingCommand) -> list[int]:
 def test_deliveries_of_the_first_message_are_counted(
     last: OrderedLease | None, attempt: str, times: int
 ) -> None:
-    turn = next_turn(last, 100, [5, 8], 150, attempt)
-    assert turn == OrderedLease(100, 9, {5: 150, 8: 150}, times, attempt)
+    lease = next_lease(last, 100, [5, 8], 150, attempt)
+    assert lease == OrderedLease(100, 9, {5: 150, 8: 150}, times, attempt)
 
 
-def test_a_turn_ends_with_its_last_message() -> None:
-    turn = OrderedLease(100, 9, {5: 150, 8: 150}, 3, "a")
-    assert [turn.excludes(a, 149) for a in ("", "b", "a")] == [True, True, False]
-    assert not turn.excludes("", 150)
-    assert turn.prolonged(8, 190).excludes("", 189)
-    assert turn.acknowledged([8]) == OrderedLease(100, 9, {5: 150}, 3, "a")
-    assert turn.acknowledged([5]) == OrderedLease(100, 9, {8: 150}, 0, "a")
-    done = turn.acknowledged([5, 8])
+def test_a_lease_ends_with_its_last_message() -> None:
+    lease = OrderedLease(100, 9, {5: 150, 8: 150}, 3, "a")
+    assert [lease.excludes(a, 149) for a in ("", "b", "a")] == [True, True, False]
+    assert not lease.excludes("", 150)
+    assert lease.prolonged(8, 190).excludes("", 189)
+    assert lease.acknowledged([8]) == OrderedLease(100, 9, {5: 150}, 3, "a")
+    assert lease.acknowledged([5]) == OrderedLease(100, 9, {8: 150}, 0, "a")
+    done = lease.acknowledged([5, 8])
     assert (done.first, done.excludes("", 0)) == (9, False)
 
 
@@ -102,7 +102,7 @@ async def test_a_repeated_request_gets_the_same_messages(tmp_path: Path) -> None
         assert offsets(await broker.ask(in_order(attemptId="c"))) == [1]
 
 
-async def test_a_topic_that_is_created_again_has_no_turn(tmp_path: Path) -> None:
+async def test_a_topic_that_is_created_again_has_no_lease(tmp_path: Path) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(1)
@@ -117,7 +117,7 @@ async def test_a_topic_that_is_created_again_has_no_turn(tmp_path: Path) -> None
         assert stored(broker.app) == 0
 
 
-async def test_next_leader_keeps_the_turn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_next_leader_keeps_the_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The killed leader has not logged the group's offsets, so they follow from the notes."""
     monkeypatch.setattr(popped_messages, "_OLD_BYTES", -1)  # notes are written again in each round
     async with Brokers(tmp_path, nodes=3, offset_flush_interval_ms=60_000) as group:

@@ -16,6 +16,7 @@ from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, InvisibleTable, Popped
 from ledgermq.broker.interfaces import OutgoingRecord, not_leader
 from ledgermq.broker.requests import pop
+from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
@@ -459,3 +460,24 @@ async def test_messages_that_were_not_processed_keep_their_count(tmp_path: Path)
             assert message.reconsume_times == 0
             back = ack_request(popped, message, invisibleTime=0, suspend="true")
             assert (await group.ask(app, back)).code == 0
+
+
+async def test_acks_of_one_read_share_a_note_and_fail_separately(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.fill(4)
+        popped = await broker.ask(pop_request())
+        first, *others = decode_records(popped.body)
+        acks = [ack_request(popped, message) for message in others]
+        acks.insert(1, ack_request(popped, first, offset=9))
+        reader, writer = await asyncio.open_connection("127.0.0.1", broker.app.config.listen_port)
+        writer.write(b"".join(map(frame.encode, acks)))
+        decoder, codes = frame.CommandDecoder(), {}
+        while len(codes) < len(acks):
+            codes |= {reply.opaque: reply.code for reply in decoder.feed(await reader.read(4096))}
+        writer.close()
+        assert [codes[ack.opaque] for ack in acks] == [0, 208, 0, 0]
+        notes = [msgspec.json.decode(body) for body in await broker.bodies("RMQ_SYS_LEDGERMQ_POP")]
+        assert [[(note[0], note[2]) for note in batch] for batch in notes[1:]] == [
+            [("ended", [1, 2, 3])]
+        ]

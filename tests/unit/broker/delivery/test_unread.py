@@ -142,7 +142,7 @@ async def test_a_second_retry_queue_waits_until_all_nodes_know_it(tmp_path, monk
         assert leader.metadata.topics["%RETRY%CG_T"].read_queue_nums == 2
 
 
-async def test_messages_in_order_move_after_their_turn(tmp_path: Path) -> None:
+async def test_messages_in_order_move_after_their_lease(tmp_path: Path) -> None:
     """Else a second consumer would get them meanwhile. A held pop runs when older ones are done."""
     async with StandaloneBroker(tmp_path) as broker:
         app, in_order = broker.app, {"order": "true", "queueId": 0, "maxMsgNums": 1}

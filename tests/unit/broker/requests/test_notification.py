@@ -49,7 +49,7 @@ async def test_tells_whether_a_pop_would_find_a_message(broker: StandaloneBroker
 
 async def test_waits_until_a_message_arrives(broker: StandaloneBroker) -> None:
     question = asyncio.ensure_future(has_message(broker, pollTime=WAIT_MS))
-    held = broker.app.requests.waiting_questions
+    held = broker.app.requests.waiting_notifications
     await until(lambda: held.count("CG", "T", -1) == 1, what="the held question")
     await broker.send("T")
     assert await question

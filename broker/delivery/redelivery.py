@@ -1,0 +1,123 @@
+"""Redelivers popped messages whose invisible time has expired.
+
+Such a message is appended again with its delivery count: to the group's retry topic or, after too
+many deliveries, to its dead-letter topic. If the leader dies between the copy and its note, the
+message is delivered twice. Source: PopReviveService of RocketMQ.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.stored_message import read_stored
+from ledgermq.broker.state import topics
+from ledgermq.remoting.errors import PeerError
+
+from .internal_queues import InternalQueues, NotStoredError
+from .invisible import GroupQueue, Invisible, InvisibleTable
+from .pop_notes import PopNotes
+from .retries import to_retry
+
+log = logging.getLogger(__name__)
+
+# Maximum number of pops that are redelivered together, and of messages in one read.
+_MAX_BATCH: Final = 32
+
+
+class Redelivery:
+    """Replaces invisible messages by their copies."""
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        queues: InternalQueues,
+        invisible: InvisibleTable,
+        notes: PopNotes,
+        on_lease_end: Callable[[GroupQueue], None],
+    ) -> None:
+        """`notes` appends the copies; `on_lease_end` is called when an ordered lease expires."""
+        self._node = node
+        self._queues = queues
+        self._invisible = invisible
+        self._notes = notes
+        self._on_lease_end = on_lease_end
+
+    async def redeliver(self, due: Sequence[Invisible], *, reserve: bool = False) -> None:
+        """Append the copies; with `reserve`, also to a disk that is too full for sends."""
+        problem: PeerError | NotStoredError | None = None
+        for start in range(0, len(due), _MAX_BATCH):
+            writes: list[asyncio.Future[None]] = []
+            for invisible in due[start : start + _MAX_BATCH]:
+                try:
+                    if invisible.note.offsets:
+                        self._check_room(reserve=reserve)
+                    copies = await self._copies(invisible)
+                except (PeerError, NotStoredError) as e:
+                    problem = e  # redeliver the other messages first
+                else:
+                    writes += self._replace(invisible, copies)
+            await asyncio.gather(*writes)
+        if problem is not None:
+            raise problem
+
+    def _check_room(self, *, reserve: bool) -> None:
+        if reserve:
+            self._queues.check_room()
+        elif refusal := self._queues.gauge.refusal():
+            raise NotStoredError(refusal)
+
+    async def _copies(self, invisible: Invisible) -> dict[int, OutgoingRecord]:
+        """Return the copies to append, by queue offset; create their topics if necessary."""
+        handle, offsets = invisible.note.handle, invisible.note.offsets
+        copies: dict[int, OutgoingRecord] = {}
+        group = topics.find_group(self._node.metadata.groups, handle.queue.group)
+        if group is None:
+            return copies
+        for offset in offsets:
+            if offset in copies:
+                continue
+            count = min(offsets[-1] - offset + 1, _MAX_BATCH)
+            for stored in await self._queues.read(handle.queue[1:], offset, count):
+                # Messages after the note belong to a later topic of the same name.
+                if stored.peek.physical_offset < invisible.note_pos and stored.offset in offsets:
+                    copy = to_retry(group, invisible.note, read_stored(stored.record))
+                    if await prepare_copy(self._node, copy):
+                        copies[stored.offset] = copy
+        return copies
+
+    def _replace(
+        self, invisible: Invisible, copies: Mapping[int, OutgoingRecord]
+    ) -> "list[asyncio.Future[None]]":
+        """Append the copies of the messages that are still invisible."""
+        if invisible not in self._invisible:
+            return []
+        handle, offsets = invisible.note.handle, invisible.note.offsets
+        ended = self._invisible.end(handle, offsets)
+        if invisible.note.lease is not None:
+            self._on_lease_end(handle.queue)
+        found = [copies[offset] for offset in offsets if offset in copies]
+        if len(found) < len(offsets):
+            log.error(
+                "cannot redeliver %d messages that consumer group %s popped from %s/%d: the"
+                " messages were removed, or the group was deleted",
+                len(offsets) - len(found),
+                *handle.queue,
+            )
+        return [self._notes.written([ended], found)] if ended else []
+
+
+async def prepare_copy(node: BrokerNode, copy: OutgoingRecord) -> bool:
+    """Create the topic of a copy if necessary; return False if the copy does not fit a log file.
+
+    Sends leave room for what a copy adds. A message that was stored without that room is dropped,
+    because its copy would block the notes of all consumer groups.
+    """
+    if copy.topic not in node.metadata.topics:
+        await node.create_topic(topics.new_one_queue_topic(copy.topic))
+    refusal = node.records.misfit(copy)
+    if refusal is not None:
+        log.error("a message for %s is dropped: %s", copy.topic, refusal.remark)
+    return refusal is None
