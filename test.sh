@@ -41,6 +41,7 @@ usage: test.sh [PART]
 
   format     format the sources
   lock       write tests/constraints.txt, the versions of the test tools; --upgrade: the newest
+  schema     generate the descriptor set and the type stubs of mqproxy's messaging.proto
   mutants    wrong changes of the source, one at a time: a test must notice each; --help
   mutation   every small change of the Raft core that mutmut knows; --help
   bench      speed beside the Java original, NATS and others; docs/performance.md; --help
@@ -292,6 +293,10 @@ lock() {
         --custom-compile-command "./test.sh lock" --output-file "$constraints" "$@" pyproject.toml
 }
 
+schema() {
+    ours tests.support.grpc_schema
+}
+
 format() {
     tool ruff check --fix .
     tool ruff format .
@@ -301,7 +306,7 @@ command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
 quick | check | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
-format | lock | mutants | mutation | bench) ;;
+format | lock | schema | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
     exit
@@ -338,7 +343,7 @@ interop) ! need_java "Java clients" || ! need_go "Go clients" || part "Interop t
 drill) part "Drills" with_processes -s -m chaos ;;
 chaos) chaos ;;
 chaos-long) part "Long chaos run" ours tests.chaos long ;;
-format | lock)
+format | lock | schema)
     "$command" "$@"
     exit
     ;;

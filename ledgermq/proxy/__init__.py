@@ -1,1 +1,1 @@
-"""The gRPC endpoint for the clients of RocketMQ 5; it uses brokers as their other clients do."""
+"""`mqproxy`: serves the gRPC clients of RocketMQ 5 by sending remoting requests to the brokers."""

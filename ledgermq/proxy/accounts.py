@@ -1,7 +1,7 @@
-"""Who sends a call, and what they may do: the accounts of plain_acl.yml, for gRPC clients.
+"""Authenticates and authorizes gRPC calls with the accounts of plain_acl.yml.
 
-A client's calls go on to the brokers with the signature of its own account, so that brokers judge
-them as those of other clients.
+mqproxy signs a client's requests to the brokers with the keys of that client's account, so brokers
+check them like the requests of any other client.
 """
 
 import hmac
@@ -13,7 +13,7 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Need
 
-from .status import Code, Refusal
+from .status import Code, Rejection
 
 _HEADER: Final = "authorization"
 _SIGNED_HEADER: Final = "x-mq-date-time"
@@ -24,16 +24,16 @@ _AUTHORIZATION: Final = re.compile(
 
 
 class Accounts:
-    """Checks gRPC calls as `Access` does those of other clients."""
+    """Applies the rules of `Access` to gRPC calls."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
 
     def identify(self, headers: Mapping[str, str], remote: str) -> Credentials | None:
-        """Return the keys with which the requests of a call are signed; None: with none.
+        """Authenticate a call; return the keys that sign its broker requests, or None for unsigned.
 
         Raises:
-            Refusal: with `aclEnable=true`, the client has no account or another secret.
+            Rejection: with `aclEnable=true`, the client has no account or a wrong secret.
         """
         rules = self._access.rules
         match = _AUTHORIZATION.match(headers.get(_HEADER, ""))
@@ -54,23 +54,23 @@ class Accounts:
         elif account is None:
             reason = f"there is no account {name} in plain_acl.yml"
         else:
-            reason = f"the secretKey of {name} is another one here"
-        raise Refusal(Code.UNAUTHORIZED, reason)
+            reason = f"the secretKey of {name} does not match the one in plain_acl.yml"
+        raise Rejection(Code.UNAUTHORIZED, reason)
 
     def check(self, keys: Credentials | None, remote: str, needs: Iterable[Need]) -> None:
-        """Check what the client may do.
+        """Check that the client's account has the permissions that a request needs.
 
-        Brokers check it again, except where they trust this machine's address.
+        Brokers check them again, unless they trust this machine's address.
 
         Raises:
-            Refusal: the account lacks a permission.
+            Rejection: the account lacks a permission.
         """
         guard = self._access.guard
         name = keys.access_key if keys else ""
         for need in needs:
             if guard is not None and not guard.allows(name, remote, need):
                 kind = "group" if need.is_group else "topic"
-                raise Refusal(Code.FORBIDDEN, f"{name} has no permission for {kind} {need.name}")
+                raise Rejection(Code.FORBIDDEN, f"{name} has no permission for {kind} {need.name}")
 
 
 def _sign(keys: Credentials, text: bytes) -> str:

@@ -1,6 +1,6 @@
 """The settings that mqproxy decides for its clients. Pure."""
 
-from typing import Any, Final
+from typing import Final
 
 from ledgermq.remoting.bodies.group import (
     ExponentialRetryPolicy,
@@ -11,7 +11,7 @@ from ledgermq.remoting.bodies.group import (
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
-# What the Node.js client calls its language.
+# The language that the Node.js client reports.
 NODE: Final = "HTTP"
 # Defaults of the two retry policies. Source: CustomizedRetryPolicy and ExponentialRetryPolicy of
 # RocketMQ.
@@ -22,9 +22,9 @@ _INITIAL_MS, _MAX_MS, _MULTIPLIER = 5000, 7_200_000, 2
 _MAX_STEPS: Final = 64
 
 
-def producer_settings(asked: Any, config: ProxyConfig) -> Any:
+def producer_settings(requested: pb.Settings, config: ProxyConfig) -> pb.Settings:
     """Return a producer's settings with the limits and the retry policy of mqproxy."""
-    result = _copy(asked)
+    result = _copy(requested)
     result.publishing.max_body_size = config.max_message_size
     result.publishing.validate_message_type = config.enable_topic_message_type_check
     result.backoff_policy.max_attempts = config.grpc_client_producer_max_attempts
@@ -36,10 +36,10 @@ def producer_settings(asked: Any, config: ProxyConfig) -> Any:
 
 
 def consumer_settings(
-    asked: Any, config: ProxyConfig, group: SubscriptionGroupConfig, language: str
-) -> Any:
+    requested: pb.Settings, config: ProxyConfig, group: SubscriptionGroupConfig, language: str
+) -> pb.Settings:
     """Return a consumer's settings with those of mqproxy and of its consumer group."""
-    result = _copy(asked)
+    result = _copy(requested)
     subscription, policy = result.subscription, result.backoff_policy
     subscription.fifo = group.consume_message_orderly
     subscription.receive_batch_size = config.grpc_client_consumer_long_polling_batch_size
@@ -50,7 +50,7 @@ def consumer_settings(
     # A longer pause would be rejected as an invisible duration.
     pauses = [min(max(pause, 0), config.max_invisible_time_mills) for pause in pauses]
     if language == NODE:
-        # It supports only this kind, and without one never retries a message that is read in order.
+        # The Node.js client needs exponential backoff, or it never retries FIFO messages.
         # It reads the seconds as milliseconds.
         backoff = policy.exponential_backoff
         backoff.initial.seconds, backoff.max.seconds = pauses[0], max(pauses)
@@ -66,9 +66,9 @@ def max_attempts(group: SubscriptionGroupConfig) -> int:
     return min(max(group.retry_max_times, 0) + 1, 2**31 - 1)
 
 
-def _copy(asked: Any) -> Any:
+def _copy(requested: pb.Settings) -> pb.Settings:
     result = pb.Settings()
-    result.CopyFrom(asked)
+    result.CopyFrom(requested)
     result.ClearField("backoff_policy")
     result.metric.on = False
     return result

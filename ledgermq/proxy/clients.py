@@ -22,7 +22,8 @@ from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config import ProxyConfig
 from .receipts import new_renewals, release
-from .status import Code, Refusal
+from .schema import pb
+from .status import Code, Rejection
 from .upstream import Upstream
 
 log = get_logger(__name__)
@@ -35,6 +36,8 @@ _PAUSE_S: Final = 1.0
 # Maximum number of topics that one client may publish or subscribe to.
 MAX_TOPICS: Final = 10_000
 
+# Writes a command to a client's Telemetry stream.
+SendCommand = Callable[[pb.TelemetryCommand], None]
 # The handlers for brokers' requests to a client, by request code.
 Handlers = Mapping[int, Callable[["Client", Connection, RemotingCommand], HandlerResult]]
 
@@ -72,7 +75,7 @@ class Client:
         self.language = identity.language
         self.group = group
         self.topics: set[str] = set()
-        self.streams: list[Callable[[Any], None]] = []
+        self.streams: list[SendCommand] = []
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = False
         self.created_ms = wall_ms()
@@ -185,7 +188,7 @@ class Client:
 def _check_topic_count(count: int) -> None:
     if count > MAX_TOPICS:
         reason = f"the client uses {count} topics; the limit is {MAX_TOPICS}. Use several clients"
-        raise Refusal(Code.BAD_REQUEST, reason)
+        raise Rejection(Code.BAD_REQUEST, reason)
 
 
 class Clients:
@@ -215,7 +218,7 @@ class Clients:
             keys: of its account.
 
         Raises:
-            Refusal: there are too many clients.
+            Rejection: there are too many clients.
         """
         client = self._clients.get(identity.client_id, {}).get((group, keys))
         if client is not None and not client.is_healthy:
@@ -227,7 +230,7 @@ class Clients:
                     f"this mqproxy serves {self._count} clients already; raise maxClients, or start"
                     " another mqproxy"
                 )
-                raise Refusal(Code.TOO_MANY_REQUESTS, reason)
+                raise Rejection(Code.TOO_MANY_REQUESTS, reason)
             client = Client(
                 identity, group, self._config, self._tls, keys, self._handlers, self._renewal_queue
             )

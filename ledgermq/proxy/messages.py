@@ -1,10 +1,11 @@
-"""Messages of gRPC clients as brokers store them, and back. Pure."""
+"""Converts between the messages of gRPC clients and those of the remoting protocol. Pure."""
 
 import re
 import zlib
+from collections.abc import Sequence
 from functools import partial
 from hashlib import md5
-from typing import Any, Final
+from typing import Final
 
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.remoting.errors import CallerError, PeerError
@@ -20,7 +21,7 @@ from ledgermq.remoting.message.compression import decompress_all
 from .config import ProxyConfig
 from .names import check_topic_name
 from .schema import pb, set_ms, to_ms
-from .status import Code, Refusal
+from .status import Code, Rejection
 
 NORMAL, FIFO, DELAY, TRANSACTION = 1, 2, 3, 4
 _UNSPECIFIED = 0
@@ -46,33 +47,33 @@ _RESERVED: Final = frozenset(_RESERVED_NAMES.split())
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
 
 
-def sent_type(system: Any) -> int:
+def sent_type(system: pb.SystemProperties) -> int:
     """Return the type of a client's message; clients mark it FIFO even if its group is empty."""
-    kind: int = system.message_type
+    kind = system.message_type
     return NORMAL if kind == FIFO and not system.message_group else kind
 
 
-def outgoing(message: Any, config: ProxyConfig, now_ms: int) -> Outgoing:
-    """Return a client's message as it is sent to a broker.
+def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
+    """Validate a client's message, and convert it for a broker.
 
     Raises:
-        Refusal: a part of it is missing, too long or malformed.
+        Rejection: a part of it is missing, too long or malformed.
     """
     system = message.system_properties
     topic = message.topic.name
     check_topic_name(topic)
     if not system.message_id:
-        raise Refusal(Code.ILLEGAL_MESSAGE_ID, "the message has no id")
+        raise Rejection(Code.ILLEGAL_MESSAGE_ID, "the message has no id")
     if not _UNSPECIFIED <= system.message_type <= TRANSACTION:
         reason = (
             f"message type {system.message_type} (5: LITE, 6: PRIORITY) is not supported; send a"
             " normal, FIFO, delayed or transactional message"
         )
-        raise Refusal(Code.NOT_SUPPORTED, reason)
+        raise Rejection(Code.NOT_SUPPORTED, reason)
     properties = _user_properties(message.user_properties, config)
     properties |= _system_properties(system, config, now_ms)
     properties |= {
-        PropertyName.PGROUP: topic,  # producers that speak gRPC have no group
+        PropertyName.PGROUP: topic,  # gRPC producers have no producer group
         PropertyName.UNIQ_KEY: system.message_id,
         PropertyName.WAIT: "true",
     }
@@ -82,65 +83,67 @@ def outgoing(message: Any, config: ProxyConfig, now_ms: int) -> Outgoing:
     try:
         text = encode_properties(properties)
     except CallerError as e:
-        raise Refusal(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, str(e)) from e
+        raise Rejection(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, str(e)) from e
     sys_flag = SysFlag.TRANSACTION_PREPARED if is_half else 0
     body = _body(message, config)
     return Outgoing(topic, body, 0, sys_flag, text, system.message_id, system.message_group)
 
 
-def _body(message: Any, config: ProxyConfig) -> bytes:
-    body: bytes = message.body
+def _body(message: pb.Message, config: ProxyConfig) -> bytes:
+    body = message.body
     encoding = message.system_properties.body_encoding
     if encoding == _GZIP:
         try:
             body = decompress_all(body, _start_gzip, zlib.error, config.max_message_size)
         except PeerError as e:
-            raise Refusal(Code.BAD_REQUEST, f"the gzip-{e.remark}") from e
+            raise Rejection(Code.BAD_REQUEST, f"the gzip-{e.remark}") from e
     elif encoding not in {_UNSPECIFIED, _PLAIN}:
-        raise Refusal(Code.BAD_REQUEST, f"body encoding {encoding} is unknown; use none or gzip")
+        raise Rejection(Code.BAD_REQUEST, f"body encoding {encoding} is unknown; use none or gzip")
     if not body and config.enable_message_body_empty_check:
-        raise Refusal(Code.MESSAGE_BODY_EMPTY, "the body is empty")
+        raise Rejection(Code.MESSAGE_BODY_EMPTY, "the body is empty")
     if len(body) > config.max_message_size:
         text = f"the body has more than {config.max_message_size} bytes (maxMessageSize)"
-        raise Refusal(Code.MESSAGE_BODY_TOO_LARGE, text)
+        raise Rejection(Code.MESSAGE_BODY_TOO_LARGE, text)
     return body
 
 
-def _user_properties(entries: Any, config: ProxyConfig) -> dict[str, str]:
+def _user_properties(entries: Sequence[pb.Property], config: ProxyConfig) -> dict[str, str]:
     if len(entries) > config.user_property_max_num:
         text = f"{len(entries)} properties; userPropertyMaxNum={config.user_property_max_num}"
-        raise Refusal(Code.PROPERTIES_TOO_LARGE, text)
-    properties: dict[str, str] = {entry.key: entry.value for entry in entries}
+        raise Rejection(Code.PROPERTIES_TOO_LARGE, text)
+    properties = {entry.key: entry.value for entry in entries}
     size = sum(len(name.encode()) + len(value.encode()) for name, value in properties.items())
     if size > config.max_user_property_size:
         text = f"{size} bytes of properties; maxUserPropertySize={config.max_user_property_size}"
-        raise Refusal(Code.PROPERTIES_TOO_LARGE, text)
+        raise Rejection(Code.PROPERTIES_TOO_LARGE, text)
     for name in properties:
         if name in _RESERVED or not _is_clean(name):
             text = f"the property name {name!r} is reserved, blank, or has control characters"
-            raise Refusal(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, text)
+            raise Rejection(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, text)
     return properties
 
 
-def _system_properties(system: Any, config: ProxyConfig, now_ms: int) -> dict[str, str]:
+def _system_properties(
+    system: pb.SystemProperties, config: ProxyConfig, now_ms: int
+) -> dict[str, str]:
     found = {_BORN_HOST: system.born_host, _BORN_TIME: str(to_ms(system.born_timestamp))}
     # An empty tag, key or message group means that there is none.
     if system.tag:
         if not _is_clean(system.tag) or "|" in system.tag:
             text = f"the tag {system.tag!r} is blank, or has | or control characters"
-            raise Refusal(Code.ILLEGAL_MESSAGE_TAG, text)
+            raise Rejection(Code.ILLEGAL_MESSAGE_TAG, text)
         found[PropertyName.TAGS] = system.tag
     keys = " ".join(filter(None, system.keys))
     if _CONTROL.search(keys) or any(map(str.isspace, system.keys)):
-        raise Refusal(Code.ILLEGAL_MESSAGE_KEY, "a key is blank, or has control characters")
+        raise Rejection(Code.ILLEGAL_MESSAGE_KEY, "a key is blank, or has control characters")
     found[PropertyName.KEYS] = keys
     if group := system.message_group:
         if not _is_clean(group) or len(group) >= config.max_message_group_size:
             text = (
-                f"the message group {group[:80]!r} is blank, has control characters, or"
-                f" {config.max_message_group_size} and more characters"
+                f"the message group {group[:80]!r} is blank, has control characters, or has"
+                f" {config.max_message_group_size} or more characters"
             )
-            raise Refusal(Code.ILLEGAL_MESSAGE_GROUP, text)
+            raise Rejection(Code.ILLEGAL_MESSAGE_GROUP, text)
         found[PropertyName.SHARDING_KEY] = group
     if system.HasField("delivery_timestamp"):
         due_ms = to_ms(system.delivery_timestamp)
@@ -149,7 +152,7 @@ def _system_properties(system: Any, config: ProxyConfig, now_ms: int) -> dict[st
                 f"the message is due in {(due_ms - now_ms) // 1000} s;"
                 f" maxDelayTimeMills={config.max_delay_time_mills}"
             )
-            raise Refusal(Code.ILLEGAL_DELIVERY_TIME, text)
+            raise Rejection(Code.ILLEGAL_DELIVERY_TIME, text)
         found[_DELIVERY_TIME] = str(due_ms)
     if system.HasField("orphaned_transaction_recovery_duration"):
         seconds = to_ms(system.orphaned_transaction_recovery_duration) // 1000
@@ -165,13 +168,13 @@ def _is_clean(text: str) -> bool:
     return bool(text.strip()) and not _CONTROL.search(text)
 
 
-def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> Any:
-    """Return a stored message as clients get it.
+def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.Message:
+    """Convert a stored message for a client.
 
     Args:
-        message: as a broker has sent it.
-        handle: with which the client acknowledges it.
-        attempt: which delivery this is, from 1 on; 0: as the message says.
+        message: decoded from a broker's response.
+        handle: its receipt handle.
+        attempt: the number of this delivery, from 1; 0: derive it from the message.
     """
     properties = message.properties
     result = pb.Message(body=message.body)
@@ -182,7 +185,7 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> Any
     system = result.system_properties
     system.keys.extend(message.keys)
     system.message_id = message.msg_id
-    # Clients disagree about the text of a CRC32, and one needs a digest.
+    # MD5, because clients format a CRC32 differently, and one client requires a digest.
     system.body_digest.type = _MD5
     system.body_digest.checksum = md5(message.body, usedforsecurity=False).hexdigest().upper()
     system.body_encoding = _PLAIN

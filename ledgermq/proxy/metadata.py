@@ -1,4 +1,4 @@
-"""What brokers say about topics and groups, shared by all gRPC clients."""
+"""Caches the settings of topics and consumer groups for all gRPC clients."""
 
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar, cast
@@ -22,7 +22,7 @@ from .upstream import Upstream
 T = TypeVar("T")
 
 ALL_TYPES: Final = (NORMAL, FIFO, DELAY, TRANSACTION)
-# Of message types, by the attribute of a topic.
+# The message types that a topic accepts, by its attribute message.type.
 _TYPES: Final = {
     "NORMAL": (NORMAL,),
     "FIFO": (FIFO,),
@@ -34,27 +34,27 @@ _NO_SUCH_GROUP: Final = frozenset(
     {ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
 )
 # A change by an operator is noticed after this time.
-_KNOWN_MS: Final = 5000
-_MAX_KNOWN: Final = 10_000
+_CACHE_MS: Final = 5000
+_MAX_CACHED: Final = 10_000
 
 
 class Metadata:
-    """Routes of topics, the types of messages that they take, and settings of consumer groups."""
+    """Routes of topics, the message types that they accept, and settings of consumer groups."""
 
     def __init__(
         self, config: ProxyConfig, tls: ClientTls | None, keys: Credentials | None
     ) -> None:
-        self._upstream = Upstream("gRPC endpoint", config, tls, keys)
+        self._upstream = Upstream("mqproxy", config, tls, keys)
         self._cluster = config.rocketmq_cluster_name
-        # By kind and name: until when it is known, and what.
-        self._known: dict[tuple[str, str], tuple[int, object]] = {}
+        # Expiry time and value, by kind and name.
+        self._cache: dict[tuple[str, str], tuple[int, object]] = {}
 
     async def close(self) -> None:
         """Close the connections."""
         await self._upstream.close()
 
     async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
-        """Return the route of a topic, also of one that a first message would create.
+        """Return the route of a topic, even if only its first message would create it.
 
         Raises:
             TopicNotFound, NameServerUnreachable: see each.
@@ -67,13 +67,13 @@ class Metadata:
         return route
 
     async def types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
-        """Return the types of messages that a topic takes; None if it does not exist yet.
+        """Return the message types that a topic accepts; None if it does not exist yet.
 
         Raises:
             TopicNotFound: it was deleted.
             ClientError: see `route`, and `LeaderCalls.ask`.
         """
-        return await self._remember(("topic", topic), lambda: self._types(topic, timeout_ms))
+        return await self._cached(("topic", topic), lambda: self._types(topic, timeout_ms))
 
     async def _types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
         route = await self.route(topic, timeout_ms)
@@ -84,7 +84,7 @@ class Metadata:
         try:
             reply = await self._upstream.calls.ask("topic", queue, code, header, timeout_ms)
         except BrokerRefused as e:
-            if e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:  # by brokers before 5.0
+            if e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:  # a broker older than 5.0
                 return ALL_TYPES
             if e.code == ResponseCode.TOPIC_NOT_EXIST:
                 self._upstream.instance.routes.forget(topic)
@@ -93,19 +93,19 @@ class Metadata:
         return _TYPES.get(kind, ALL_TYPES)
 
     async def group(self, name: str, topic: str, timeout_ms: int) -> SubscriptionGroupConfig:
-        """Return the settings of a consumer group; those of a new one if it does not exist.
+        """Return the settings of a consumer group; the defaults if it does not exist.
 
         Args:
-            name: of the group.
-            topic: one that it subscribes to; "": any broker of the cluster is asked.
-            timeout_ms: for the answer.
+            name: the consumer group.
+            topic: a topic of the group; "": ask any broker of the cluster.
+            timeout_ms: for the response.
 
         Raises:
             ClientError: see `LeaderCalls.ask`.
         """
         # Each broker has a topic with the name of its cluster.
         place = topic or self._cluster
-        return await self._remember(("group", name), lambda: self._group(name, place, timeout_ms))
+        return await self._cached(("group", name), lambda: self._group(name, place, timeout_ms))
 
     async def _group(self, name: str, topic: str, timeout_ms: int) -> SubscriptionGroupConfig:
         route = await self.route(topic, timeout_ms)
@@ -119,13 +119,13 @@ class Metadata:
             raise
         return SubscriptionGroupConfig.decode(reply.body)
 
-    async def _remember(self, key: tuple[str, str], ask: Callable[[], Awaitable[T]]) -> T:
-        until_ms, value = self._known.get(key, (0, None))
+    async def _cached(self, key: tuple[str, str], ask: Callable[[], Awaitable[T]]) -> T:
+        until_ms, value = self._cache.get(key, (0, None))
         if mono_ms() < until_ms:
             return cast(T, value)
-        if len(self._known) >= _MAX_KNOWN:
-            self._known.clear()
+        if len(self._cache) >= _MAX_CACHED:
+            self._cache.clear()
         found = await ask()
         if found is not None:
-            self._known[key] = mono_ms() + _KNOWN_MS, found
+            self._cache[key] = mono_ms() + _CACHE_MS, found
         return found

@@ -1,16 +1,17 @@
-"""The figures of a gRPC endpoint for Prometheus."""
+"""The Prometheus metrics of mqproxy."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from ledgermq.remoting.process.metrics import Figures
 
-from .status import Code
+from .schema import pb
+from .status import Code, Response
 
-# Whose messages are counted, and as what.
+# The calls whose messages are counted, with the direction in the metric's name.
 _DIRECTIONS: Final = {"SendMessage": "in", "ReceiveMessage": "out"}
-# Before the messages of a receive there is an answer with the status, and after them one more.
+# A receive has two responses without a message: the first and the last.
 _WITHOUT_MESSAGE: Final = 2
 
 
@@ -22,31 +23,32 @@ class CallCounts:
         self._messages: Counter[str] = Counter(dict.fromkeys(_DIRECTIONS, 0))
         self._seconds: dict[str, float] = {}
 
-    def record(self, call: str, answers: Sequence[Any], seconds: float) -> None:
+    def record(self, call: str, responses: Sequence[Response], seconds: float) -> None:
         """Count a call.
 
         Args:
             call: its name.
-            answers: the messages of gRPC that answer it; the first one has the status.
-            seconds: from the request to the answer.
+            responses: its response messages; the first one has the status.
+            seconds: from the request to the response.
         """
-        self._calls[call, answers[0].status.code] += 1
+        first = responses[0]
+        self._calls[call, first.status.code] += 1
         self._seconds[call] = self._seconds.get(call, 0.0) + seconds
-        if call == "SendMessage":
-            self._messages[call] += sum(e.status.code == Code.OK for e in answers[0].entries)
+        if isinstance(first, pb.SendMessageResponse):
+            self._messages[call] += sum(e.status.code == Code.OK for e in first.entries)
         elif call == "ReceiveMessage":
-            self._messages[call] += max(len(answers) - _WITHOUT_MESSAGE, 0)
+            self._messages[call] += max(len(responses) - _WITHOUT_MESSAGE, 0)
 
     def add_to(self, figures: Figures) -> None:
-        """Add the counts to the figures of an answer."""
+        """Add the counters to the metrics of a scrape."""
         figures.counter(
             "ledgermq_proxy_calls_total",
-            "Answered calls",
+            "Completed calls",
             [({"call": call, "code": str(code)}, n) for (call, code), n in self._calls.items()],
         )
         figures.counter(
             "ledgermq_proxy_call_seconds_total",
-            "Time that answered calls took, long polls included",
+            "Time that completed calls took, long polls included",
             [({"call": call}, seconds) for call, seconds in self._seconds.items()],
         )
         for call, direction in _DIRECTIONS.items():
@@ -58,14 +60,14 @@ class CallCounts:
 def figures_of(
     address: str, cluster: str, counts: CallCounts, languages: Iterable[str], connections: int
 ) -> Figures:
-    """Return the figures of the endpoint that listens on `address`.
+    """Return all metrics of an mqproxy.
 
     Args:
-        address: host:port.
-        cluster: to which its clients send.
+        address: its host:port.
+        cluster: the name of its brokers' cluster.
         counts: its calls.
-        languages: that of each connected client.
-        connections: the number of open ones.
+        languages: the language of each connected client.
+        connections: the number of open connections.
     """
     figures = Figures(cluster=cluster, node_type="proxy", node_id=address)
     figures.gauge("rocketmq_proxy_up", "1: it runs", 1)

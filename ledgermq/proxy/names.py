@@ -5,7 +5,7 @@ from typing import Final
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.outgoing import check_group, check_topic
 
-from .status import Code, Refusal
+from .status import Code, Rejection
 
 # Source: TopicValidator and MixAll of RocketMQ.
 _SYSTEM_TOPICS: Final = frozenset(
@@ -31,9 +31,9 @@ def check_topic_name(name: str) -> None:
     try:
         check_topic(name)
     except InvalidArgument as e:
-        raise Refusal(Code.ILLEGAL_TOPIC, str(e)) from e
+        raise Rejection(Code.ILLEGAL_TOPIC, str(e)) from e
     if name in _SYSTEM_TOPICS or name.startswith(_SYSTEM_TOPIC_PREFIXES):
-        raise Refusal(Code.ILLEGAL_TOPIC, f"{name} is a system topic; use another name")
+        raise Rejection(Code.ILLEGAL_TOPIC, f"{name} is a system topic; use another name")
 
 
 def check_group_name(name: str) -> None:
@@ -41,7 +41,7 @@ def check_group_name(name: str) -> None:
     try:
         check_group(name)
     except InvalidArgument as e:
-        raise Refusal(Code.ILLEGAL_CONSUMER_GROUP, str(e)) from e
+        raise Rejection(Code.ILLEGAL_CONSUMER_GROUP, str(e)) from e
     if name.startswith(_SYSTEM_GROUP_PREFIX):
         reason = f"{name} is a system consumer group; use another name"
-        raise Refusal(Code.ILLEGAL_CONSUMER_GROUP, reason)
+        raise Rejection(Code.ILLEGAL_CONSUMER_GROUP, reason)

@@ -16,7 +16,7 @@ from ledgermq.remoting.headers.send import SendBackRequest
 from ledgermq.remoting.logger import get_logger
 
 from .config import ProxyConfig
-from .status import Code, Refusal
+from .status import Code, Rejection
 
 log = get_logger(__name__)
 
@@ -49,14 +49,14 @@ class Receipt(NamedTuple):
         """Parse a client's receipt handle.
 
         Raises:
-            Refusal: the text is malformed.
+            Rejection: the text is malformed.
         """
         handle, _, offset = text.rpartition(" ")
         try:
             return cls(group, topic, PopHandle.parse(handle), int(offset))
         except ValueError:
             reason = f"{text[:100]!r} is not the receipt handle of a received message"
-            raise Refusal(Code.INVALID_RECEIPT_HANDLE, reason) from None
+            raise Rejection(Code.INVALID_RECEIPT_HANDLE, reason) from None
 
     def text(self) -> str:
         """Return the receipt handle for the client."""
@@ -70,7 +70,7 @@ class Receipt(NamedTuple):
                 f"the receipt handle expired {late_ms} ms ago, so the message may be delivered"
                 " again. Receive with a longer invisible duration, or change it in time"
             )
-            raise Refusal(Code.INVALID_RECEIPT_HANDLE, reason)
+            raise Rejection(Code.INVALID_RECEIPT_HANDLE, reason)
 
     @property
     def _queue(self) -> MessageQueue:

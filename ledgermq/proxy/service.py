@@ -16,8 +16,9 @@ from .calls.telemetry import telemetry
 from .context import Caller, Endpoint
 from .http2.call import Call, GrpcError, GrpcStatus
 from .names import check_group_name, check_topic_name
-from .schema import parse, pb
-from .status import Code, Refusal, refusal_of, set_error
+from .requests import parse
+from .schema import pb
+from .status import Code, Rejection, rejection_of, set_error
 
 log = get_logger(__name__)
 
@@ -72,7 +73,7 @@ class Service:
         if name == "Telemetry":
             try:
                 await telemetry(self._identify(call), call)
-            except Refusal as e:
+            except Rejection as e:
                 log.info("Telemetry of %s refused: %s", call.remote, e)
                 answer = pb.TelemetryCommand()
                 set_error(answer.status, e)
@@ -95,7 +96,7 @@ class Service:
         keys = self._accounts.identify(call.headers, call.remote)
         client_id = call.headers.get("x-mq-client-id", "")
         if not client_id:
-            raise Refusal(Code.CLIENT_ID_REQUIRED, "the header x-mq-client-id is missing")
+            raise Rejection(Code.CLIENT_ID_REQUIRED, "the header x-mq-client-id is missing")
         language = call.headers.get("x-mq-language", "")
         identity = Identity(client_id, language if language in _LANGUAGES else "OTHER")
         deadline_ms = call.deadline_ms or mono_ms() + _PATIENCE_MS
@@ -104,19 +105,19 @@ class Service:
     async def _answer(self, row: Row, call: Call, data: bytes) -> list[Any]:
         try:
             caller = self._identify(call)
-            request = parse(f"{row.name}Request", data)
+            request = parse(getattr(pb, f"{row.name}Request"), data)
             needs = list(row.needs(request))
             for need in needs:
                 (check_group_name if need.is_group else check_topic_name)(need.name)
             self._accounts.check(caller.keys, call.remote, needs)
             answer = await row.answer(caller, request)
         except UnicodeDecodeError as e:
-            refusal = Refusal(Code.BAD_REQUEST, f"the request cannot be read: {e}")
-        except (ClientError, Refusal) as e:
-            refusal = refusal_of(e)
+            refusal = Rejection(Code.BAD_REQUEST, f"the request cannot be read: {e}")
+        except (ClientError, Rejection) as e:
+            refusal = rejection_of(e)
         except Exception as e:
             log.exception("%s of %s failed", row.name, call.remote)
-            refusal = Refusal(Code.INTERNAL_SERVER_ERROR, f"an error in the endpoint: {e!r}")
+            refusal = Rejection(Code.INTERNAL_SERVER_ERROR, f"an error in the endpoint: {e!r}")
         else:
             answers = answer if isinstance(answer, list) else [answer]
             if not answers[0].HasField("status"):

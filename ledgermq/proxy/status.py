@@ -1,8 +1,7 @@
-"""Codes that answers to gRPC clients carry, and how errors become them. Pure."""
+"""The status codes of responses to gRPC clients, and the code for each error. Pure."""
 
-from collections.abc import Sized
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
 from ledgermq.client.errors import (
     BrokerRefused,
@@ -14,6 +13,23 @@ from ledgermq.client.errors import (
     TopicNotFound,
 )
 from ledgermq.remoting.codes import ResponseCode
+
+from .schema import pb
+
+# The response messages of all calls except Telemetry; each has a status.
+Response = (
+    pb.AckMessageResponse
+    | pb.ChangeInvisibleDurationResponse
+    | pb.EndTransactionResponse
+    | pb.ForwardMessageToDeadLetterQueueResponse
+    | pb.HeartbeatResponse
+    | pb.NotifyClientTerminationResponse
+    | pb.QueryAssignmentResponse
+    | pb.QueryRouteResponse
+    | pb.RecallMessageResponse
+    | pb.ReceiveMessageResponse
+    | pb.SendMessageResponse
+)
 
 
 class Code(IntEnum):
@@ -58,8 +74,8 @@ class Code(IntEnum):
 _KEPT_CHARS: Final = 400
 
 
-class Refusal(Exception):
-    """Ends a request with a code and a text that the client shows."""
+class Rejection(Exception):
+    """Fails a request with a status code and an error text for the client."""
 
     def __init__(self, code: Code, text: str) -> None:
         if len(text) > 2 * _KEPT_CHARS:
@@ -68,10 +84,7 @@ class Refusal(Exception):
         self.code = code
 
 
-# Maximum number of messages in one send or acknowledgement.
-MAX_ENTRIES: Final = 1024
-
-# By the code of a broker or name server.
+# Status codes by the response code of a broker or name server.
 _BY_RESPONSE: Final[dict[int, Code]] = {
     ResponseCode.SYSTEM_BUSY: Code.TOO_MANY_REQUESTS,
     ResponseCode.REQUEST_CODE_NOT_SUPPORTED: Code.NOT_SUPPORTED,
@@ -82,37 +95,30 @@ _BY_RESPONSE: Final[dict[int, Code]] = {
 }
 
 
-def refusal_of(error: ClientError | Refusal) -> Refusal:
-    """Return the refusal for an error of a request to name servers or brokers."""
-    if isinstance(error, Refusal):
+def rejection_of(error: ClientError | Rejection) -> Rejection:
+    """Return the rejection for an error of a request to name servers or brokers."""
+    if isinstance(error, Rejection):
         return error
     code = Code.INTERNAL_SERVER_ERROR
     if isinstance(error, BrokerRefused):
         code = _BY_RESPONSE.get(error.code, code)
-        return Refusal(code, error.remark or str(error))
+        return Rejection(code, error.remark or str(error))
     if isinstance(error, TopicNotFound):
         code = Code.TOPIC_NOT_FOUND
     elif isinstance(error, NoLeader | SendTimeout | RequestFailed | NameServerUnreachable):
         code = Code.PROXY_TIMEOUT
-    return Refusal(code, str(error))
+    return Rejection(code, str(error))
 
 
-def check_entries(entries: Sized) -> None:
-    """Reject a request that has no message, or more than `MAX_ENTRIES`."""
-    if not 0 < len(entries) <= MAX_ENTRIES:
-        reason = f"the request has {len(entries)} messages; send 1 to {MAX_ENTRIES} per request"
-        raise Refusal(Code.BAD_REQUEST, reason)
-
-
-def set_error(status: Any, error: ClientError | Refusal) -> None:
+def set_error(status: pb.Status, error: ClientError | Rejection) -> None:
     """Set a `Status` to the code and text of an error."""
-    refusal = refusal_of(error)
-    status.code, status.message = refusal.code, str(refusal)
+    rejection = rejection_of(error)
+    status.code, status.message = rejection.code, str(rejection)
 
 
-def summarize(answer: Any) -> None:
+def summarize(response: pb.SendMessageResponse | pb.AckMessageResponse) -> None:
     """Set the status of a response to that of its entries, or to MULTIPLE_RESULTS."""
-    if len({entry.status.code for entry in answer.entries}) == 1:
-        answer.status.CopyFrom(answer.entries[0].status)
+    if len({entry.status.code for entry in response.entries}) == 1:
+        response.status.CopyFrom(response.entries[0].status)
     else:
-        answer.status.code = Code.MULTIPLE_RESULTS
+        response.status.code = Code.MULTIPLE_RESULTS

@@ -1,1 +1,1 @@
-"""The calls of gRPC clients: each function takes a request and returns its answer."""
+"""The handlers of gRPC calls; `table.py` lists them."""

@@ -28,8 +28,8 @@ def check_transaction(client: Client, _connection: Connection, command: Remoting
     """39: pass a transaction check to the producer."""
     header = CheckTransactionStateRequest.of(command)
     message = decode_record(command.body)
-    question = pb.TelemetryCommand()
-    orphan = question.recover_orphaned_transaction_command
+    check = pb.TelemetryCommand()
+    orphan = check.recover_orphaned_transaction_command
     orphan.transaction_id = TransactionId(
         header.broker_name or "",
         header.tran_state_table_offset,
@@ -38,15 +38,15 @@ def check_transaction(client: Client, _connection: Connection, command: Remoting
     ).text()
     orphan.message.CopyFrom(delivered(message))
     if client.streams:
-        client.streams[-1](question)
+        client.streams[-1](check)
     else:
-        log.info("%s has no stream for a question about a transaction", client.id)
+        log.info("%s has no Telemetry stream for a transaction check", client.id)
 
 
 async def running_info(
     client: Client, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """307: report a consumer's status. It owns no queues, because brokers share out messages."""
+    """307: report a consumer's status. It owns no queues, because it pops messages."""
     header = ConsumerRunningInfoRequest.of(command)
     info = ConsumerRunningInfo(
         properties={
@@ -70,7 +70,8 @@ async def _stack_trace(client: Client) -> str:
     nonce = secrets.token_hex(8)
     client.stack_traces[nonce] = asyncio.get_running_loop().create_future()
     try:
-        client.streams[-1](pb.TelemetryCommand(print_thread_stack_trace_command={"nonce": nonce}))
+        ask = pb.TelemetryCommand(print_thread_stack_trace_command=pb.Nonce(nonce=nonce))
+        client.streams[-1](ask)
         async with asyncio.timeout(_STACK_TRACE_S):
             return await client.stack_traces[nonce]
     except TimeoutError:

@@ -1,9 +1,9 @@
-"""Messages that consumers receive, and what they say about them."""
+"""Consumer calls: receive, acknowledge, change the invisible time, dead-letter."""
 
 import asyncio
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
 from ledgermq.client.errors import BrokerRefused, ClientError, InvalidArgument
@@ -15,8 +15,9 @@ from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import delivered
 from ledgermq.proxy.receipts import Receipt, release
+from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb, set_ms, to_ms
-from ledgermq.proxy.status import Code, Refusal, check_entries, set_error, summarize
+from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -28,11 +29,18 @@ from ledgermq.remoting.message import MessageExt
 
 log = get_logger(__name__)
 
+# The requests about messages that a consumer has received.
+SettleRequest = (
+    pb.AckMessageRequest
+    | pb.ChangeInvisibleDurationRequest
+    | pb.ForwardMessageToDeadLetterQueueRequest
+)
+
 _SQL_FILTER = 2
 _ANY_QUEUE = -1
 _FROM_END = 1
-# What is left of the client's time when a broker has held a request for messages to its end.
-_ANSWER_MS = 500
+# A long poll ends this long before the client's deadline, to leave time for the response.
+_RESPONSE_MS = 500
 # Clients poll again at once, so an empty response of a broker that holds no more polls is delayed.
 _FULL_PAUSE_MS = 500
 _NOTHING = frozenset(
@@ -41,20 +49,20 @@ _NOTHING = frozenset(
 
 
 class Received(NamedTuple):
-    """A message of a broker's answer, for one consumer."""
+    """A popped message with its receipt and the number of this delivery."""
 
     message: MessageExt
     receipt: Receipt
     attempt: int
 
 
-def needs_to_receive(request: Any) -> Iterable[Need]:
+def needs_to_receive(request: pb.ReceiveMessageRequest) -> Iterable[Need]:
     """The permissions for `receive_message`."""
     topic = Need.topic(request.message_queue.topic.name, Perm.SUB)
     return topic, Need.group(request.group.name)
 
 
-def needs_to_read(request: Any) -> Iterable[Need]:
+def needs_to_read(request: SettleRequest) -> Iterable[Need]:
     """The permissions for requests about messages that were received."""
     return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
 
@@ -62,8 +70,10 @@ def needs_to_read(request: Any) -> Iterable[Need]:
 # --- receiving ------------------------------------------------------------------------------------
 
 
-async def receive_message(caller: Caller, request: Any) -> list[Any]:
-    """Return messages, or after a while that there are none; each is invisible to others then."""
+async def receive_message(
+    caller: Caller, request: pb.ReceiveMessageRequest
+) -> list[pb.ReceiveMessageResponse]:
+    """Pop messages with a long poll; they stay invisible to the rest of the consumer group."""
     topic, group = request.message_queue.topic.name, request.group.name
     subscription = subscription_of(topic, request.filter_expression)
     settings = await caller.endpoint.metadata.group(group, topic, caller.left_ms)
@@ -72,7 +82,7 @@ async def receive_message(caller: Caller, request: Any) -> list[Any]:
     client.is_ordered = settings.consume_message_orderly
     header = _pop(caller, request, subscription, is_ordered=settings.consume_message_orderly)
     found = await _receive(client, header, request.message_queue.broker.name, caller.left_ms)
-    answers = [pb.ReceiveMessageResponse()]
+    responses = [pb.ReceiveMessageResponse()]
     blocked_queues: set[int] = set()
     for received in found:
         if received.message.queue_id in blocked_queues:
@@ -93,39 +103,43 @@ async def receive_message(caller: Caller, request: Any) -> list[Any]:
             handle = received.receipt.text()
             message = delivered(received.message, handle=handle, attempt=received.attempt)
             set_ms(message.system_properties.invisible_duration, header.invisible_time)
-            answers.append(pb.ReceiveMessageResponse(message=message))
+            responses.append(pb.ReceiveMessageResponse(message=message))
             if request.auto_renew and caller.endpoint.config.enable_proxy_auto_renew:
                 receipt = received.receipt
                 client.renewals.add(
                     handle, receipt, receipt.handle.broker_name, receipt.handle.invisible_time
                 )
-    if len(answers) > 1:
-        answers[0].status.code = Code.OK
+    if len(responses) > 1:
+        responses[0].status.code = Code.OK
     else:
-        answers[0].status.code = Code.MESSAGE_NOT_FOUND
-        answers[0].status.message = "no new message"
+        responses[0].status.code = Code.MESSAGE_NOT_FOUND
+        responses[0].status.message = "no new message"
     end = pb.ReceiveMessageResponse()
     set_ms(end.delivery_timestamp, wall_ms())
-    return [*answers, end]
+    return [*responses, end]
 
 
-def subscription_of(topic: str, expression: Any) -> Subscription:
+def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription:
     """Return a subscription from a client's filter expression.
 
     Raises:
-        Refusal: it has no tag.
+        Rejection: the expression names no tag.
     """
     kind = SQL if expression.type == _SQL_FILTER else TAG
     try:
         return Subscription(topic, expression.expression, wall_ms(), kind)
     except InvalidArgument as e:
-        raise Refusal(Code.ILLEGAL_FILTER_EXPRESSION, str(e)) from e
+        raise Rejection(Code.ILLEGAL_FILTER_EXPRESSION, str(e)) from e
 
 
 def _pop(
-    caller: Caller, request: Any, subscription: Subscription, *, is_ordered: bool
+    caller: Caller,
+    request: pb.ReceiveMessageRequest,
+    subscription: Subscription,
+    *,
+    is_ordered: bool,
 ) -> PopMessageRequest:
-    """Return the request to the broker; the group's settings say whether it reads in order."""
+    """Return the header of the pop request; `is_ordered`: the consumer group is a FIFO group."""
     config = caller.endpoint.config
     invisible_ms = config.default_invisible_time_mills
     if not request.auto_renew:
@@ -133,7 +147,7 @@ def _pop(
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     if request.HasField("long_polling_timeout"):
         wait_ms = min(wait_ms, to_ms(request.long_polling_timeout))
-    # A push consumer in order polls all its queues at once. A simple consumer names them in turn,
+    # A FIFO push consumer polls all its queues at once. A simple consumer names them in turn,
     # and would wait at an empty queue while another one has messages.
     is_one_queue = is_ordered and request.auto_renew
     return PopMessageRequest(
@@ -144,7 +158,7 @@ def _pop(
             max(request.batch_size, 1), config.grpc_client_consumer_long_polling_batch_size
         ),
         invisible_time=invisible_ms,
-        poll_time=max(min(wait_ms, caller.left_ms - _ANSWER_MS), 0),
+        poll_time=max(min(wait_ms, caller.left_ms - _RESPONSE_MS), 0),
         born_time=wall_ms(),
         init_mode=_FROM_END,
         exp_type=subscription.kind,
@@ -154,18 +168,22 @@ def _pop(
     )
 
 
-def _invisible_ms(request: Any, min_ms: int, config: ProxyConfig) -> int:
+def _invisible_ms(
+    request: pb.ReceiveMessageRequest | pb.ChangeInvisibleDurationRequest,
+    min_ms: int,
+    config: ProxyConfig,
+) -> int:
     invisible_ms, max_ms = to_ms(request.invisible_duration), config.max_invisible_time_mills
     if not min_ms <= invisible_ms <= max_ms:
         reason = f"an invisible duration of {invisible_ms} ms; give {min_ms} to {max_ms} ms"
-        raise Refusal(Code.ILLEGAL_INVISIBLE_TIME, reason)
+        raise Rejection(Code.ILLEGAL_INVISIBLE_TIME, reason)
     return invisible_ms
 
 
 async def _receive(
     client: Client, header: PopMessageRequest, broker_name: str, timeout_ms: int
 ) -> list[Received]:
-    """Ask the leader of a group; if the caller goes meanwhile, what it finds is given back."""
+    """Pop at a broker group's leader; if the call is cancelled, release the popped messages."""
     queue = MessageQueue(header.topic, broker_name, header.queue_id)
     try:
         reply = await client.calls.ask(
@@ -192,8 +210,10 @@ async def _release_late(
         return
     try:
         found = _decode(reply, header, broker_name)
-    except Refusal as e:
-        log.debug("nobody waits for the messages of %s any more: %s", header.consumer_group, e)
+    except Rejection as e:
+        log.debug(
+            "messages of a cancelled receive of %s were not released: %s", header.consumer_group, e
+        )
     else:
         receipts = [received.receipt for received in found]
         await release(client.calls, receipts, failed=False)  # the client never got them
@@ -203,10 +223,10 @@ def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str)
     topic, group = header.topic, header.consumer_group
     try:
         found = decode_popped(reply, broker_name, topic)
-        before = _times(PopMessageResponse.from_ext(reply.ext).order_count_info or "")
+        before = _delivery_counts(PopMessageResponse.from_ext(reply.ext).order_count_info or "")
     except (PeerError, ValueError, KeyError) as e:
-        reason = f"the leader of {broker_name} sent an unreadable answer: {e}"
-        raise Refusal(Code.INTERNAL_SERVER_ERROR, reason) from e
+        reason = f"the leader of {broker_name} sent an unreadable response: {e}"
+        raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e
     return [
         Received(
             message,
@@ -217,8 +237,8 @@ def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str)
     ]
 
 
-def _times(text: str) -> dict[tuple[str, str], int]:
-    """Return how often messages in order were delivered before; see `PopMessageResponse`."""
+def _delivery_counts(text: str) -> dict[tuple[str, str], int]:
+    """Return how often FIFO messages were delivered before; see `PopMessageResponse`."""
     rows = (row.split(" ") for row in text.split(";") if row)
     return {(retry, name): int(times) for retry, name, times in rows}
 
@@ -232,17 +252,17 @@ def _delivered_before(
     return before.get((handle.retry, f"qo{message.queue_id}%{message.queue_offset}"), of_queue)
 
 
-# --- after that -----------------------------------------------------------------------------------
+# --- settling -------------------------------------------------------------------------------------
 
 
-async def ack_message(caller: Caller, request: Any) -> Any:
-    """Messages are processed and do not come again."""
+async def ack_message(caller: Caller, request: pb.AckMessageRequest) -> pb.AckMessageResponse:
+    """Acknowledge messages; the response has a status for each."""
     check_entries(request.entries)
     client = await caller.consumer(request.group.name)
-    answer = pb.AckMessageResponse()
+    response = pb.AckMessageResponse()
 
-    async def acknowledge(entry: Any) -> None:
-        result = answer.entries.add(
+    async def acknowledge(entry: pb.AckMessageEntry) -> None:
+        result = response.entries.add(
             message_id=entry.message_id, receipt_handle=entry.receipt_handle
         )
         try:
@@ -253,16 +273,18 @@ async def ack_message(caller: Caller, request: Any) -> Any:
                 await receipt.acknowledge(client.calls, caller.left_ms)
             receipt.check_in_time(now_ms)
             result.status.code = Code.OK
-        except (Refusal, ClientError) as e:
+        except (Rejection, ClientError) as e:
             set_error(result.status, e)
 
     await asyncio.gather(*map(acknowledge, request.entries))
-    summarize(answer)
-    return answer
+    summarize(response)
+    return response
 
 
-async def change_invisible_duration(caller: Caller, request: Any) -> Any:
-    """A message comes again after another time; returns its new receipt handle."""
+async def change_invisible_duration(
+    caller: Caller, request: pb.ChangeInvisibleDurationRequest
+) -> pb.ChangeInvisibleDurationResponse:
+    """Set a message's invisible time, and return its new receipt handle."""
     client = await caller.consumer(request.group.name)
     invisible_ms = _invisible_ms(request, 0, caller.endpoint.config)
     async with _settling(client, request, request.receipt_handle) as receipt:
@@ -272,15 +294,19 @@ async def change_invisible_duration(caller: Caller, request: Any) -> Any:
     return pb.ChangeInvisibleDurationResponse(receipt_handle=changed.text())
 
 
-async def forward_to_dead_letters(caller: Caller, request: Any) -> Any:
-    """A message that a consumer in order cannot process goes to the dead letters."""
+async def forward_to_dead_letters(
+    caller: Caller, request: pb.ForwardMessageToDeadLetterQueueRequest
+) -> pb.ForwardMessageToDeadLetterQueueResponse:
+    """Dead-letter a message that a FIFO consumer has failed to process."""
     client = await caller.consumer(request.group.name)
     async with _settling(client, request, request.receipt_handle) as receipt:
         await receipt.dead_letter(client.calls, request.message_id, caller.left_ms)
     return pb.ForwardMessageToDeadLetterQueueResponse()
 
 
-def _settling(client: Client, request: Any, handle: str) -> AbstractAsyncContextManager[Receipt]:
+def _settling(
+    client: Client, request: SettleRequest, handle: str
+) -> AbstractAsyncContextManager[Receipt]:
     """Stop renewing a message, and yield its latest receipt: the client knows only the first."""
     receipt = Receipt.parse(request.group.name, request.topic.name, handle)
     return client.renewals.settling(receipt.text(), receipt)

@@ -1,8 +1,8 @@
-"""Messages that clients send, take back, and decide about."""
+"""Producer calls: send, end a transaction, recall a delayed message."""
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from ledgermq.client.errors import ClientError
 from ledgermq.client.outgoing import Outgoing
@@ -14,8 +14,9 @@ from ledgermq.proxy.clients import Client
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, outgoing, sent_type
+from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb
-from ledgermq.proxy.status import Code, Refusal, check_entries, set_error, summarize
+from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
@@ -36,13 +37,13 @@ _STATUSES = {
 
 
 class TransactionId(NamedTuple):
-    """All that a broker needs to end a transaction, so that any endpoint can ask it to.
+    """Everything that a broker needs to end a transaction, so that any mqproxy can end it.
 
     Attributes:
-        broker_name: of the group that has the message.
-        queue_offset: of the half message.
-        physical_offset: its place in the log.
-        message_id: the client's.
+        broker_name: the broker group that stores the half message.
+        queue_offset: its offset in the queue of half messages.
+        physical_offset: its offset in the log.
+        message_id: the id that the client gave it.
     """
 
     broker_name: str
@@ -52,39 +53,39 @@ class TransactionId(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read the text that a client has received.
+        """Parse a client's transaction id.
 
         Raises:
-            Refusal: it is another text.
+            Rejection: the text is malformed.
         """
         try:
             name, queue_offset, physical_offset, message_id = text.split(" ")
             return cls(name, int(queue_offset), int(physical_offset), message_id)
         except ValueError:
             reason = f"{text[:100]!r} is not the id of a transaction that was sent here"
-            raise Refusal(Code.INVALID_TRANSACTION_ID, reason) from None
+            raise Rejection(Code.INVALID_TRANSACTION_ID, reason) from None
 
     def text(self) -> str:
-        """Return the text for the client."""
+        """Return the transaction id for the client."""
         return " ".join(map(str, self))
 
 
-def needs_to_send(request: Any) -> Iterable[Need]:
+def needs_to_send(request: pb.SendMessageRequest) -> Iterable[Need]:
     """The permissions for `send_message`, which rejects messages of different topics."""
     return [Need.topic(message.topic.name, Perm.PUB) for message in request.messages[:1]]
 
 
-def needs_to_write(request: Any) -> Iterable[Need]:
+def needs_to_write(request: pb.EndTransactionRequest | pb.RecallMessageRequest) -> Iterable[Need]:
     """The permissions for requests about one topic."""
     return (Need.topic(request.topic.name, Perm.PUB),)
 
 
-async def send_message(caller: Caller, request: Any) -> Any:
-    """Store messages, each for itself."""
+async def send_message(caller: Caller, request: pb.SendMessageRequest) -> pb.SendMessageResponse:
+    """Send the messages one after the other; the response has a status for each."""
     check_entries(request.messages)
     topic = request.messages[0].topic.name
     if any(message.topic.name != topic for message in request.messages):
-        raise Refusal(Code.BAD_REQUEST, "the messages of a request must have one topic")
+        raise Rejection(Code.BAD_REQUEST, "the messages of a request must have one topic")
     config = caller.endpoint.config
     outs = _outgoing(request.messages, config)
     if config.enable_topic_message_type_check:
@@ -92,22 +93,22 @@ async def send_message(caller: Caller, request: Any) -> Any:
             caller, topic, {sent_type(m.system_properties) for m in request.messages}
         )
     client = await caller.producer()
-    answer = pb.SendMessageResponse()
+    response = pb.SendMessageResponse()
     try:
         for out in outs:
             stored = await _send(client, out, caller.left_ms)
-            _add_result(answer.entries.add(), out, stored)
+            _add_result(response.entries.add(), out, stored)
     except ClientError as e:
-        if not answer.entries:
+        if not response.entries:
             raise
         # The earlier messages are stored. The later ones are not sent, which keeps their order.
-        for out in outs[len(answer.entries) :]:
-            set_error(answer.entries.add(message_id=out.msg_id).status, e)
-    summarize(answer)
-    return answer
+        for out in outs[len(response.entries) :]:
+            set_error(response.entries.add(message_id=out.msg_id).status, e)
+    summarize(response)
+    return response
 
 
-def _outgoing(messages: Iterable[Any], config: ProxyConfig) -> list[Outgoing]:
+def _outgoing(messages: Iterable[pb.Message], config: ProxyConfig) -> list[Outgoing]:
     """Convert the messages of a request; decompressed, they must still fit into one request."""
     outs: list[Outgoing] = []
     size, limit = 0, config.limits.message_bytes
@@ -119,7 +120,7 @@ def _outgoing(messages: Iterable[Any], config: ProxyConfig) -> list[Outgoing]:
                 f"the decompressed bodies of the request exceed {limit} bytes (maxMessageSize);"
                 " send fewer messages per request"
             )
-            raise Refusal(Code.MESSAGE_BODY_TOO_LARGE, reason)
+            raise Rejection(Code.MESSAGE_BODY_TOO_LARGE, reason)
     return outs
 
 
@@ -130,10 +131,10 @@ async def _check_types(caller: Caller, topic: str, sent: set[int]) -> None:
             f"topic {topic} does not exist, and only a normal message creates a topic. Create it:"
             f" mqadmin updateTopic -t {topic} -a +message.type=TYPE"
         )
-        raise Refusal(Code.TOPIC_NOT_FOUND, reason)
+        raise Rejection(Code.TOPIC_NOT_FOUND, reason)
     if accepted is not None and not sent.issubset(accepted):
-        reason = f"topic {topic} takes other messages (attribute message.type)"
-        raise Refusal(Code.MESSAGE_TYPE_MISMATCH, reason)
+        reason = f"topic {topic} does not accept this type of message (attribute message.type)"
+        raise Rejection(Code.MESSAGE_TYPE_MISMATCH, reason)
 
 
 async def _send(client: Client, out: Outgoing, timeout_ms: int) -> Stored:
@@ -150,7 +151,7 @@ def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
     return queues[jump_hash(java_hash(message_group), len(queues))] if queues else None
 
 
-def _add_result(entry: Any, out: Outgoing, stored: Stored) -> None:
+def _add_result(entry: pb.SendResultEntry, out: Outgoing, stored: Stored) -> None:
     header = stored.header
     entry.status.code = _STATUSES[stored.status]
     entry.status.message = stored.status.name
@@ -165,14 +166,16 @@ def _add_result(entry: Any, out: Outgoing, stored: Stored) -> None:
         ).text()
 
 
-async def end_transaction(caller: Caller, request: Any) -> Any:
-    """Deliver the message of a transaction, drop it, or leave the transaction open."""
+async def end_transaction(
+    caller: Caller, request: pb.EndTransactionRequest
+) -> pb.EndTransactionResponse:
+    """Commit a transaction, roll it back, or leave it open."""
     transaction, topic = TransactionId.parse(request.transaction_id), request.topic.name
     if request.resolution == _UNKNOWN:
         return pb.EndTransactionResponse()  # the broker checks the transaction again later
     if request.resolution not in _OUTCOMES:
         reason = f"resolution {request.resolution} is neither COMMIT (1) nor ROLLBACK (2)"
-        raise Refusal(Code.BAD_REQUEST, f"{reason}; the transaction stays open")
+        raise Rejection(Code.BAD_REQUEST, f"{reason}; the transaction stays open")
     header = EndTransactionRequest(
         producer_group=topic,
         tran_state_table_offset=transaction.queue_offset,
@@ -191,8 +194,10 @@ async def end_transaction(caller: Caller, request: Any) -> Any:
     return pb.EndTransactionResponse()
 
 
-async def recall_message(caller: Caller, request: Any) -> Any:
-    """Take a delayed message back."""
+async def recall_message(
+    caller: Caller, request: pb.RecallMessageRequest
+) -> pb.RecallMessageResponse:
+    """Cancel a delayed message that is not due yet."""
     topic = request.topic.name
     header = RecallMessageRequest(
         topic=topic, recall_handle=request.recall_handle, producer_group=topic
@@ -201,7 +206,7 @@ async def recall_message(caller: Caller, request: Any) -> Any:
     try:
         broker_name = RecallHandle.parse(request.recall_handle).broker_name
     except ValueError as e:
-        raise Refusal(Code.BAD_REQUEST, f"the recall handle is invalid: {e}") from e
+        raise Rejection(Code.BAD_REQUEST, f"the recall handle is invalid: {e}") from e
     queue = MessageQueue(topic, broker_name, 0)
     reply = await client.calls.ask(
         "recall", queue, RequestCode.RECALL_MESSAGE, header, caller.left_ms

@@ -14,7 +14,7 @@ from .receives import (
     needs_to_receive,
     receive_message,
 )
-from .routes import no_needs, query_assignment, query_route
+from .routes import query_assignment, query_route
 from .sends import (
     end_transaction,
     needs_to_send,
@@ -36,7 +36,7 @@ class Row(NamedTuple):
 
     name: str
     answer: Callable[[Caller, Any], Awaitable[Any]]
-    needs: Callable[[Any], Iterable[Need]] = no_needs
+    needs: Callable[[Any], Iterable[Need]] = lambda _request: ()
 
 
 CALLS: Final = {

@@ -1,16 +1,16 @@
-"""What clients and mqproxy exchange besides messages: settings, heartbeats, thread stacks."""
+"""Telemetry, heartbeat and termination calls."""
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.client_settings import NODE, consumer_settings, producer_settings
-from ledgermq.proxy.clients import Client
+from ledgermq.proxy.clients import Client, SendCommand
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.names import check_group_name, check_topic_name
-from ledgermq.proxy.schema import parse, pb
+from ledgermq.proxy.requests import parse
+from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.logger import get_logger
@@ -27,11 +27,11 @@ _RETRY_S: Final = 2.0
 
 
 async def telemetry(caller: Caller, call: Call) -> None:
-    """Serve a stream for the client's whole life: its settings come, brokers' requests go."""
+    """Serve a client's long-lived stream: receive its settings, and relay requests of brokers."""
     client: Client | None = None
     resending: asyncio.Task[None] | None = None
 
-    def send(message: Any) -> None:
+    def send(message: pb.TelemetryCommand) -> None:
         call.send(message.SerializeToString())
 
     def leave() -> None:
@@ -43,7 +43,7 @@ async def telemetry(caller: Caller, call: Call) -> None:
 
     try:
         while (data := await call.receive()) is not None:
-            command = parse("TelemetryCommand", data)
+            command = parse(pb.TelemetryCommand, data)
             if command.HasField("settings"):
                 registered = _register(caller, command.settings)
                 leave()
@@ -61,8 +61,8 @@ async def telemetry(caller: Caller, call: Call) -> None:
         leave()
 
 
-def _register(caller: Caller, settings: Any) -> Client:
-    clients, asked = caller.endpoint.clients, settings.subscription
+def _register(caller: Caller, settings: pb.Settings) -> Client:
+    clients, requested = caller.endpoint.clients, settings.subscription
     if not settings.HasField("subscription"):
         topics = {topic.name for topic in settings.publishing.topics}
         for topic in topics:
@@ -70,12 +70,12 @@ def _register(caller: Caller, settings: Any) -> Client:
         client = clients.get(caller.identity, "", caller.keys)
         client.publish(topics)
         return client
-    check_group_name(asked.group.name)
+    check_group_name(requested.group.name)
     subscriptions = {}
-    for entry in asked.subscriptions:
+    for entry in requested.subscriptions:
         check_topic_name(entry.topic.name)
         subscriptions[entry.topic.name] = subscription_of(entry.topic.name, entry.expression)
-    client = clients.get(caller.identity, asked.group.name, caller.keys)
+    client = clients.get(caller.identity, requested.group.name, caller.keys)
     if subscriptions:  # the Rust client names none
         for topic in client.subscriptions.keys() - subscriptions.keys():
             del client.subscriptions[topic]
@@ -83,37 +83,37 @@ def _register(caller: Caller, settings: Any) -> Client:
     return client
 
 
-async def _send_settings(caller: Caller, asked: Any, send: Callable[[Any], None]) -> bool:
+async def _send_settings(caller: Caller, requested: pb.Settings, send: SendCommand) -> bool:
     """Send a client its settings; return False if they are defaults because no broker responded."""
     config, is_final = caller.endpoint.config, True
-    if asked.HasField("subscription"):
-        found = await _group(caller, asked.subscription)
+    if requested.HasField("subscription"):
+        found = await _group(caller, requested.subscription)
         group, is_final = found or SubscriptionGroupConfig(), found is not None
-        settings = consumer_settings(asked, config, group, caller.identity.language)
+        settings = consumer_settings(requested, config, group, caller.identity.language)
     else:
-        settings = producer_settings(asked, config)
-    send(pb.TelemetryCommand(status={"code": Code.OK}, settings=settings))
+        settings = producer_settings(requested, config)
+    send(pb.TelemetryCommand(status=pb.Status(code=Code.OK), settings=settings))
     return is_final
 
 
 async def _resend(
-    caller: Caller, asked: Any, send: Callable[[Any], None], *, is_final: bool
+    caller: Caller, requested: pb.Settings, send: SendCommand, *, is_final: bool
 ) -> None:
     """Send the settings again to a client that may have lost them, or that only got defaults."""
     if caller.identity.language == NODE:
         for pause_s in _NODE_PAUSES_S:
             await asyncio.sleep(pause_s)
-            is_final = await _send_settings(caller, asked, send)
+            is_final = await _send_settings(caller, requested, send)
     if not is_final:
-        client_id, name = caller.identity.client_id, asked.subscription.group.name
+        client_id, name = caller.identity.client_id, requested.subscription.group.name
         log.warning("%s uses default settings until a broker reports those of %s", client_id, name)
     while not is_final:
         await asyncio.sleep(_RETRY_S)
-        if await _group(caller, asked.subscription):
-            is_final = await _send_settings(caller, asked, send)
+        if await _group(caller, requested.subscription):
+            is_final = await _send_settings(caller, requested, send)
 
 
-async def _group(caller: Caller, subscription: Any) -> SubscriptionGroupConfig | None:
+async def _group(caller: Caller, subscription: pb.Subscription) -> SubscriptionGroupConfig | None:
     topic = next((entry.topic.name for entry in subscription.subscriptions), "")
     try:
         return await caller.endpoint.metadata.group(subscription.group.name, topic, _TIMEOUT_MS)
@@ -122,7 +122,7 @@ async def _group(caller: Caller, subscription: Any) -> SubscriptionGroupConfig |
         return None
 
 
-def _pass_stack_trace(client: Client, command: Any) -> None:
+def _pass_stack_trace(client: Client, command: pb.TelemetryCommand) -> None:
     trace = client.stack_traces.get(command.thread_stack_trace.nonce)
     if trace is not None and not trace.done():
         missing = (
@@ -131,15 +131,17 @@ def _pass_stack_trace(client: Client, command: Any) -> None:
         trace.set_result(command.thread_stack_trace.thread_stack_trace or missing)
 
 
-async def heartbeat(caller: Caller, _request: Any) -> Any:
-    """The client lives; brokers get heartbeats of their own."""
+async def heartbeat(caller: Caller, _request: pb.HeartbeatRequest) -> pb.HeartbeatResponse:
+    """Record that the client is alive; mqproxy sends its own heartbeats to the brokers."""
     for client in caller.endpoint.clients.find(caller.identity.client_id):
         client.touch()
     return pb.HeartbeatResponse()
 
 
-async def notify_client_termination(caller: Caller, _request: Any) -> Any:
-    """The client ends: its group learns it at once."""
+async def notify_client_termination(
+    caller: Caller, _request: pb.NotifyClientTerminationRequest
+) -> pb.NotifyClientTerminationResponse:
+    """Unregister a client that is shutting down, and release its messages."""
     for client in caller.endpoint.clients.find(caller.identity.client_id):
         caller.endpoint.clients.drop(client)
     return pb.NotifyClientTerminationResponse()

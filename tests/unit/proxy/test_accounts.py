@@ -5,7 +5,7 @@ import hmac
 import pytest
 
 from ledgermq.proxy.accounts import Accounts
-from ledgermq.proxy.status import Refusal
+from ledgermq.proxy.status import Rejection
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Need, Perm
 from tests.support.access import ADMIN, APP, RULES, write_rules
@@ -48,7 +48,7 @@ def test_calls_go_on_with_the_keys_of_their_account(accounts, sent, enabled):
     ],
 )
 def test_strangers_are_refused_or_go_on_unsigned(accounts, sent, reason):
-    with pytest.raises(Refusal, match=reason) as refused:
+    with pytest.raises(Rejection, match=reason) as refused:
         accounts(enabled=True).identify(sent, HERE)
     assert refused.value.code == 40100
     assert accounts(enabled=True).identify(sent, WHITE) == ADMIN
@@ -58,5 +58,5 @@ def test_strangers_are_refused_or_go_on_unsigned(accounts, sent, reason):
 def test_permissions_are_those_of_the_account(accounts):
     checked = accounts(enabled=True)
     checked.check(APP, HERE, [Need.topic("Orders", Perm.PUB), Need.group("orders")])
-    with pytest.raises(Refusal, match="orders-app has no permission for topic Bills"):
+    with pytest.raises(Rejection, match="orders-app has no permission for topic Bills"):
         checked.check(APP, HERE, [Need.topic("Bills", Perm.PUB)])

@@ -10,7 +10,7 @@ from ledgermq.proxy.calls.sends import TransactionId, queue_of
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.messages import delivered, outgoing
 from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.status import Refusal
+from ledgermq.proxy.status import Rejection
 from ledgermq.remoting.message import MessageExt, decode_properties
 
 from .endpoint import message
@@ -49,7 +49,7 @@ CONFIG = ProxyConfig(max_message_size=1000, max_user_property_size=100, user_pro
     ],
 )
 def test_refuses(code, fields):
-    with pytest.raises(Refusal) as refused:
+    with pytest.raises(Rejection) as refused:
         outgoing(message(**{"topic": "T", "message_id": "id", **fields}), CONFIG, NOW_MS)
     assert refused.value.code == code
 
@@ -96,7 +96,7 @@ def test_an_empty_tag_key_or_message_group_means_none():
 
 
 def test_an_error_does_not_repeat_a_huge_name():
-    with pytest.raises(Refusal, match="is blank") as refused:
+    with pytest.raises(Rejection, match="is blank") as refused:
         outgoing(message("T", tag="|" * 1_000_000), CONFIG, NOW_MS)
     assert len(str(refused.value)) < 1000
 

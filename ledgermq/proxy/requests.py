@@ -1,0 +1,38 @@
+"""Parses the requests of gRPC clients, and limits their size. Pure."""
+
+from collections.abc import Sized
+from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from .schema import pb
+from .status import Code, Rejection
+
+Request = TypeVar("Request", bound=Message)
+
+# Limits requests that carry no message body: parsed, a request can be 30 times as large.
+_MAX_REQUEST_BYTES: Final = 1 << 20
+# Maximum number of messages in one send or acknowledgement.
+_MAX_ENTRIES: Final = 1024
+
+
+def parse(kind: type[Request], data: bytes) -> Request:
+    """Parse a client's request.
+
+    Raises:
+        Rejection: it is malformed or too large.
+    """
+    if len(data) > _MAX_REQUEST_BYTES and kind is not pb.SendMessageRequest:
+        reason = f"the {kind.__name__} has {len(data)} bytes; the limit is {_MAX_REQUEST_BYTES}"
+        raise Rejection(Code.BAD_REQUEST, reason)
+    try:
+        return kind.FromString(data)
+    except DecodeError as e:
+        raise Rejection(Code.BAD_REQUEST, f"the request cannot be parsed: {e}") from e
+
+
+def check_entries(entries: Sized) -> None:
+    """Reject a send or an acknowledgement that has no message, or too many."""
+    if not 0 < len(entries) <= _MAX_ENTRIES:
+        reason = f"the request has {len(entries)} messages; send 1 to {_MAX_ENTRIES} per request"
+        raise Rejection(Code.BAD_REQUEST, reason)
