@@ -22,7 +22,7 @@ import asyncio
 import warnings
 from collections.abc import Mapping
 
-from ledgermq.broker.config.load import unknown_key_warning
+from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
 from ledgermq.local.keeper import temporary_cluster
@@ -134,8 +134,8 @@ class cluster:
 
     def __init__(self, conf: Mapping[str, str] | None = None, *, grpc: bool = False) -> None:
         for key in conf or ():
-            if warning := unknown_key_warning(key, "conf"):
-                warnings.warn(warning, stacklevel=2)
+            if warning := BrokerConfig.why_unknown(key):
+                warnings.warn(f"conf: {warning}", stacklevel=2)
         lines = (f"{key}={value}" for key, value in (conf or {}).items())
         self._running = temporary_cluster("\n".join(lines), grpc=grpc)
 

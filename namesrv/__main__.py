@@ -1,15 +1,16 @@
 """`mqnamesrv`: command line options, boot line, signals."""
 
-import logging
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from ledgermq.remoting.process.program import Program
+from ledgermq.remoting.override import override
+from ledgermq.remoting.process.program import OnePortProgram
+from ledgermq.remoting.process.reading import Reading
 
 from .app import NamesrvApp
-from .config import NamesrvConfig, load
+from .config import NamesrvConfig, read_config
 
 _HELP = """usage: mqnamesrv [-c <arg>] [-h] [-n <arg>] [-p] [-v]
  -c,--configFile <arg>      Name server config properties file
@@ -30,35 +31,26 @@ Log: namesrv.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs.
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run a name server until SIGTERM or SIGINT; exit codes: 0 stopped, 1 failed, 2 bad usage."""
-    sys.exit(_PROGRAM.run(arguments))
+    sys.exit(_NameServer("namesrv", _HELP).run(arguments))
 
 
-def _configure(options: Namespace) -> tuple[NamesrvConfig, list[str]]:
-    if options.config is not None:
-        config, warnings = load(Path(options.config))
-    else:
-        config, warnings = NamesrvConfig(), []
-        config.read_tls()
-    if options.namesrv:
-        warnings.append("-n has no effect: name servers do not communicate with each other")
-    return config, warnings
+class _NameServer(OnePortProgram[NamesrvConfig]):
+    @override
+    def read(self, path: Path | None, options: Namespace) -> Reading[NamesrvConfig]:
+        reading = read_config(path)
+        if options.namesrv:
+            reading.warnings.append(
+                "-n has no effect: name servers do not communicate with each other"
+            )
+        return reading
 
+    @override
+    def make_server(self, config: NamesrvConfig) -> NamesrvApp:
+        return NamesrvApp(config)
 
-def _boot_line(_config: NamesrvConfig, address: str) -> str:
-    return f"The Name Server boot success. serializeType=JSON, address {address}"
-
-
-_PROGRAM = Program(
-    name="mqnamesrv",
-    help=_HELP,
-    important=("listenPort", "bindAddress", "kvConfigPath", "configStorePath"),
-    log_file="namesrv.log",
-    # By name: this module runs as "__main__" under `python -m`.
-    log=logging.getLogger("ledgermq.namesrv"),
-    configure=_configure,
-    make_server=NamesrvApp,
-    boot_line=_boot_line,
-)
+    @override
+    def boot_line(self, config: NamesrvConfig, address: str) -> str:
+        return f"The Name Server boot success. serializeType=JSON, address {address}"
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.process.metrics import Figures, MetricsServer
+from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
@@ -46,7 +47,7 @@ class NamesrvApp:
         self.server = NameServer(
             config,
             RouteTable(max_members=config.max_brokers, max_topics=config.max_topics),
-            KvConfig(config.path("kvConfigPath"), max_entries=config.max_kv_entries),
+            KvConfig(path_of(config.kv_config_path), max_entries=config.max_kv_entries),
             now_ms,
         )
         self.access = Access.read(config.file, enabled=config.acl_enable)

@@ -2,23 +2,18 @@
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
-from difflib import get_close_matches
 from pathlib import Path
 
 from ledgermq.remoting.addresses import is_host, is_loopback, split_address
 from ledgermq.remoting.listening import EVERY_ADDRESS
+from ledgermq.remoting.process.configuration import closest_key
 from ledgermq.remoting.process.metrics import open_to_all
 from ledgermq.remoting.process.paths import VARIABLE
+from ledgermq.remoting.process.reading import NOT_SET, Place, Setting
+from ledgermq.remoting.process.values import Address, typing_hint
 
 from .fields import BrokerConfig
 from .store_keys import QUEUE_UNIT_BYTES
-from .values import Address, wide_characters
-
-# Field name -> where it was set, "broker.conf:12"; see `NOT_SET`.
-Place = Callable[[str], str]
-# The place of a field that was not set.
-NOT_SET = "configuration"
 
 _GROUP_SWITCH = "enableDLegerCommitLog"
 _GROUP_KEYS = {
@@ -34,39 +29,6 @@ _SMALL_QUEUE_FILE_BYTES = 100_000 * QUEUE_UNIT_BYTES
 _NAMES = ("broker_cluster_name", "broker_name", "dleger_group", "region_id")
 _NOT_IN_A_NAME = re.compile(r"[\s|,;:()]")
 _NUMBER_OF_DAYS = re.compile(r"[0-9]+ *(?:天|日|days?\b|d\b)", re.IGNORECASE)
-
-
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """One key and its value, as written.
-
-    Attributes:
-        name: the key's spelling.
-        text: the value.
-        place: file and line, "command line" or the environment variable.
-        comment: the comment lines right above it, or "".
-    """
-
-    name: str
-    text: str
-    place: str
-    comment: str = ""
-
-
-# --- keys -------------------------------------------------------------------------------------
-
-
-def closest_key(name: str, known: Iterable[str]) -> str | None:
-    """The known key most similar to `name`, ignoring case; None when none is similar."""
-    by_lower = {k.lower(): k for k in known}
-    found = get_close_matches(name.lower(), by_lower, n=1, cutoff=0.75)
-    return by_lower[found[0]] if found else None
-
-
-def unknown_key(place: str, name: str, near: str | None) -> str:
-    """The warning about an unknown key; `near`: a similar known one."""
-    hint = f"Did you mean {near}?" if near else "See docs/config.md for all keys"
-    return f"{place}: unknown key {name} is ignored. {hint}"
 
 
 # --- group or master --------------------------------------------------------------------------
@@ -106,16 +68,6 @@ def _check_slave(config: BrokerConfig, place: Place) -> list[str]:
 
 
 # --- single values ----------------------------------------------------------------------------
-
-
-def typing_hint(text: str) -> str:
-    """A probable typing error in a value, as the end of an error message; "" for none."""
-    if wide := wide_characters(text):
-        pairs = ", ".join(f"{w!r} for {narrow!r}" for w, narrow in wide.items())
-        return f". It holds full-width characters: {pairs}. Type the ASCII ones"
-    if re.search(r"\s(?:#|//)", text):
-        return ". A comment cannot follow a value: give it a line of its own"
-    return ""
 
 
 def unusable_values(

@@ -7,9 +7,14 @@ from pathlib import Path
 
 from ledgermq.remoting.addresses import is_loopback, join_address, split_address
 from ledgermq.remoting.listening import EVERY_ADDRESS
-from ledgermq.remoting.tls.settings import TlsSettings
+from ledgermq.remoting.override import override
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.configuration import ServerConfig
+from ledgermq.remoting.process.paths import path_of
+from ledgermq.remoting.process.properties import DEFAULT, NO_EFFECT
+from ledgermq.remoting.process.restrictions import RESTRICTIONS
 
-from . import values as v
+from .inert_keys import INERT
 from .own_address import own_address
 from .security_keys import SecurityKeys
 from .service_keys import ServiceKeys
@@ -18,32 +23,32 @@ from .store_keys import StoreKeys
 
 
 @dataclass(frozen=True, kw_only=True)
-class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys):
+class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
     """All keys that have an effect; docs/config.md is generated from this class.
 
     Attributes:
-        inert: settings of unknown keys and of keys that no broker uses, as written.
+        inert: settings of unknown keys and of keys that no broker uses, as written. `sources` has
+            their places by key.
         follows_address: brokerIP1 is not set, so the broker announces the address that it has.
-        sources: field name or inert key -> where it was set; a key that is absent has its default.
-        tls: the keys `tls.*`.
-        file: the file from which it was read.
-        changes: how often live keys were changed.
     """
 
+    PROGRAM = "mqbroker"
+    INERT = INERT
+    MAY_BE_EMPTY = (
+        v.addresses, v.client_host, v.command, v.group_address, v.metrics_host, v.name, v.names,
+        v.peer_id, v.peer_ids, v.peers, v.text, path_of,
+    )  # fmt: skip
+
     inert: Mapping[str, str] = field(default_factory=dict)
-    sources: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
-    tls: TlsSettings = field(default_factory=TlsSettings, repr=False)
-    file: Path | None = field(default=None, compare=False, repr=False)
-    changes: int = field(default=0, compare=False, repr=False)
     follows_address: bool = field(default=False, compare=False, repr=False)
 
-    def change(self, values: Mapping[str, object], place: str) -> None:
-        """Change live keys, by field name, while the broker runs; see `Key.live`."""
-        for name, value in values.items():
-            object.__setattr__(self, name, value)
-        sources = {**self.sources, **dict.fromkeys(values, place)}
-        object.__setattr__(self, "sources", sources)
-        object.__setattr__(self, "changes", self.changes + 1)
+    @override
+    def shown(self) -> dict[str, tuple[str, str]]:
+        found = dict.fromkeys([*INERT, *RESTRICTIONS], ("", NO_EFFECT))
+        found |= {
+            name: (text, self.sources.get(name, DEFAULT)) for name, text in self.inert.items()
+        }
+        return found | super().shown()
 
     @property
     def far_hosts(self) -> tuple[str, ...]:

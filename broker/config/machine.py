@@ -12,12 +12,13 @@ from ledgermq.dledger.disk import OsDisk
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.listening import is_closing, port_trouble
+from ledgermq.remoting.process.keys import keys_of
 from ledgermq.remoting.process.port_users import users_of
+from ledgermq.remoting.process.reading import NOT_SET, Place
 from ledgermq.remoting.tls.certificates import warn_of_end
 
-from .checks import NOT_SET, Place, listeners
+from .checks import listeners
 from .fields import BrokerConfig
-from .keys import keys_of
 from .peer_security import peer_security
 
 _KEYS = keys_of(BrokerConfig)

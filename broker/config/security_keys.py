@@ -6,11 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.keys import key
 from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
-
-from . import values as v
-from .keys import key
 
 
 @dataclass(frozen=True, kw_only=True)

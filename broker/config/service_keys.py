@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.keys import key
 from ledgermq.remoting.process.paths import path_of
 
-from . import values as v
-from .keys import Inert, key
+from .inert_keys import Inert
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -252,7 +253,7 @@ class ServiceKeys:
     )  # fmt: skip
     dleger_peers: Mapping[str, v.Address] = key(
         "dLegerPeers", v.peers, dict, "Peers of the group, `n0-host:port;n1-host:port`",
-        factory=True, default="required in a group", important=True, inert=GROUP_ONLY,
+        default="required in a group", important=True, inert=GROUP_ONLY,
     )  # fmt: skip
     dleger_self_id: str = key(
         "dLegerSelfId", v.peer_id, "", "This node's id in dLegerPeers",

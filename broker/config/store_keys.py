@@ -5,10 +5,11 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.keys import key
 from ledgermq.remoting.process.paths import path_of
 
-from . import values as v
-from .keys import Inert, key
+from .inert_keys import Inert
 
 KIB = 1 << 10
 GIB = 1 << 30
@@ -37,7 +38,7 @@ class StoreKeys:
 
     store_path_root_dir: Path = key(
         "storePathRootDir", path_of, lambda: Path.home() / "store", "Folder of the whole store",
-        factory=True, default="~/store", important=True,
+        default="~/store", important=True,
     )  # fmt: skip
     store_path_commit_log: Path | None = key(
         "storePathCommitLog", path_of, None, "Folder of a standalone commitlog",

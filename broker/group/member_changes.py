@@ -7,7 +7,6 @@ is removed, and then it gets its vote. So voters change one at a time: `dledger.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ledgermq.broker.config.values import Address
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import MembersPut
 from ledgermq.broker.state.metadata_ops import decode_op
@@ -20,6 +19,7 @@ from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import decode_record, peek_record
+from ledgermq.remoting.process.values import Address
 
 from .node import Node
 

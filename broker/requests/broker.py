@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.config.values import Address
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.interfaces import Arrivals
@@ -16,6 +15,7 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.replication import ReplicationInfo
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.process.values import Address
 
 from .ack_batcher import AckBatcher
 from .answered_reset import AnsweredReset

@@ -7,7 +7,6 @@ import asyncio
 
 import ledgermq
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.config.load import all_items
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.retention_rules import disk_size, disk_used_ratio
 from ledgermq.broker.state.stats import StoreInfo
@@ -91,7 +90,7 @@ def broker_config(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """26: the configuration as properties text."""
-    text = "".join(f"{item}\n" for item in all_items(broker.config))
+    text = "".join(f"{name}={value}\n" for name, value in broker.config.items().items())
     data_version = DataVersion(timestamp=broker.stats.boot_ms, counter=broker.config.changes)
     version = data_version.encode().decode()
     ext = BrokerConfigResponse(version=version).to_ext()

@@ -4,8 +4,7 @@ import logging
 from collections.abc import Mapping
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.config.keys import EFFECTIVE, INERT
-from ledgermq.broker.config.load import FIELD_OF, KEYS
+from ledgermq.broker.config.load import FIELD_OF, KEYS, inert_keys
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -13,6 +12,7 @@ from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.process.properties import COMMAND_LINE, Property, decode, parse
 from ledgermq.remoting.process.property_file import store_changes
 from ledgermq.remoting.process.restrictions import why_refused
+from ledgermq.remoting.process.values import exceeded_limit
 
 from .broker import Broker
 
@@ -56,8 +56,7 @@ def _read(item: Property, config: BrokerConfig) -> tuple[str, object]:
     if problem := why_refused(item.key, item.value):
         raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
     name = FIELD_OF.get(item.key)
-    inert = INERT.get(item.key, EFFECTIVE) if name is None else KEYS[name].inert
-    if reason := inert.reason(in_group=config.in_group):
+    if reason := inert_keys(in_group=config.in_group).get(item.key):
         raise PeerError(
             ResponseCode.NO_PERMISSION, f"{item.key} has no effect here: {reason}. Nothing changed"
         )
@@ -74,15 +73,12 @@ def _read(item: Property, config: BrokerConfig) -> tuple[str, object]:
             f"Can not update config in black list: {item.key}. Change it in the broker's file and"
             " restart the broker",
         )
-    if not item.value:
-        raise PeerError(ResponseCode.INVALID_PARAMETER, f"{item.key} has no value")
     try:
-        value = KEYS[name].read(item.value)
+        value = KEYS[name].parse(item.value)
     except ValueError as e:
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{item.key} {e}") from e
-    if type(value) is int and value != int(item.value):
+    if limit := exceeded_limit(item.value, value):
         # At a start the nearest limit is used, with a warning. An operator would not see it here.
-        limit = "maximum" if value < int(item.value) else "minimum"
         raise PeerError(
             ResponseCode.INVALID_PARAMETER,
             f"{item.key} is {item.value}, and its {limit} is {value}. Nothing changed",

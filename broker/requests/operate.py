@@ -3,7 +3,6 @@
 Upstream has none of the last three, which are about a group's leader and members.
 """
 
-from ledgermq.broker.config.values import peers
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -13,6 +12,7 @@ from ledgermq.remoting.headers.broker import (
     ChangeMembersResponse,
     TransferLeadershipRequest,
 )
+from ledgermq.remoting.process.values import peers
 
 from .broker import Broker
 

@@ -4,20 +4,17 @@
 comment `<!-- rows: NAME -->`. The text around the tables is written by hand.
 """
 
-import inspect
 import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.config.keys import INERT, Inert, Key
-from ledgermq.broker.config.load import KEYS
-from ledgermq.broker.config.values import show
+from ledgermq.broker.config.load import KEYS, inert_keys
 from ledgermq.namesrv.config import NamesrvConfig
-from ledgermq.remoting.process.configuration import ServerConfig, keys_of
+from ledgermq.remoting.process.keys import Key, keys_of
 from ledgermq.remoting.process.restrictions import RESTRICTIONS
+from ledgermq.remoting.process.values import show
 from ledgermq.remoting.tls import settings as tls_settings
 
 _TABLE = re.compile(r"(<!-- rows: (\w+) -->\n\|.*\n\|[-:| ]+\n)(?:\|.*\n)*")
@@ -28,7 +25,7 @@ def render(page: str) -> str:
     rows = {
         "rocketmq": _broker_rows(ours=False),
         "ours": _broker_rows(ours=True),
-        "namesrv": _server_rows(NamesrvConfig),
+        "namesrv": _name_server_rows(),
         "tls": _tls_rows(),
         "inert": _inert_rows(),
         "refused": _refused_rows(),
@@ -37,45 +34,30 @@ def render(page: str) -> str:
 
 
 def _broker_rows(*, ours: bool) -> Iterator[str]:
-    defaults = BrokerConfig()
-    for field_name, k in KEYS.items():
-        kinds = _effective_in(k.inert)
+    for k in KEYS.values():
+        kinds = [kind for kind in ("group", "standalone") if kind not in k.inert]
         if k.ours == ours and kinds:
-            value = show(getattr(defaults, field_name))
-            default = k.default or (f"`{value}` {k.unit}".rstrip() if value else "none")
-            live = "yes" if k.live else ""
-            yield f"| {_name(k)} | {kinds} | {live} | {default} | {k.doc} |\n"
+            where = kinds[0] if k.inert else "both"
+            yield f"| {_name(k)} | {where} | {_live(k)} | {_default(k)} | {k.doc} |\n"
 
 
-def _server_rows(config: type[ServerConfig]) -> Iterator[str]:
-    """The keys of a name server or an endpoint, described by the docstrings of their classes."""
-    keys = keys_of(config)
-    names = {item.name: key for key, item in keys.items()}
-    texts = _attributes(ServerConfig) | _attributes(config)
-    for key, item in keys.items():
-        text = re.sub(r"`(\w+)`", lambda m: f"`{names.get(m[1], m[1])}`", texts[item.name])
-        default = str(item.default).lower() if item.type is bool else item.default
-        live = "yes" if item.metadata["live"] else ""
-        yield f"| `{key}` | `{default}` | {live} | {text[0].upper()}{text[1:].rstrip('.')} |\n"
-
-
-def _attributes(described: type) -> dict[str, str]:
-    """The text of each attribute in a docstring."""
-    _, _, lines = inspect.cleandoc(described.__doc__ or "").partition("Attributes:\n")
-    found = re.findall(r"^    (\w+): (.+(?:\n {5,}.+)*)", lines, re.MULTILINE)
-    return {name: " ".join(text.split()) for name, text in found}
+def _name_server_rows() -> Iterator[str]:
+    for k in keys_of(NamesrvConfig).values():
+        yield f"| {_name(k)} | {_default(k)} | {_live(k)} | {k.doc} |\n"
 
 
 def _tls_rows() -> Iterator[str]:
-    for name, key in tls_settings.KEYS.items():
-        default = key.default_text or (f"`{key.default}`" if key.default else "none")
-        yield f"| `{name}` | {default} | {key.doc} |\n"
+    for k in tls_settings.KEYS.values():
+        yield f"| {_name(k)} | {_default(k)} | {k.doc} |\n"
 
 
-def _effective_in(inert: Inert) -> str:
-    """The kinds of broker in which a key has an effect, "" for none."""
-    kinds = [name for name, reason in zip(inert._fields, inert, strict=True) if not reason]
-    return "both" if len(kinds) == len(inert) else "".join(kinds)
+def _live(k: Key) -> str:
+    return "yes" if k.live else ""
+
+
+def _default(k: Key) -> str:
+    value = show(k.value)
+    return k.default or (f"`{value}` {k.unit}".rstrip() if value else "none")
 
 
 def _name(k: Key) -> str:
@@ -85,11 +67,10 @@ def _name(k: Key) -> str:
 
 def _inert_rows() -> Iterator[str]:
     """Group the keys without any effect by the reason."""
-    inert = INERT | {k.name: k.inert for k in KEYS.values()}
+    in_group, alone = inert_keys(in_group=True), inert_keys(in_group=False)
     names = defaultdict(list)
-    for name in sorted(inert):
-        if all(inert[name]):
-            names[inert[name]].append(f"`{name}`")
+    for name in sorted(in_group.keys() & alone.keys()):
+        names[in_group[name], alone[name]].append(f"`{name}`")
     for (group, standalone), same in sorted(names.items(), key=lambda item: -len(item[1])):
         reason = group if group == standalone else f"{group}. In a standalone broker: {standalone}"
         yield f"| {reason} | {', '.join(same)} |\n"

@@ -70,7 +70,7 @@ def _configuration(kind: str, pid: int) -> tuple[Path | None, Mapping[str, str]]
         return None, {}
     path = processes.folder(pid) / options.config
     text, _ = decode(path.read_bytes(), str(path))
-    found = parse_proxy(text, str(path)) if kind == "proxy" else parse_all(text, str(path))[0]
+    found, _ = (parse_proxy if kind == "proxy" else parse_all)(text, str(path))
     return path, {p.key: p.value for p in found}
 
 

@@ -1,15 +1,16 @@
 """`mqproxy`: command line options, boot line, signals."""
 
-import logging
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from ledgermq.remoting.process.program import Program
+from ledgermq.remoting.override import override
+from ledgermq.remoting.process.program import OnePortProgram
+from ledgermq.remoting.process.reading import Reading
 
 from .app import ProxyApp
-from .config import ProxyConfig, load
+from .config import ProxyConfig, read_config
 
 _HELP = """usage: mqproxy [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-pc <arg>] [-pm <arg>] [-v]
  -c,--configFile <arg>        Proxy config properties file, or RocketMQ's rmq-proxy.json
@@ -34,40 +35,37 @@ Log: proxy.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/clie
 
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run an endpoint until SIGTERM or SIGINT; exit codes: 0 stopped, 1 failed, 2 bad usage."""
-    parser = _PROGRAM.parser()
-    parser.add_argument("-pc", "-proxyConfigPath", "--proxyConfigPath", dest="config")
-    parser.add_argument("-pm", "-proxyMode", "--proxyMode", dest="mode")
-    parser.add_argument("-bc", "-brokerConfigPath", "--brokerConfigPath", dest="broker_config")
-    sys.exit(_PROGRAM.run(arguments, parser))
+    sys.exit(_Endpoint().run(arguments))
 
 
-def _configure(options: Namespace) -> tuple[ProxyConfig, list[str]]:
-    overrides = {"proxyMode": options.mode, "namesrvAddr": options.namesrv}
-    path = Path(options.config) if options.config else None
-    config, warnings = load(path, {key: text for key, text in overrides.items() if text})
-    if options.broker_config:
-        warnings.append("-bc has no effect: brokers are processes of their own. Run mqbroker -c")
-    return config, warnings
+class _Endpoint(OnePortProgram[ProxyConfig]):
+    def __init__(self) -> None:
+        super().__init__("proxy", _HELP)
+        add = self.parser.add_argument
+        add("-pc", "-proxyConfigPath", "--proxyConfigPath", dest="config")
+        add("-pm", "-proxyMode", "--proxyMode", dest="mode")
+        add("-bc", "-brokerConfigPath", "--brokerConfigPath", dest="broker_config")
 
+    @override
+    def read(self, path: Path | None, options: Namespace) -> Reading[ProxyConfig]:
+        overrides = {"proxyMode": options.mode, "namesrvAddr": options.namesrv}
+        reading = read_config(path, {key: text for key, text in overrides.items() if text})
+        if options.broker_config:
+            reading.warnings.append(
+                "-bc has no effect: brokers are processes of their own. Run mqbroker -c"
+            )
+        return reading
 
-def _boot_line(config: ProxyConfig, address: str) -> str:
-    return (
-        f"rocketmq-proxy startup successfully, address {address}"
-        f" and name server is {';'.join(config.name_servers)}"
-    )
+    @override
+    def make_server(self, config: ProxyConfig) -> ProxyApp:
+        return ProxyApp(config)
 
-
-_PROGRAM = Program(
-    name="mqproxy",
-    help=_HELP,
-    important=("grpcServerPort", "bindAddress", "namesrvAddr", "rocketMQClusterName"),
-    log_file="proxy.log",
-    # By name: this module runs as "__main__" under `python -m`.
-    log=logging.getLogger("ledgermq.proxy"),
-    configure=_configure,
-    make_server=ProxyApp,
-    boot_line=_boot_line,
-)
+    @override
+    def boot_line(self, config: ProxyConfig, address: str) -> str:
+        return (
+            f"rocketmq-proxy startup successfully, address {address}"
+            f" and name server is {';'.join(config.name_servers)}"
+        )
 
 
 if __name__ == "__main__":

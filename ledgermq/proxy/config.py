@@ -9,16 +9,18 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 from ledgermq.remoting import fastjson
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.addresses import split_name_servers
 from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.override import override
-from ledgermq.remoting.process import properties
-from ledgermq.remoting.process.configuration import ServerConfig, setting
-from ledgermq.remoting.process.properties import COMMAND_LINE, DEFAULT, Property
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.configuration import OnePortConfig
+from ledgermq.remoting.process.keys import key
+from ledgermq.remoting.process.properties import DEFAULT, Property, parse_all
+from ledgermq.remoting.process.reading import ConfigReader, Reading
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 
 from .http2.limits import Limits
@@ -50,85 +52,128 @@ def check_mode(mode: str) -> None:
         raise ValueError(f"is {mode!r}; write cluster")
 
 
-@dataclass(slots=True, kw_only=True)
-class ProxyConfig(ServerConfig):
-    """One field per key; the key is the field's name in camelCase.
+@dataclass(frozen=True, kw_only=True)
+class ProxyConfig(OnePortConfig):
+    """All keys that have an effect; docs/clients.md lists them.
 
     Times are in milliseconds and sizes in bytes, unless the name says otherwise.
-
-    Attributes:
-        grpc_server_port: TCP port, with TLS and without; 0 means any free port.
-        namesrv_addr: name servers, `host:port;host:port`; see `name_servers`.
-        rocketmq_cluster_name: a cluster of these name servers. A broker of it tells the settings of
-            a consumer group whose client has not named a topic.
-        proxy_mode: always "cluster".
-        grpc_client_idle_time_mills: a connection without a call is closed after this time.
-        grpc_max_concurrent_calls_per_connection: further calls of a client wait.
-        max_clients: limit on producers and consumers (not in upstream); each has connections of its
-            own to the brokers.
-        proxy_protocol_trusted_addresses: load balancers whose PROXY header is believed (not in
-            upstream); see `balancers`.
-        max_partial_request_bytes: limit on partly received messages over all connections (not in
-            upstream); long ones wait, and a client that does not finish its own is disconnected.
-        max_unread_answer_bytes: limit on responses that clients have not read, on all connections
-            (not in upstream); a client that reads nothing is disconnected.
-        max_message_size: limit on a message's body.
-        enable_message_body_empty_check: refuse messages without a body.
-        max_user_property_size: limit on a message's properties.
-        user_property_max_num: limit on their number.
-        max_message_group_size: a message group must be shorter.
-        enable_topic_message_type_check: refuse messages whose type is not that of their topic.
-        max_delay_time_mills: a message cannot be delayed for longer.
-        max_transaction_recovery_second: the first question about a transaction without an outcome
-            comes at the latest after so many seconds.
-        default_invisible_time_mills: how long a push consumer has a message before it is renewed.
-        min_invisible_time_mills_for_recv: shortest time for which a simple consumer may ask.
-        max_invisible_time_mills: longest time for which it may ask.
-        enable_proxy_auto_renew: a message that a push consumer still handles stays invisible.
-        renew_ahead_time_millis: such a message is renewed so long before it would come again.
-        renew_max_time_millis: after this time it is not renewed any more.
-        grpc_client_producer_max_attempts: how often producers try to send.
-        grpc_client_producer_backoff_initial_millis: their pause after the first attempt.
-        grpc_client_producer_backoff_max_millis: their longest pause.
-        grpc_client_producer_backoff_multiplier: each pause is so many times the one before.
-        grpc_client_consumer_max_long_polling_timeout_millis: longest wait for messages.
-        grpc_client_consumer_long_polling_batch_size: most messages of one receive.
     """
 
-    PROGRAM: ClassVar[str] = "mqproxy"
-    TITLE: ClassVar[str] = "gRPC endpoint"
-    INERT: ClassVar[Mapping[str, str]] = INERT
+    PROGRAM = "mqproxy"
+    INERT = INERT
 
-    grpc_server_port: int = setting(8081, high=65535)
-    namesrv_addr: str = setting("localhost:9876", check=split_name_servers)
-    rocketmq_cluster_name: str = setting("DefaultCluster", key="rocketMQClusterName")
-    proxy_mode: str = setting("cluster", check=check_mode)
-    grpc_client_idle_time_mills: int = setting(120_000, low=1000)
-    grpc_max_concurrent_calls_per_connection: int = setting(1000, low=1)
-    max_clients: int = setting(10_000, low=1)
-    proxy_protocol_trusted_addresses: str = setting(NO_BALANCERS, check=read_balancers)
-    max_partial_request_bytes: int = setting(256 << 20, low=64 << 20)
-    max_unread_answer_bytes: int = setting(256 << 20, low=64 << 20)
-    max_message_size: int = setting(4 << 20, low=1, high=128 << 20)
-    enable_message_body_empty_check: bool = setting(True)
-    max_user_property_size: int = setting(16 << 10, low=1, high=1 << 20)
-    user_property_max_num: int = setting(128)
-    max_message_group_size: int = setting(64)
-    enable_topic_message_type_check: bool = setting(True)
-    max_delay_time_mills: int = setting(24 * _HOUR_MS, high=2**63 - 1)
-    max_transaction_recovery_second: int = setting(3600)
-    default_invisible_time_mills: int = setting(60_000, low=1000)
-    min_invisible_time_mills_for_recv: int = setting(10_000)
-    max_invisible_time_mills: int = setting(12 * _HOUR_MS, low=1000)
-    enable_proxy_auto_renew: bool = setting(True)
-    renew_ahead_time_millis: int = setting(10_000, low=100)
-    renew_max_time_millis: int = setting(3 * _HOUR_MS)
-    grpc_client_producer_max_attempts: int = setting(3, low=1)
-    grpc_client_producer_backoff_initial_millis: int = setting(10, low=1)
-    grpc_client_producer_backoff_max_millis: int = setting(1000, low=1)
-    grpc_client_producer_backoff_multiplier: int = setting(2, low=1)
-    grpc_client_consumer_max_long_polling_timeout_millis: int = setting(20_000)
-    grpc_client_consumer_long_polling_batch_size: int = setting(32, low=1, high=32)
+    grpc_server_port: int = key(
+        "grpcServerPort", v.exactly(0, 65535), 8081, "Where clients connect", important=True,
+    )  # fmt: skip
+    namesrv_addr: str = key(
+        "namesrvAddr", v.checked(split_name_servers), "localhost:9876",
+        "The name servers", important=True,
+    )  # fmt: skip
+    rocketmq_cluster_name: str = key(
+        "rocketMQClusterName", v.text, "DefaultCluster",
+        "The brokers' `brokerClusterName`. If a client names no topic, `mqproxy` asks a broker of"
+        " this cluster for the settings of its consumer group", important=True,
+    )  # fmt: skip
+    proxy_mode: str = key(
+        "proxyMode", v.checked(check_mode), "cluster",
+        "The only one, as `-pm cluster`: a broker is always a process of its own",
+    )  # fmt: skip
+    grpc_client_idle_time_mills: int = key(
+        "grpcClientIdleTimeMills", v.exactly(1000), 120_000,
+        "A connection without a call is closed after this time",
+    )  # fmt: skip
+    grpc_max_concurrent_calls_per_connection: int = key(
+        "grpcMaxConcurrentCallsPerConnection", v.exactly(1), 1000, "Further calls wait",
+    )  # fmt: skip
+    max_clients: int = key(
+        "maxClients", v.exactly(1), 10_000,
+        "Maximum number of producers and consumers; further ones get code 42900. Each has its own"
+        " connections to the brokers",
+    )  # fmt: skip
+    proxy_protocol_trusted_addresses: str = key(
+        "proxyProtocolTrustedAddresses", v.balancers, NO_BALANCERS,
+        "Load balancers whose PROXY header is believed, as `10.0.0.5;10.0.1.*`",
+    )  # fmt: skip
+    max_partial_request_bytes: int = key(
+        "maxPartialRequestBytes", v.exactly(64 << 20), 256 << 20,
+        "Messages that are partly received, over all connections; long ones wait for room",
+    )  # fmt: skip
+    max_unread_answer_bytes: int = key(
+        "maxUnreadAnswerBytes", v.exactly(64 << 20), 256 << 20,
+        "Responses that clients have not read, over all connections; one that reads nothing is"
+        " disconnected",
+    )  # fmt: skip
+    max_message_size: int = key(
+        "maxMessageSize", v.exactly(1, 128 << 20), 4 << 20, "Maximum size of a body",
+    )  # fmt: skip
+    enable_message_body_empty_check: bool = key(
+        "enableMessageBodyEmptyCheck", v.boolean, True, "Messages without a body are rejected",
+    )  # fmt: skip
+    max_user_property_size: int = key(
+        "maxUserPropertySize", v.exactly(1, 1 << 20), 16 << 10,
+        "Maximum size of a message's properties",
+    )  # fmt: skip
+    user_property_max_num: int = key(
+        "userPropertyMaxNum", v.exactly(0), 128, "Maximum number of properties",
+    )  # fmt: skip
+    max_message_group_size: int = key(
+        "maxMessageGroupSize", v.exactly(0), 64, "The name of a message group must be shorter",
+    )  # fmt: skip
+    enable_topic_message_type_check: bool = key(
+        "enableTopicMessageTypeCheck", v.boolean, True,
+        "Messages of another type than their topic's are rejected",
+    )  # fmt: skip
+    max_delay_time_mills: int = key(
+        "maxDelayTimeMills", v.exactly(0, 2**63 - 1), 24 * _HOUR_MS,
+        "Maximum delay of a message; 0: the brokers decide",
+    )  # fmt: skip
+    max_transaction_recovery_second: int = key(
+        "maxTransactionRecoverySecond", v.exactly(0), 3600,
+        "Maximum time until the first transaction check",
+    )  # fmt: skip
+    default_invisible_time_mills: int = key(
+        "defaultInvisibleTimeMills", v.exactly(1000), 60_000,
+        "How long a push consumer has a message before it must be renewed",
+    )  # fmt: skip
+    min_invisible_time_mills_for_recv: int = key(
+        "minInvisibleTimeMillsForRecv", v.exactly(0), 10_000,
+        "Minimum invisible time of a simple consumer",
+    )  # fmt: skip
+    max_invisible_time_mills: int = key(
+        "maxInvisibleTimeMills", v.exactly(1000), 12 * _HOUR_MS, "Maximum invisible time",
+    )  # fmt: skip
+    enable_proxy_auto_renew: bool = key(
+        "enableProxyAutoRenew", v.boolean, True,
+        "A message that a push consumer still handles is renewed",
+    )  # fmt: skip
+    renew_ahead_time_millis: int = key(
+        "renewAheadTimeMillis", v.exactly(100), 10_000,
+        "How long before its invisible time ends a message is renewed",
+    )  # fmt: skip
+    renew_max_time_millis: int = key(
+        "renewMaxTimeMillis", v.exactly(0), 3 * _HOUR_MS,
+        "After this time a message is no longer renewed, and is delivered again",
+    )  # fmt: skip
+    grpc_client_producer_max_attempts: int = key(
+        "grpcClientProducerMaxAttempts", v.exactly(1), 3, "How often producers try to send",
+    )  # fmt: skip
+    grpc_client_producer_backoff_initial_millis: int = key(
+        "grpcClientProducerBackoffInitialMillis", v.exactly(1), 10, "Their initial backoff",
+    )  # fmt: skip
+    grpc_client_producer_backoff_max_millis: int = key(
+        "grpcClientProducerBackoffMaxMillis", v.exactly(1), 1000, "Their maximum backoff",
+    )  # fmt: skip
+    grpc_client_producer_backoff_multiplier: int = key(
+        "grpcClientProducerBackoffMultiplier", v.exactly(1), 2, "The backoff's multiplier",
+    )  # fmt: skip
+    grpc_client_consumer_max_long_polling_timeout_millis: int = key(
+        "grpcClientConsumerMaxLongPollingTimeoutMillis", v.exactly(0), 20_000,
+        "How long a receive waits for messages",
+    )  # fmt: skip
+    grpc_client_consumer_long_polling_batch_size: int = key(
+        "grpcClientConsumerLongPollingBatchSize", v.exactly(1, 32), 32,
+        "Maximum number of messages of a receive",
+    )  # fmt: skip
 
     @property
     @override
@@ -155,50 +200,32 @@ class ProxyConfig(ServerConfig):
         return split_name_servers(self.namesrv_addr)
 
 
-def load(
+def read_config(
     path: Path | None, overrides: Mapping[str, str], env: Mapping[str, str] = os.environ
-) -> tuple[ProxyConfig, list[str]]:
-    """Read the configuration of an endpoint.
-
-    Args:
-        path: its file, or None for none.
-        overrides: key -> text, from the command line.
-        env: has the name servers if nothing else names them.
-
-    Returns:
-        The configuration, and warnings about keys without effect.
-
-    Raises:
-        ConfigError: the file cannot be read, or a value is invalid.
-    """
-    config, warnings = ProxyConfig.read(path, parse) if path else (ProxyConfig(), [])
-    if path is None:
-        config.read_tls()
-    found = {key: (text, COMMAND_LINE) for key, text in overrides.items()}
-    if env.get("NAMESRV_ADDR") and "namesrvAddr" not in {*config.sources, *found}:
-        found["namesrvAddr"] = env["NAMESRV_ADDR"], "environment NAMESRV_ADDR"
-    for key, (text, place) in found.items():
-        config.set(key, text, place)
-        config.sources[key] = place
+) -> Reading[ProxyConfig]:
+    """Read a proxy.conf or an rmq-proxy.json, see `ConfigReader`."""
+    reading = ConfigReader(ProxyConfig, path, overrides, env, parse).read(INERT)
+    config = reading.config
     if config.tls["tls.server.mode"] == "disabled" and not config.tls.is_set("tls.server.mode"):
         # Most clients use TLS unless told otherwise, and check no certificate. Brokers do not.
         enabled = config.tls["tls.enable"] or "false"
         config.tls.add(
             {"tls.server.mode": ("permissive", DEFAULT), "tls.enable": (enabled, DEFAULT)}
         )
-    return config, warnings
+    return reading
 
 
-def parse(text: str, source: str) -> list[Property]:
-    """Parse the text of a file of either kind; `source` is its name in errors.
+def parse(text: str, source: str) -> tuple[list[Property], list[str]]:
+    """Parse the text of a file of either kind, as `parse_all` does.
 
     Keys for TLS get the names that all servers here know.
 
     Raises:
-        CallerError: it is malformed.
+        CallerError: its JSON is malformed.
     """
-    parse_kind = _parse_json if _JSON_START.match(text) else properties.parse
-    return [p._replace(key=_TLS_NAMES.get(p.key, p.key)) for p in parse_kind(text, source)]
+    is_json = _JSON_START.match(text)
+    found, problems = (_parse_json(text, source), []) if is_json else parse_all(text, source)
+    return [p._replace(key=_TLS_NAMES.get(p.key, p.key)) for p in found], problems
 
 
 def _parse_json(text: str, source: str) -> list[Property]:
@@ -211,25 +238,25 @@ def _parse_json(text: str, source: str) -> list[Property]:
         raise CallerError(f"{source}:{line}: the file begins like JSON, but is {e.remark}") from e
     if not isinstance(values, dict) or not fastjson.size_within(values, fastjson.MAX_VALUES):
         raise CallerError(f"{source}: write one JSON object with the keys and their values")
-    known = {_folded(key): key for key in (*ProxyConfig.known_keys(), *_TLS_NAMES, *INERT)}
+    known = {_folded(name): name for name in (*ProxyConfig.known_keys(), *_TLS_NAMES, *INERT)}
     return [
         Property(
-            known.get(_folded(key)) or key,
-            value if isinstance(value, str) else json.dumps(value),
-            _line(text, _position(text, key)),
+            known.get(_folded(name)) or name,
+            value.strip() if isinstance(value, str) else json.dumps(value),
+            _line(text, _position(text, name)),
         )
-        for key, value in values.items()
+        for name, value in values.items()
         if value is not None
     ]
 
 
-def _folded(key: str) -> str:
-    return re.sub("[-_]", "", key).lower()
+def _folded(name: str) -> str:
+    return re.sub("[-_]", "", name).lower()
 
 
-def _position(text: str, key: str) -> int:
+def _position(text: str, name: str) -> int:
     """Return where a key is set, ignoring lines that are commented out."""
-    found = re.search(rf"""(?m)^(?![ \t]*//).*?\b{re.escape(key)}["']?\s*:""", text)
+    found = re.search(rf"""(?m)^(?![ \t]*//).*?\b{re.escape(name)}["']?\s*:""", text)
     return found.start() if found else 0
 
 

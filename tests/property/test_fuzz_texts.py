@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.broker.config.load import KEYS, all_items, read_config
+from ledgermq.broker.config.load import KEYS, read_config
 from ledgermq.broker.filter.sql import compile_filter
 from ledgermq.namesrv import config as name_server
 from ledgermq.proxy import config as proxy
@@ -92,7 +92,7 @@ def test_configuration_files(
             assert str(file) in problem
         else:
             assert all(reading.problems + reading.warnings)
-            assert len(all_items(reading.config)) >= len(KEYS)
+            assert len(reading.config.items()) >= len(KEYS)
         for load in (name_server.load, partial(proxy.load, overrides={}, env={})):
             found, problem = refused(CallerError, load, file)
             assert found or str(file) in problem

@@ -240,9 +240,10 @@ async def start_name_server(
         listen_port=port,
         bind_address=HOST,
         kv_config_path=str(folder / "kvConfig.json"),
+        acl_enable=acl,
+        file=folder / "namesrv.conf",
         **more,
     )
-    config.acl_enable, config.file = acl, folder / "namesrv.conf"
     server = NamesrvApp(config)
     await server.start()
     return server

@@ -1,4 +1,4 @@
-"""Shared parts of the two server programs: command line, warnings, log file, signals."""
+"""Shared parts of the server programs: command line, warnings, log file, signals."""
 
 import argparse
 import asyncio

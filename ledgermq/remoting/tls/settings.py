@@ -3,9 +3,11 @@
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from ledgermq.remoting.errors import CallerError, why_unreadable
+from ledgermq.remoting.process import values as v
+from ledgermq.remoting.process.keys import Key
 from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.process.properties import decode, parse
 
@@ -13,87 +15,82 @@ from ledgermq.remoting.process.properties import decode, parse
 DEFAULT_FILE: Final = "/etc/rocketmq/tls.properties"
 FILE_VARIABLE: Final = "LEDGERMQ_TLS_FILE"
 _PREFIX: Final = "tls."
-_BOOLEAN: Final = ("true", "false")
 # A value, and the place where it was set.
 Placed = tuple[str, str]
 
 
-class TlsKey(NamedTuple):
-    """One key.
-
-    Attributes:
-        doc: for docs/config.md.
-        default: its value if nothing sets it.
-        choices: all values that it can have; () for any text.
-        default_text: the default in words when it depends on other keys.
-    """
-
-    doc: str
-    default: str = ""
-    choices: tuple[str, ...] = ()
-    default_text: str = ""
+def _any_case(*names: str) -> v.Reader:
+    return lambda value: v.choice(*names)(value.lower())
 
 
-KEYS: Final[dict[str, TlsKey]] = {
-    "tls.server.mode": TlsKey(
+_BOOLEAN: Final = _any_case("true", "false")
+_PATH: Final = v.checked(path_of)
+_AS_SERVER: Final = "that of the server"
+_KEYS: Final = (
+    Key(
+        "tls.server.mode", _any_case("disabled", "permissive", "enforcing"), "disabled",
         "`disabled`: connections are plain. `permissive`: plain or TLS, on the same port."
         " `enforcing`: TLS only",
-        "disabled",
-        ("disabled", "permissive", "enforcing"),
-        "`permissive` with a tls.server.certPath, or with `true` for tls.enable or"
+        default="`permissive` with a tls.server.certPath, or with `true` for tls.enable or"
         " tls.test.mode.enable; else `disabled`",
     ),
-    "tls.enable": TlsKey(
+    Key(
+        "tls.enable", _BOOLEAN, "",
         "`true`: this process connects to others with TLS only. `false`: without. A broker in the"
         " mode `permissive` uses TLS where the other side has it",
-        choices=_BOOLEAN,
-        default_text="`true` in the mode `enforcing`",
+        default="`true` in the mode `enforcing`",
     ),
-    "tls.server.certPath": TlsKey("File with the certificate, and those of its issuers (PEM)"),
-    "tls.server.keyPath": TlsKey("File with the certificate's private key (PEM)"),
-    "tls.server.keyPassword": TlsKey("Password of that file; never shown"),
-    "tls.server.trustCertPath": TlsKey(
-        "File with the certificates of the CAs that clients' certificates need (PEM)"
+    Key(
+        "tls.server.certPath", _PATH, "",
+        "File with the certificate, and those of its issuers (PEM)",
     ),
-    "tls.server.need.client.auth": TlsKey(
+    Key("tls.server.keyPath", _PATH, "", "File with the certificate's private key (PEM)"),
+    Key("tls.server.keyPassword", v.text, "", "Password of that file; never shown"),
+    Key(
+        "tls.server.trustCertPath", _PATH, "",
+        "File with the certificates of the CAs that clients' certificates need (PEM)",
+    ),
+    Key(
+        "tls.server.need.client.auth", _any_case("none", "optional", "require"), "none",
         "`require`: a client needs a certificate. `optional`: if it has one, it must be valid",
-        "none",
-        ("none", "optional", "require"),
     ),
-    "tls.server.authClient": TlsKey(
+    Key(
+        "tls.server.authClient", _BOOLEAN, "",
         "`false` lets RocketMQ accept any certificate of a client; here they are always checked",
-        choices=_BOOLEAN,
-        default_text="`true`",
+        default="`true`",
     ),
-    "tls.client.certPath": TlsKey(
-        "Certificate with which this process connects to others", default_text="that of the server"
+    Key(
+        "tls.client.certPath", _PATH, "", "Certificate with which this process connects to others",
+        default=_AS_SERVER,
     ),
-    "tls.client.keyPath": TlsKey("Its private key", default_text="that of the server"),
-    "tls.client.keyPassword": TlsKey(
-        "Password of that file; never shown", default_text="that of the server"
+    Key("tls.client.keyPath", _PATH, "", "Its private key", default=_AS_SERVER),
+    Key(
+        "tls.client.keyPassword", v.text, "", "Password of that file; never shown",
+        default=_AS_SERVER,
     ),
-    "tls.client.trustCertPath": TlsKey(
+    Key(
+        "tls.client.trustCertPath", _PATH, "",
         "File with the certificates of the CAs that servers' certificates need (PEM)",
-        default_text="that of the server, else the system's",
+        default=f"{_AS_SERVER}, else the system's",
     ),
-    "tls.client.authServer": TlsKey(
+    Key(
+        "tls.client.authServer", _BOOLEAN, "",
         "`true`: connect only to servers with a valid certificate",
-        choices=_BOOLEAN,
-        default_text="`true` with a trustCertPath",
+        default="`true` with a trustCertPath",
     ),
-    "tls.client.checkHostname": TlsKey(
+    Key(
+        "tls.client.checkHostname", _BOOLEAN, "false",
         "`true`: the certificate must also name the host to which this process connects. RocketMQ"
         " does not have this key",
-        "false",
-        _BOOLEAN,
     ),
-    "tls.test.mode.enable": TlsKey(
+    Key(
+        "tls.test.mode.enable", _BOOLEAN, "",
         "`true`: make a certificate at each start, which no client can verify",
-        choices=_BOOLEAN,
-        default_text="`true` without a certPath",
+        default="`true` without a certPath",
     ),
-    "tls.config.file": TlsKey("File with further keys `tls.*`, if it exists", DEFAULT_FILE),
-}
+    Key("tls.config.file", _PATH, DEFAULT_FILE, "File with further keys `tls.*`, if it exists"),
+)  # fmt: skip
+KEYS: Final = {k.name: k for k in _KEYS}
 SECRET_KEYS: Final = frozenset(name for name in KEYS if name.endswith("keyPassword"))
 
 
@@ -117,7 +114,7 @@ class TlsSettings:
         """Return the value of a key, or its default."""
         if key == "tls.server.mode" and key not in self._values and self._asks_for_tls():
             return "permissive"
-        return self._values.get(key) or KEYS[key].default
+        return self._values.get(key) or str(KEYS[key].value)
 
     def _asks_for_tls(self) -> bool:
         switches = "tls.enable", "tls.test.mode.enable"
@@ -162,20 +159,11 @@ class TlsSettings:
                     " docs/config.md has all keys"
                 )
             elif value and name not in self._values:
-                self._values[name] = _checked(name, value, place)
+                try:
+                    self._values[name] = str(KEYS[name].parse(value))
+                except ValueError as e:
+                    raise CallerError(f"{place}: {name} {e}") from e
                 self.places[name] = place
-
-
-def _checked(name: str, value: str, place: str) -> str:
-    choices = KEYS[name].choices
-    if choices and value.lower() not in choices:
-        raise CallerError(f"{place}: {name} is {value!r}. Write one of: {', '.join(choices)}")
-    if name.endswith(("Path", "file")):
-        try:
-            path_of(value)
-        except ValueError as e:
-            raise CallerError(f"{place}: {name} {e}") from e
-    return value.lower() if choices else value
 
 
 def read(own: Mapping[str, Placed], env: Mapping[str, str] = os.environ) -> TlsSettings:

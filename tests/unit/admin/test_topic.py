@@ -255,7 +255,7 @@ async def test_topic_status_names_a_dead_broker(name_server, broker):
 
 
 async def test_reports_that_the_name_server_hides_its_topics(name_server_app, name_server):
-    name_server_app.server.config.enable_all_topic_list = False
+    name_server_app.server.config.change({"enable_all_topic_list": False}, "test")
 
     result = await mqadmin("topicList", "-n", name_server)
 
@@ -268,7 +268,7 @@ async def test_reports_that_the_name_server_hides_its_topics(name_server_app, na
 async def test_reports_that_the_name_server_is_not_ready(
     name_server_app, name_server, broker, command
 ):
-    name_server_app.server.config.need_wait_for_service = True
+    name_server_app.server.config.change({"need_wait_for_service": True}, "test")
     body = ["-p", "x"] if command == "sendMessage" else []
 
     result = await mqadmin(command, "-n", name_server, "-t", "T", *body)

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from ledgermq.broker.config.load import BrokerConfig, read_config
-from ledgermq.proxy.config import load as load_proxy
+from ledgermq.proxy.config import read_config as read_proxy
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "container"
 COMPOSE = yaml.safe_load((FOLDER / "compose.yaml").read_text())
@@ -124,11 +124,11 @@ def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
     script = COMPOSE["services"]["proxy"]["command"][2]
     env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "HOST_IP": "192.168.0.11"}
     subprocess.run(["sh", "-c", script], cwd=tmp_path, env=env, check=True)
-    config, warnings = load_proxy(tmp_path / "started.conf", {}, {})
+    config, warnings = read_proxy(tmp_path / "started.conf", {}, {}).checked()
     assert (config.host, config.port, warnings) == ("192.168.0.11", 8081, [])
 
     (tmp_path / "pod.conf").write_text(named("ConfigMap", "ledgermq")["data"]["proxy.conf"])
-    in_pod, warnings = load_proxy(tmp_path / "pod.conf", {}, {})
+    in_pod, warnings = read_proxy(tmp_path / "pod.conf", {}, {}).checked()
     [port] = named("Service", "mqproxy")["spec"]["ports"]
     assert (in_pod.port, warnings) == (port["port"], [])
     for found in (config, in_pod):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.config.keys import INERT
+from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import KEYS
 
 from .blocks import Block, blocks_of

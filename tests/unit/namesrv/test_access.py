@@ -14,8 +14,8 @@ from tests.support.access import ADMIN, APP, signed, write_rules
 
 @pytest.fixture
 def config(config, tmp_path: Path):
-    config.file = write_rules(tmp_path)
-    config.acl_enable = True
+    config.change({"file": write_rules(tmp_path)}, "test")
+    config.change({"acl_enable": True}, "test")
     return config
 
 

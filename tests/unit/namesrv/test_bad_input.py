@@ -192,8 +192,8 @@ async def test_field_of_the_wrong_type_is_named(asker, field, value):
 
 
 async def test_requests_over_the_limits_are_refused(asker, app):
-    app.server.config.max_brokers = 1
-    app.server.config.max_kv_entries = 1
+    app.server.config.change({"max_brokers": 1}, "test")
+    app.server.config.change({"max_kv_entries": 1}, "test")
     app.server.apply_limits()
     await register(asker)
     put = PutKVConfigRequest(namespace="ns", key="k", value="v")

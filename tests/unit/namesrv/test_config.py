@@ -2,7 +2,13 @@
 
 import pytest
 
-from ledgermq.namesrv.config import INERT, ConfigError, NamesrvConfig, load
+from ledgermq.namesrv.config import INERT, NamesrvConfig, read_config
+from ledgermq.remoting.errors import CallerError
+from ledgermq.remoting.process.paths import path_of
+
+
+def load(path):
+    return read_config(path).checked()
 
 
 def write(tmp_path, text):
@@ -37,7 +43,7 @@ def test_accepts_comments_spaces_and_any_case(tmp_path):
     assert warnings == []
     assert config.listen_port == 9877
     assert config.order_message_enable is True
-    assert config.path("kvConfigPath") == tmp_path / "我的 kv.json"
+    assert config.kv_config_path == f"{tmp_path}/我的 kv.json"
     assert config.config_store_path == str(path), "318 changes the file it was started with"
 
 
@@ -61,30 +67,30 @@ def test_how_to_change_without_a_file_names_option_c():
 def test_expands_a_tilde_in_paths(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
 
-    assert NamesrvConfig().path("kvConfigPath") == tmp_path / "namesrv" / "kvConfig.json"
+    assert path_of(NamesrvConfig().kv_config_path) == tmp_path / "namesrv" / "kvConfig.json"
 
 
 @pytest.mark.parametrize(
     ("line", "complaint"),
     [
         pytest.param(
-            "listenPort = nine", "listenPort is 'nine'; write a whole number", id="no number"
+            "listenPort = nine", "listenPort is 'nine', not a whole number", id="no number"
         ),
-        pytest.param("listenPort = 70000", "from 0 to 65535 .default 9876.", id="too large"),
-        pytest.param("listenPort = -1", "from 0 to 65535", id="negative"),
-        pytest.param("listenPort = 1_0", "write a whole number", id="Python's digits"),
+        pytest.param("listenPort = 70000", "70000, outside 0 to 65535", id="too large"),
+        pytest.param("listenPort = -1", "outside 0 to 65535", id="negative"),
+        pytest.param("listenPort = 1_0", "not a whole number", id="Python's digits"),
         pytest.param("listenPort = 9876\uff0c", "full-width characters", id="full-width comma"),
-        pytest.param("listenPort = 1 # one", "put the comment on", id="a comment"),
-        pytest.param("listenPort =", "listenPort is ''; write a whole", id="no value"),
-        pytest.param("orderMessageEnable = yes", "'yes'; write true or false", id="no boolean"),
-        pytest.param("kvConfigPath =", "kvConfigPath has no value; the default is ~", id="no text"),
+        pytest.param("listenPort = 1 # one", "give it a line of its own", id="a comment"),
+        pytest.param("listenPort =", "listenPort has no value", id="no value"),
+        pytest.param("orderMessageEnable = yes", "not true or false. Write true", id="no boolean"),
+        pytest.param("kvConfigPath =", "kvConfigPath has no value. Write one", id="no text"),
         pytest.param("kvConfigPath = $NO/kv", "a variable that is not set", id="a variable"),
     ],
 )
 def test_error_names_file_and_line(tmp_path, line, complaint):
     path = write(tmp_path, f"# first\n{line}\n")
 
-    with pytest.raises(ConfigError, match=rf"namesrv\.conf:2: .*{complaint}"):
+    with pytest.raises(CallerError, match=rf"namesrv\.conf:2: .*{complaint}"):
         load(path)
 
 
@@ -92,14 +98,16 @@ def test_error_names_file_and_line(tmp_path, line, complaint):
     ("line", "warning"),
     [
         pytest.param(
-            "listenPrt = 1", "unknown key listenPrt, ignored. Did you mean listenPort?", id="typo"
+            "listenPrt = 1", "unknown key listenPrt is ignored. Did you mean listenPort?", id="typo"
         ),
         pytest.param(
-            "zzz = 1", "unknown key zzz, ignored. List the keys with: mqnamesrv -p", id="unlike any"
+            "zzz = 1",
+            "unknown key zzz is ignored. List the keys with: mqnamesrv -p",
+            id="unlike any",
         ),
         pytest.param(
             "serverWorkerThreads = 8",
-            "serverWorkerThreads has no effect in this name server: one event loop",
+            "key serverWorkerThreads has no effect here: one event loop",
             id="Java's threads",
         ),
     ],
@@ -114,13 +122,23 @@ def test_warns_about_keys_without_effect(tmp_path, line, warning):
     assert warnings[0].startswith(f"{path}:2: {warning}")
 
 
+def test_reports_all_problems_at_once(tmp_path):
+    path = write(tmp_path, "listenPort = nine\n= 1\nmaxTopics = 0\n")
+
+    places = sorted(problem.split(": ")[0] for problem in read_config(path).problems)
+
+    assert places == [f"{path}:{line}" for line in (1, 2, 3)]
+
+
 def test_no_key_is_both_effective_and_inert():
     assert not set(INERT) & set(NamesrvConfig.known_keys())
     assert all(INERT.values()), "each has its reason"
 
 
 def test_error_names_a_missing_file(tmp_path):
-    with pytest.raises(ConfigError, match=r"nowhere\.conf: No such file.*Check the path after -c"):
+    with pytest.raises(
+        CallerError, match=r"nowhere\.conf: cannot be read: No such file.*Check the path after -c"
+    ):
         load(tmp_path / "nowhere.conf")
 
 
@@ -131,12 +149,12 @@ def test_reads_a_gbk_file(tmp_path):
     config, [warning] = load(path)
 
     assert config.listen_port == 9877
-    assert config.path("kvConfigPath") == tmp_path / "配置"
+    assert config.kv_config_path == f"{tmp_path}/配置"
     assert "gbk.conf:3: the file is not UTF-8" in warning
 
 
 def test_a_number_of_any_length_is_refused_with_its_place(tmp_path):
     path = tmp_path / "namesrv.conf"
     path.write_text(f"listenPort={'9' * 5000}\n")
-    with pytest.raises(ConfigError, match=r"namesrv.conf:1: listenPort is .*whole number"):
+    with pytest.raises(CallerError, match=r"namesrv.conf:1: listenPort is .*whole number"):
         load(path)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.namesrv.__main__ import main
-from ledgermq.namesrv.config import load
+from ledgermq.namesrv.config import read_config
 from tests.support import free_ports
 from tests.support.output import read_line
 
@@ -101,10 +101,10 @@ def test_output_of_p_is_a_valid_configuration_file(capsys, tmp_path):
     printed = tmp_path / "printed.conf"
     printed.write_text(capsys.readouterr().out)
 
-    config, warnings = load(printed)
+    config, warnings = read_config(printed).checked()
 
     assert warnings == []
-    assert config == replace(load(path)[0], config_store_path=str(printed))
+    assert config == replace(read_config(path).config, config_store_path=str(printed))
     assert config.kv_config_path == "/a  # b"
 
 
@@ -138,7 +138,7 @@ def test_error_names_the_line_of_an_invalid_value(capsys, tmp_path):
     assert run("-c", str(path)) == 1
 
     message = capsys.readouterr().err
-    assert f"{path}:1: listenPort is 'nine'; write a whole number" in message
+    assert f"{path}:1: listenPort is 'nine', not a whole number" in message
 
 
 @pytest.mark.slow

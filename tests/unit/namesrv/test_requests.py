@@ -292,7 +292,7 @@ async def test_reply_to_a_stale_leader_says_it_is_ignored(asker, caplog):
 
 
 async def test_omits_topics_over_the_limit_with_a_warning(asker, app, caplog):
-    app.server.config.max_topics = 1
+    app.server.config.change({"max_topics": 1}, "test")
     app.server.apply_limits()
 
     await registered(asker, "T", "U")
@@ -308,7 +308,7 @@ async def test_reply_to_a_registration_has_the_order_configuration(asker, app):
     answer = await registered(asker, "T")
     assert KVTable.decode(answer.body).table == {"T": "RaftNode00:4"}
 
-    app.server.config.return_order_topic_config_to_broker = False
+    app.server.config.change({"return_order_topic_config_to_broker": False}, "test")
 
     assert (await registered(asker, "T")).body == b""
 
@@ -358,7 +358,7 @@ async def test_close_of_an_old_connection_keeps_a_reconnected_broker(app, asker)
 
 
 async def test_scan_removes_silent_brokers(config, clock):
-    config.scan_not_active_broker_interval = 1
+    config.change({"scan_not_active_broker_interval": 1}, "test")
     app = NamesrvApp(config, clock)
     await app.start()
     asker = Asker(app.port)
@@ -440,7 +440,7 @@ async def test_returns_topic_lists(asker, app):
     ],
 )
 async def test_topic_lists_can_be_disabled(asker, app, field, code):
-    setattr(app.server.config, field, False)
+    app.server.config.change({field: False}, "test")
 
     answer = await asker.ask(code, TopicsByClusterRequest(cluster=CLUSTER))
 
@@ -527,7 +527,7 @@ async def test_routes_include_the_order_configuration_if_enabled(asker, app):
         return TopicRouteData.decode(answer.body).order_topic_conf
 
     assert await order() is None
-    app.server.config.order_message_enable = True
+    app.server.config.change({"order_message_enable": True}, "test")
     assert await order() == "RaftNode00:16"
 
 
@@ -550,12 +550,12 @@ async def test_clients_that_try_another_broker_get_write_aliases(asker, app, clo
         assert await names("JAVA") == [GROUP]
         clock.ms += 60_000
         assert await names("JAVA") == [GROUP, *aliases]
-    app.server.config.write_alias_enable = False
+    app.server.config.change({"write_alias_enable": False}, "test")
     assert await names("JAVA") == [GROUP]
 
 
 async def test_refuses_routes_until_brokers_can_have_registered(asker, app, clock):
-    app.server.config.need_wait_for_service = True
+    app.server.config.change({"need_wait_for_service": True}, "test")
     await registered(asker, "T")
 
     clock.ms = 44_999
@@ -602,7 +602,7 @@ async def test_configuration_change_is_applied_and_stored(asker, app, tmp_path):
         ("kvConfigPath=/tmp/x", ResponseCode.NO_PERMISSION, "Can not update config in black list"),
         ("listenPort=1", ResponseCode.INVALID_PARAMETER, "takes effect only at startup"),
         ("orderMesageEnable=true", ResponseCode.INVALID_PARAMETER, "mean orderMessageEnable?"),
-        ("maxBrokers=0", ResponseCode.INVALID_PARAMETER, "request:2: maxBrokers is '0'"),
+        ("maxBrokers=0", ResponseCode.INVALID_PARAMETER, "request:2: maxBrokers is 0, outside 1"),
         ("= 1", ResponseCode.INVALID_PARAMETER, "request:2: no key before '='"),
     ],
     ids=[

@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.proxy.config import ProxyConfig, load
+from ledgermq.proxy.config import ProxyConfig, read_config
 from ledgermq.proxy.http2.limits import Limits
-from ledgermq.remoting.process.configuration import ConfigError
+from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.process.properties import with_source
 
 
 def read(tmp_path, text, overrides=None, env=None):
     path = tmp_path / "proxy.conf"
     path.write_text(text)
-    return load(path, overrides or {}, env or {})
+    return read_config(path, overrides or {}, env or {}).checked()
 
 
 def test_defaults_are_those_of_rocketmq():
-    config, warnings = load(None, {}, {})
+    config, warnings = read_config(None, {}, {}).checked()
 
     assert not warnings
     assert (config.port, config.host, config.name_servers) == (8081, "0.0.0.0", ["localhost:9876"])
@@ -56,17 +56,16 @@ def test_reads_upstreams_json_like_a_file_of_lines(tmp_path, java):
     assert config.tls["tls.server.mode"] == "permissive"
     assert not config.tls["tls.enable"], "as for a broker, TLS where the other side has it"
     place = tmp_path / "proxy.conf"
-    assert config.sources["grpcServerPort"] == f"{place}:3"
+    assert config.sources["grpc_server_port"] == f"{place}:3"
     assert warning == (
-        f"{place}:8: grpcThreadPoolNums has no effect in this gRPC endpoint:"
-        " one event loop serves every call"
+        f"{place}:8: key grpcThreadPoolNums has no effect here: one event loop serves every call"
     )
 
 
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        pytest.param("grpcServerPort = nine", ":1: grpcServerPort is 'nine'; write a", id="number"),
+        pytest.param("grpcServerPort = nine", ":1: grpcServerPort is 'nine', not a", id="number"),
         pytest.param("namesrvAddr = here", ":1: namesrvAddr holds 'here', not host:port", id="n"),
         pytest.param("proxyMode = LOCAL", ":1: proxyMode is 'local', a broker inside", id="local"),
         pytest.param("proxyMode = none", ":1: proxyMode is 'none'; write cluster", id="mode"),
@@ -83,7 +82,7 @@ def test_reads_upstreams_json_like_a_file_of_lines(tmp_path, java):
     ],
 )
 def test_error_names_file_and_line(tmp_path, text, problem):
-    with pytest.raises(ConfigError, match=rf"proxy\.conf.*{problem}"):
+    with pytest.raises(CallerError, match=rf"proxy\.conf.*{problem}"):
         read(tmp_path, text)
 
 
@@ -100,7 +99,7 @@ def test_reads_the_json_that_fastjson_accepts(tmp_path):
     assert not warnings
     assert (config.port, config.namesrv_addr) == (18081, "ns:1")
     assert config.rocketmq_cluster_name == "Orders"
-    assert config.sources["grpcServerPort"] == f"{tmp_path}/proxy.conf:5"
+    assert config.sources["grpc_server_port"] == f"{tmp_path}/proxy.conf:5"
 
 
 def test_name_servers_come_from_the_command_line_then_the_file_then_the_environment(tmp_path):
@@ -108,17 +107,17 @@ def test_name_servers_come_from_the_command_line_then_the_file_then_the_environm
 
     def found(text, overrides):
         config, _ = read(tmp_path, text, overrides, env)
-        return config.namesrv_addr, config.sources["namesrvAddr"]
+        return config.namesrv_addr, config.sources["namesrv_addr"]
 
     assert found(line, {"namesrvAddr": "option:1"}) == ("option:1", "command line")
     assert found(line, {}) == ("file:1", f"{tmp_path}/proxy.conf:1")
     assert found("", {}) == ("env:1", "environment NAMESRV_ADDR")
-    with pytest.raises(ConfigError, match="command line: namesrvAddr holds 'x'"):
+    with pytest.raises(CallerError, match="command line: namesrvAddr holds 'x'"):
         read(tmp_path, "", {"namesrvAddr": "x"})
 
 
 def test_what_is_printed_can_be_read(tmp_path):
-    config, _ = load(None, {}, {})
+    config, _ = read_config(None, {}, {}).checked()
     text = "".join(f"{with_source(*item, 'default')}\n" for item in config.items().items())
 
     again, warnings = read(tmp_path, text)

@@ -24,7 +24,7 @@ from tests.support.output import read_line
         pytest.param(["-pm", "local"], 1, "proxyMode is 'local', a broker inside", id="local"),
         pytest.param(["-bc", "x", "-p"], 0, "warning: -bc has no effect", id="-bc"),
         pytest.param(["-x"], 2, "unrecognized arguments: -x", id="unknown"),
-        pytest.param(["-c", "/none"], 1, "cannot read the configuration file /none", id="no file"),
+        pytest.param(["-c", "/none"], 1, "/none: cannot be read", id="no file"),
     ],
 )
 def test_options(tmp_path, capsys, words, code, said):

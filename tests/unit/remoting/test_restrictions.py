@@ -4,9 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.config.keys import INERT
-from ledgermq.broker.config.load import FIELD_OF, all_items
+from ledgermq.broker.config.inert_keys import INERT
+from ledgermq.broker.config.load import FIELD_OF
 from ledgermq.namesrv import config as namesrv
+from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.process.restrictions import RESTRICTIONS, why_refused
 from tests.unit.broker.config.config_files import read_standalone
 
@@ -27,15 +28,15 @@ def test_a_limit_that_nobody_obeys_stops_the_start(tmp_path: Path, key: str) -> 
     text = f"{key}={LIMITING.get(key, 'true')}\n"
     [problem] = read_standalone(tmp_path, text).problems
     assert f"broker.conf:1: {key} is" in problem
-    with pytest.raises(namesrv.ConfigError, match=f"broker.conf:1: {key} is"):
-        namesrv.load(tmp_path / "broker.conf")
+    with pytest.raises(CallerError, match=f"broker.conf:1: {key} is"):
+        namesrv.read_config(tmp_path / "broker.conf").checked()
 
 
 @pytest.mark.parametrize("key", RESTRICTIONS)
 def test_the_default_of_rocketmq_limits_nothing(tmp_path: Path, key: str) -> None:
     reading = read_standalone(tmp_path, f"{key}={RESTRICTIONS[key].harmless}\n")
     assert (reading.problems, reading.warnings) == ([], [])
-    assert namesrv.load(tmp_path / "broker.conf")[1] == []
+    assert namesrv.read_config(tmp_path / "broker.conf").checked()[1] == []
 
 
 @pytest.mark.parametrize(
@@ -52,8 +53,8 @@ def test_a_misspelt_key_that_keeps_others_out_stops_the_start(
 ) -> None:
     [problem] = read_standalone(tmp_path, line).problems
     assert f"is no key. {meant}, which it resembles, keeps others out" in problem
-    with pytest.raises(namesrv.ConfigError, match=meant):
-        namesrv.load(tmp_path / "broker.conf")
+    with pytest.raises(CallerError, match=meant):
+        namesrv.read_config(tmp_path / "broker.conf").checked()
     assert read_standalone(tmp_path, line.partition("=")[0] + "=false").problems == []
 
 
@@ -73,4 +74,4 @@ def test_a_key_is_in_one_table_only() -> None:
 
 def test_passwords_of_ignored_keys_are_shown_to_nobody(tmp_path: Path) -> None:
     text = 'initAuthenticationUser={"username":"admin","password":"hidden1"}\n'
-    assert "initAuthenticationUser=***" in all_items(read_standalone(tmp_path, text).config)
+    assert read_standalone(tmp_path, text).config.items()["initAuthenticationUser"] == "***"

@@ -10,6 +10,7 @@ import struct
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -362,7 +363,7 @@ def test_who_configures_tls_gets_it_in_the_mode_of_rocketmq(values: Keys, mode: 
 @pytest.mark.parametrize(
     ("values", "told"),
     [
-        ({"tls.server.mode": "on"}, "b:1: tls.server.mode is 'on'. Write one of: disabled, perm"),
+        ({"tls.server.mode": "on"}, "b:1: tls.server.mode is 'on', not one of disabled, perm"),
         ({"tls.server.keyPath": '"/k"'}, 'b:1: tls.server.keyPath is "/k", and quotes are part'),
         ({"tls.config.file": "/no/file"}, "b:1: tls.config.file is /no/file, which cannot be read"),
     ],
@@ -390,7 +391,9 @@ def test_a_server_does_not_ignore_settings_that_it_may_not_read(
 ) -> None:
     monkeypatch.setattr(tls_settings, "DEFAULT_FILE", str(tmp_path / "tls.properties"))
     monkeypatch.setitem(
-        tls_settings.KEYS, "tls.config.file", tls_settings.TlsKey("", tls_settings.DEFAULT_FILE)
+        tls_settings.KEYS,
+        "tls.config.file",
+        replace(tls_settings.KEYS["tls.config.file"], value=tls_settings.DEFAULT_FILE),
     )
     assert server_tls(tls_settings.read({}, {})) is None
     Path(tls_settings.DEFAULT_FILE).mkdir()  # a permission would not stop root

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.config.load import load_config, read_config
-from ledgermq.namesrv.config import load as load_namesrv
-from ledgermq.proxy.config import load as load_proxy
+from ledgermq.namesrv.config import read_config as read_namesrv
+from ledgermq.proxy.config import read_config as read_proxy
 from tests.unit.shell import sh
 
 CONF = sh.ROOT / "conf"
@@ -63,14 +63,14 @@ def test_shipped_files_cause_no_warning(path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["single/namesrv.conf", "dledger/namesrv.conf"])
 def test_shipped_name_server_files_are_valid(name: str) -> None:
-    config, warnings = load_namesrv(CONF / name)
+    config, warnings = read_namesrv(CONF / name).checked()
     assert config.listen_port == 9876
     assert not warnings
 
 
 @pytest.mark.parametrize("folder", ["single", "dledger"])
 def test_shipped_proxy_files_fit_the_other_ones(folder: str) -> None:
-    config, warnings = load_proxy(CONF / folder / "proxy.conf", {}, {})
+    config, warnings = read_proxy(CONF / folder / "proxy.conf", {}, {}).checked()
     assert (config.port, config.name_servers, warnings) == (8081, ["127.0.0.1:9876"], [])
     broker = read_config(next((CONF / folder).glob("broker*.conf")), {}, {}).config
     assert config.rocketmq_cluster_name == broker.broker_cluster_name

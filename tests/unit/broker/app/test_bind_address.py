@@ -74,12 +74,14 @@ def test_command_reports_the_line_of_a_foreign_bind_address(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ROCKETMQ_LOG_HOME", str(tmp_path / "logs"))
-    monkeypatch.setattr(main, "_serve", None)  # a started broker would not end
+    monkeypatch.setattr(main, "BrokerApp", None)  # a started broker would not end
     conf = tmp_path / "broker.conf"
     conf.write_text(f"storePathRootDir={tmp_path}/store\nbindAddress={FOREIGN}\n")
-    assert main._run(["-c", str(conf)]) == 1
+    with pytest.raises(SystemExit, match=r"^1$"):
+        main.main(["-c", str(conf)])
     [line] = capsys.readouterr().err.splitlines()
     assert f"{conf}:2: bindAddress is {FOREIGN}, no address of this machine" in line
-    assert main._run(["--check", "-c", str(conf)]) == 1
+    with pytest.raises(SystemExit, match=r"^1$"):
+        main.main(["--check", "-c", str(conf)])
     problems = [x for x in capsys.readouterr().out.splitlines() if x.startswith("problem: ")]
     assert len(problems) == 1, "no second problem about the ports"

@@ -99,7 +99,7 @@ async def test_old_leader_forwards_sends_until_producers_know_the_new_one(
     """Java and Go producers ask for the route every 30 s."""
     caplog.set_level("INFO")
     async with Brokers(tmp_path, nodes=3, name_servers=2, group_address=address) as group:
-        group.name_servers[1].server.config.write_alias_enable = aliases
+        group.name_servers[1].server.config.change({"write_alias_enable": aliases}, "test")
         leader = await group.leader()
         address = leader.config.address
         await group.create_topic("T")

@@ -83,7 +83,8 @@ def test_command_reports_an_unusable_folder(
         f"dLegerPeers = n0-127.0.0.1:1\nstorePathRootDir = {tmp_path}/file/store\n"
     )
     monkeypatch.setenv("ROCKETMQ_LOG_HOME", str(tmp_path / "logs"))
-    assert main._run(["-c", str(conf)]) == 1
+    with pytest.raises(SystemExit, match=r"^1$"):
+        main.main(["-c", str(conf)])
     found = capsys.readouterr().err
     assert "Traceback" not in found
     assert re.search(rf"{tmp_path}/file.*Not a directory", found)

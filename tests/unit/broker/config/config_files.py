@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from ledgermq.broker.config.load import BrokerConfig, Reading, load_config, read_config
+from ledgermq.broker.config.load import BrokerConfig, load_config, read_config
+from ledgermq.remoting.process.reading import Reading
 
 FIXTURES = Path(__file__).parent / "fixtures"
 ROOT = Path(__file__).parents[4]
@@ -24,7 +25,9 @@ def load(
     return load_config(path, overrides, env or {}, local_ip=lambda: "10.0.0.7")
 
 
-def read_standalone(tmp_path: Path, text: str, env: dict[str, str] | None = None) -> Reading:
+def read_standalone(
+    tmp_path: Path, text: str, env: dict[str, str] | None = None
+) -> Reading[BrokerConfig]:
     """Read a standalone broker's file; the environment names a name server."""
     path = tmp_path / "broker.conf"
     path.write_text(text)

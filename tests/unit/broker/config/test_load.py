@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.config.load import BrokerConfig, all_items, load_config
+from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.config.own_address import own_address, seen_from_here
 from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.process.properties import parse
@@ -102,7 +102,7 @@ def test_group_without_a_file() -> None:
 
 def test_configuration_survives_writing_and_reading(tmp_path: Path) -> None:
     config, _ = load(tmp_path, "namesrvAddr=a:1;b:2\npreferredLeaderId=n1\nmaxMessageSize=1000")
-    again, _ = load(tmp_path, "\n".join(all_items(config)))
+    again, _ = load(tmp_path, "".join(f"{k}={text}\n" for k, text in config.items().items()))
     assert again == config
 
 
@@ -120,7 +120,7 @@ def test_broker_ip1_defaults_to_the_bind_address(bound: str, ip1: str) -> None:
 def test_other_defaults_than_those_of_rocketmq_are_listed_as_differences() -> None:
     text = (FIXTURES / "defaults-5.3.3.conf").read_text()
     theirs = {p.key: p.value for p in parse(text, "")}
-    ours = dict(item.split("=", 1) for item in all_items(BrokerConfig()))
+    ours = BrokerConfig().items()
     others = {key for key, value in theirs.items() if ours[key] != value}
     differences = (ROOT / "docs" / "internals" / "differences.md").read_text()
     assert [key for key in others if f"`{key}" not in differences] == []
@@ -218,7 +218,7 @@ def test_queue_file_size_is_rounded_up_to_whole_entries(tmp_path: Path) -> None:
         ),
         pytest.param(
             "zzz=1",
-            "broker.conf:1: unknown key zzz is ignored. See docs/config.md for all keys",
+            "broker.conf:1: unknown key zzz is ignored. List the keys with: mqbroker -p",
             id="unknown key, similar to none",
         ),
         pytest.param(

@@ -9,17 +9,15 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker import __main__ as main
-from ledgermq.broker.config.keys import INERT
+from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import (
     KEYS,
     BrokerConfig,
-    all_items,
-    items_to_print,
     load_config,
     read_config,
 )
-from ledgermq.broker.config.values import show
 from ledgermq.local.config_page import render
+from ledgermq.remoting.process.values import show
 from tests.support.ports import reserve_port
 
 from .config_files import GROUP, ROOT, SERVERS, load
@@ -27,9 +25,10 @@ from .config_files import GROUP, ROOT, SERVERS, load
 
 def run(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, list[str], list[str]]:
     """(exit code, lines of stdout, lines of stderr)."""
-    code = main._run(arguments)
+    with pytest.raises(SystemExit) as ended:
+        main.main(arguments)
     shown = capsys.readouterr()
-    return code, shown.out.splitlines(), shown.err.splitlines()
+    return ended.value.code, shown.out.splitlines(), shown.err.splitlines()
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +40,7 @@ def _environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 def test_items_are_all_keys_sorted(tmp_path: Path) -> None:
     config, _ = load(tmp_path, "slaveReadEnable=true\nzzz=1\nflushDiskType=SYNC_FLUSH")
-    items = all_items(config)
+    items = [f"{name}={text}" for name, text in config.items().items()]
     assert items == sorted(items)
     assert {"slaveReadEnable=true", "zzz=1", "listenPort=10911", "traceOn=true"} <= set(items)
     assert f"dLegerPeers={GROUP['dLegerPeers']}" in items
@@ -52,7 +51,7 @@ def test_each_item_has_its_source(tmp_path: Path) -> None:
     conf = tmp_path / "b  # x.conf"
     conf.write_text("fileReservedTime = 48\nzzz=1\nbrokerId=3\nslaveTimeout=1\nbrokerName=")
     env = SERVERS | {"LEDGERMQ_USER_HOME": "/u"}
-    lines = items_to_print(load_config(conf, {"listenPort": "20911"}, env)[0])
+    lines = load_config(conf, {"listenPort": "20911"}, env)[0].lines()
     short = {line.replace(f"{tmp_path}/", "") for line in lines}
     assert {
         "fileReservedTime=48  # b # x.conf:1",
@@ -76,7 +75,7 @@ def test_output_is_a_valid_configuration_file(tmp_path: Path, *, group: bool) ->
     config, _ = load_config(conf, {}, SERVERS)
     assert config.broker_name == "b # c"
     printed = tmp_path / "printed.conf"
-    printed.write_text("".join(f"{line}\n" for line in items_to_print(config)))
+    printed.write_text("".join(f"{line}\n" for line in config.lines()))
     again = read_config(printed, {}, {})
     assert again.problems == []
     assert again.config == config

@@ -1,85 +1,22 @@
-"""Descriptions of the keys of a broker.conf, and the keys that have no effect here.
+"""The keys of a broker.conf that have no effect here, each with the reason.
 
-A key with an effect is a field of `BrokerConfig`, made by `key()`. A key that RocketMQ knows, or
-that a published configuration has, and that no broker here uses is in `INERT`; if it limits
-anybody, in `ledgermq.remoting.process.restrictions`. docs/config.md is generated from all three.
+A key with an effect is a field of `BrokerConfig`. A key that RocketMQ knows, or that a published
+configuration has, and that no broker here uses is in `INERT`; if it limits anybody, in
+`ledgermq.remoting.process.restrictions`. docs/config.md is generated from all three.
 """
 
-from dataclasses import dataclass, field, fields
-from typing import Any, NamedTuple
-
-from .values import Reader
+from typing import TypedDict
 
 
-class Inert(NamedTuple):
-    """Why a key has no effect, for each kind of broker; "" where it has one.
+class Inert(TypedDict, total=False):
+    """Why a key has no effect, for each kind of broker in which it has none."""
 
-    Attributes:
-        group: in a node of a DLedger group.
-        standalone: in a broker on a standalone commitlog.
-    """
-
-    group: str = ""
-    standalone: str = ""
-
-    def reason(self, *, in_group: bool) -> str:
-        """Why the key has no effect in this kind of broker, or ""."""
-        return self.group if in_group else self.standalone
-
-
-EFFECTIVE = Inert()
-
-
-@dataclass(frozen=True, slots=True)
-class Key:
-    """One key that a `BrokerConfig` field holds.
-
-    Attributes:
-        name: upstream's spelling, or ours for a key that upstream lacks.
-        read: text -> value; its ValueError says what is wrong and what to write.
-        doc: one line for docs/config.md.
-        unit: "ms", "bytes" …, or "".
-        default: the default in words when it is determined at the start; else "".
-        aliases: older spellings.
-        important: shown by `mqbroker -m`.
-        inert: where the key has no effect, and why.
-        ours: upstream has no such key.
-        live: an operator may change it while the broker runs. Never a path, a program or a class
-            name, with which a client could take over the machine.
-    """
-
-    name: str
-    read: Reader
-    doc: str
-    unit: str = ""
-    default: str = ""
-    aliases: tuple[str, ...] = ()
-    important: bool = False
-    inert: Inert = EFFECTIVE
-    ours: bool = False
-    live: bool = False
-
-
-def key(
-    name: str, read: Reader, value: Any, doc: str, *, factory: bool = False, **more: Any
-) -> Any:
-    """A dataclass field with its key; `value` is the default, or its factory with `factory`."""
-    metadata = {"key": Key(name, read, doc, **more)}
-    if factory:
-        return field(default_factory=value, metadata=metadata)
-    return field(default=value, metadata=metadata)
-
-
-def keys_of(config_class: type) -> dict[str, Key]:
-    """Field name -> key, in the order of the fields."""
-    return {f.name: f.metadata["key"] for f in fields(config_class) if "key" in f.metadata}
-
-
-# --- keys without effect ----------------------------------------------------------------------
+    group: str
+    standalone: str
 
 
 def _in_both(reason: str) -> Inert:
-    return Inert(reason, reason)
+    return Inert(group=reason, standalone=reason)
 
 
 _THREADS = _in_both("one event loop serves all requests; there is no thread pool to size")
@@ -90,13 +27,16 @@ _QUEUES = _in_both(
 
 
 def _ha(reason: str) -> Inert:
-    return Inert("DLedger replicates the log; there is no separate HA channel", reason)
+    return Inert(
+        group="DLedger replicates the log; there is no separate HA channel", standalone=reason
+    )
 
 
 _HA_DEFAULT = _ha("RocketMQ's default always applies")
 _DELAY_PROGRESS = Inert(
-    "the progress of delayed messages is a consumer offset; see offsetFlushIntervalMs",
-    "the progress of delayed messages is a consumer offset; see flushConsumerOffsetInterval",
+    group="the progress of delayed messages is a consumer offset; see offsetFlushIntervalMs",
+    standalone="the progress of delayed messages is a consumer offset; see"
+    " flushConsumerOffsetInterval",
 )
 _INDEX_QUERY = _in_both("only maxMsgsNumBatch limits a query by key")
 _FILTER = _in_both("a SQL92 filter reads the messages themselves; no index of matches is kept")
@@ -105,8 +45,8 @@ _MEMORY = _in_both(
 )
 _FAST_FAILURE = _in_both("requests are served as they arrive; none waits in a queue")
 _HISTORY = Inert(
-    "consumer offsets are records of the log; see offsetFlushIntervalMs",
-    "no history of consumer offsets is kept; see flushConsumerOffsetInterval",
+    group="consumer offsets are records of the log; see offsetFlushIntervalMs",
+    standalone="no history of consumer offsets is kept; see flushConsumerOffsetInterval",
 )
 _NAMESRV = _in_both("every registration sends the full topic table, uncompressed")
 _USERS = _in_both("accounts are in plain_acl.yml; see aclEnable")
@@ -187,8 +127,8 @@ INERT: dict[str, Inert] = {
     "enableScheduleAsyncDeliver": _SCHEDULE,
     "enableScheduleMessageStats": _STATS,
     "enableSlaveActingMaster": Inert(
-        "a group without a leader elects one; no follower acts as its master",
-        "a slave serves consumers, and never accepts messages",
+        group="a group without a leader elects one; no follower acts as its master",
+        standalone="a slave serves consumers, and never accepts messages",
     ),
     "endTransactionPoolQueueCapacity": _QUEUES,
     "endTransactionThreadPoolNums": _THREADS,
@@ -202,8 +142,8 @@ INERT: dict[str, Inert] = {
     "filterServerNums": _in_both("filter servers ended with 4.x"),
     "filterSupportRetry": _in_both("a message that was given back is delivered without a filter"),
     "flushCommitLogTimed": Inert(
-        "one fdatasync flushes all that has arrived, as flushDiskType says",
-        "ASYNC_FLUSH always flushes at intervals, SYNC_FLUSH at once",
+        group="one fdatasync flushes all that has arrived, as flushDiskType says",
+        standalone="ASYNC_FLUSH always flushes at intervals, SYNC_FLUSH at once",
     ),
     "flushConsumerOffsetHistoryInterval": _HISTORY,
     "flushDelayOffsetInterval": _DELAY_PROGRESS,

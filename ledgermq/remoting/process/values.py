@@ -1,4 +1,4 @@
-"""Converts the text of a broker.conf value to a typed value, and back.
+"""Converts the text of a configuration value to a typed value, and back.
 
 Every reader raises ValueError. Its text completes the sentence "<key> <problem>" and ends with what
 to write instead.
@@ -43,9 +43,29 @@ def wide_characters(value: str) -> dict[str, str]:
     return {c: _FULL_WIDTH[c] for c in value if c in _FULL_WIDTH}
 
 
+def typing_hint(text: str) -> str:
+    """A probable typing error in a value, as the end of an error message; "" for none."""
+    if wide := wide_characters(text):
+        pairs = ", ".join(f"{w!r} for {narrow!r}" for w, narrow in wide.items())
+        return f". It holds full-width characters: {pairs}. Type the ASCII ones"
+    if re.search(r"\s(?:#|//)", text):
+        return ". A comment cannot follow a value: give it a line of its own"
+    return ""
+
+
 def text(value: str) -> str:
     """Any text."""
     return value
+
+
+def checked(check: Callable[[str], object]) -> Reader:
+    """A text that `check` accepts, kept as it is written."""
+
+    def read(value: str) -> str:
+        check(value)
+        return value
+
+    return read
 
 
 def name(value: str) -> str:
@@ -75,6 +95,8 @@ def _host(advice: str) -> Reader:
 client_host = _host("Write the one that clients reach, like 192.168.1.201")
 own_host = _host("Write one of this machine's, or 0.0.0.0 for all")
 metrics_host = _host("Write one of this machine's, or leave it out for that of bindAddress")
+# Address patterns with semicolons between.
+balancers = checked(read_balancers)
 
 
 def boolean(value: str) -> bool:
@@ -110,9 +132,16 @@ def integer(low: int = 0, high: int = MAX_INT) -> Reader:
     return read
 
 
+def exceeded_limit(written: str, value: object) -> str:
+    """Return "maximum" or "minimum" if `integer` replaced the written number by it; else ""."""
+    if type(value) is not int or value == int(written):
+        return ""
+    return "maximum" if value < int(written) else "minimum"
+
+
 def _whole_number(value: str) -> int:
-    # As in Java, the digits may be those of any script.
-    if not re.fullmatch(r"[+-]?\d+", value):
+    # As in Java, the digits may be those of any script. Python converts at most 4,300 digits.
+    if not re.fullmatch(r"[+-]?\d{1,4300}", value):
         raise ValueError(f"is {value!r}, not a whole number. Write digits only")
     return int(value)
 
@@ -168,12 +197,6 @@ def group_address(value: str) -> str:
     return join_address(str(ip_address(host)) if is_ip(host) else host, port)
 
 
-def balancers(value: str) -> str:
-    """Address patterns with semicolons between."""
-    read_balancers(value)
-    return value
-
-
 def command(value: str) -> str:
     """A program with its arguments, quoted as for a shell."""
     try:
@@ -185,15 +208,11 @@ def command(value: str) -> str:
 
 def peer_ids(value: str) -> tuple[str, ...]:
     """`n0;n1` -> the ids, in order."""
-    return tuple(_peer_id(item) for item in _items(value))
+    return tuple(peer_id(item) for item in _items(value))
 
 
 def peer_id(value: str) -> str:
     """One id of a peer, like n0."""
-    return _peer_id(value)
-
-
-def _peer_id(value: str) -> str:
     # A follower's broker id is the number after the first letter + 1.
     if not _PEER_ID.fullmatch(value):
         raise ValueError(
@@ -213,7 +232,7 @@ def peers(value: str) -> dict[str, Address]:
         if not dash:
             raise ValueError(f"holds {entry!r}, not id-host:port. Write it like {_PEERS}")
         address = checked_address(place, _PEERS)
-        if _peer_id(name) in found:
+        if peer_id(name) in found:
             raise ValueError(f"names {name!r} twice. Give every peer its own id")
         if address in found.values():
             raise ValueError(f"holds the address {place} twice. Give every peer its own port")
@@ -249,7 +268,7 @@ def hours(value: str) -> tuple[str, ...]:
 
 
 def show(value: object) -> str:
-    """The text of a typed value in a broker.conf."""
+    """The text of a typed value in a configuration file."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, Mapping):
