@@ -1,0 +1,35 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        # The oldest supported Python, and the newest release.
+        python: ["3.11", "3"]
+    # As root on Debian, test.sh installs what is missing: a JDK, Go, Node.js, Chromium, Redis.
+    container:
+      image: python:${{ matrix.python }}-trixie
+      # An init process reaps killed servers. The drills create network namespaces.
+      options: --init --privileged --shm-size 4g
+    env:
+      # Not the distribution's own Python, which the image has too.
+      PYTHON: /usr/local/bin/python3
+    steps:
+      - uses: actions/checkout@v5
+      - run: apt-get update -qq && apt-get install -y -qq iproute2 procps systemd
+      - run: .ci/run
