@@ -18,7 +18,8 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import DiskGauge
-from ledgermq.broker.state.topics import KEEP_UNREAD_FOR, LOG_POSITION_ID
+from ledgermq.broker.state.topics import LOG_POSITION_ID
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 

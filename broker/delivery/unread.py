@@ -22,6 +22,7 @@ from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_properties
 
@@ -78,7 +79,7 @@ class UnreadMessages:
         """Yield each queue whose unread messages are kept, and the topic with the attribute."""
         known = self._metadata.topics
         for name, topic in known.items():
-            if group := topic.attributes.get(topics.KEEP_UNREAD_FOR):
+            if group := topic.attributes.get(KEEP_UNREAD_FOR):
                 count = max(topic.read_queue_nums, topic.write_queue_nums)
                 own = [GroupQueue(group, name, queue_id) for queue_id in range(count)]
                 yield from ((name, queue) for queue in own + retry_queues(known, group, name))

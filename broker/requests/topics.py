@@ -8,6 +8,7 @@ from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics as rules
 from ledgermq.remoting.bodies.registration import (
+    KEEP_UNREAD_FOR,
     TopicConfig,
     TopicConfigList,
     TopicConfigSerializeWrapper,
@@ -70,9 +71,9 @@ def _checked(broker: Broker, topic: TopicConfig, changes: str) -> TopicConfig:
     if problem:
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {topic.topic_name}: {problem}")
     topic.attributes = _changed_attributes(broker.metadata.topics.get(topic.topic_name), changes)
-    group = topic.attributes.get(rules.KEEP_UNREAD_FOR)
+    group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
-        raise PeerError(ResponseCode.INVALID_PARAMETER, f"{rules.KEEP_UNREAD_FOR}: {problem}")
+        raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
     return topic
 
 
@@ -213,10 +214,10 @@ def _changed_attributes(known: TopicConfig | None, changes: str) -> dict[str, st
 
 def _attribute_problem(name: str, value: str) -> str | None:
     """Why this attribute is refused; None when it is valid."""
-    if name == rules.KEEP_UNREAD_FOR:
+    if name == KEEP_UNREAD_FOR:
         return rules.group_name_problem(value)
     if name not in _ATTRIBUTES:
-        return f"unknown attribute; use one of {', '.join((*_ATTRIBUTES, rules.KEEP_UNREAD_FOR))}"
+        return f"unknown attribute; use one of {', '.join((*_ATTRIBUTES, KEEP_UNREAD_FOR))}"
     served, others = _ATTRIBUTES[name]
     if value in others:
         return f"{value} is not served by this broker, only {', '.join(served)}"

@@ -45,9 +45,6 @@ SYSTEM_PREFIX: Final = "rmq_sys_"
 RETRY_PREFIX: Final = "%RETRY%"
 DLQ_PREFIX: Final = "%DLQ%"
 
-# This attribute of a topic names a group for which unread messages stay: `delivery/unread.py`.
-KEEP_UNREAD_FOR: Final = "keep.unread.for"
-
 MAX_TOPIC_CHARS: Final = 127
 # Retry and dead-letter topics: a prefix and a group's name. File systems allow no longer name.
 MAX_LONG_TOPIC_CHARS: Final = 255

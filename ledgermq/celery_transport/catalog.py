@@ -3,13 +3,14 @@
 The topic of queue `test-mail` in host `x` is `x-test-mail`, and so is that of `mail` in `x-test`.
 The host that creates the topic records its ownership, and the other host gets a second name. A
 topic without an owner is from version 0.1. It keeps serving every host that maps to it, because
-nothing tells whose tasks wait there.
+the owner of its waiting tasks is unknown.
 """
 
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
+from functools import partial
 from typing import Final, TypeVar
 
 from ledgermq.client.admin.admin import Admin
@@ -18,6 +19,7 @@ from ledgermq.client.consumer.reader import Reader
 from ledgermq.client.errors import AdminError, ClientError, InvalidArgument
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import GroupRequest
@@ -27,12 +29,12 @@ from .names import is_owner_group, owner_group, second_topic_of, topic_of
 from .outage import log
 from .target import SEND_S, Options, Target
 
-# How long a name without a topic is remembered, so that replies need not look for it each time.
+# How long a failed topic lookup is cached, so that replies do not repeat it each time.
 _NO_TOPIC_S: Final = 10.0
 _PAUSE_S: Final = 0.2
-_KEEP_UNREAD: Final = "keep.unread.for"
 # Rejections that a retry cannot change.
 _FINAL: Final = frozenset({ResponseCode.NO_PERMISSION, ResponseCode.INVALID_PARAMETER})
+_UNKNOWN_ATTRIBUTE: Final = frozenset({ResponseCode.INVALID_PARAMETER, ResponseCode.SYSTEM_ERROR})
 
 T = TypeVar("T")
 
@@ -52,8 +54,19 @@ async def until_done(work: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(_PAUSE_S)
 
 
+async def _rejection(request: Awaitable[None]) -> AdminError | None:
+    """Return the error of a request if its code may mean an unknown attribute; raise others."""
+    try:
+        await request
+    except AdminError as e:
+        if isinstance(e.__cause__, PeerError) and e.__cause__.code in _UNKNOWN_ATTRIBUTE:
+            return e
+        raise
+    return None
+
+
 class Catalog:
-    """The methods run in the loop of the link."""
+    """Manages the queues of one virtual host; all methods run in the link's event loop."""
 
     def __init__(
         self, target: Target, topics: dict[str, str], admin: Admin, reader: Reader, session: Session
@@ -87,7 +100,7 @@ class Catalog:
 
     async def _look_up(self, queue: str) -> str | None:
         existing = await self._admin.topics()
-        if not existing:  # every broker has some, so none is registered
+        if not existing:  # every broker has system topics, so no broker is registered
             await self._session.check_leaders()
         if (second := second_topic_of(queue, self._host)) in existing:
             return second
@@ -118,16 +131,22 @@ class Catalog:
         admin, cluster = self._admin, await self._cluster()
         name = await self._claim(queue, cluster)
         await admin.create_group(name, max_retries=options.max_redeliveries, cluster=cluster)
-        try:
-            kept = {_KEEP_UNREAD: name}
-            await admin.create_topic(name, queues=options.queues, cluster=cluster, attributes=kept)
-        except AdminError as e:
-            if _KEEP_UNREAD not in str(e):
-                raise
-            log.warning("%s: brokers will delete tasks that wait for days: %s", name, e)
-            await admin.create_topic(name, queues=options.queues, cluster=cluster)
+        await self._create_topic(name, options.queues, cluster)
         await self.set_limit(name, options)
         return name
+
+    async def _create_topic(self, name: str, queues: int, cluster: str | None) -> None:
+        """Create a topic that keeps unread tasks, or an ordinary one if brokers lack that feature.
+
+        Java reports an unknown attribute as SYSTEM_ERROR, which a failover may cause too. So the
+        attribute counts as unsupported only if it is rejected again after a successful request.
+        """
+        create = partial(self._admin.create_topic, name, queues=queues, cluster=cluster)
+        kept = {KEEP_UNREAD_FOR: name}
+        if await _rejection(create(attributes=kept)):
+            await create()
+            if error := await _rejection(create(attributes=kept)):
+                log.warning("%s: brokers will delete tasks that wait for days: %s", name, error)
 
     async def _claim(self, queue: str, cluster: str | None) -> str:
         """Return the name for a queue's new topic, and record the owner."""
@@ -165,7 +184,7 @@ class Catalog:
         return self._target.cluster
 
     async def set_limit(self, topic: str, options: Options) -> None:
-        """Give a queue the limit of redeliveries that the options ask for.
+        """Set a queue's redelivery limit from the options.
 
         Version 0.1 has stored Kombu's `max_retries` as that limit, by default 3. A failure is only
         logged: a worker's account may lack the permission.
@@ -233,6 +252,6 @@ class Catalog:
         await self._admin.delete_topic(topic, cluster=cluster)
 
     async def _waiting(self, topic: str) -> dict[MessageQueue, int]:
-        # Before the first worker a group has no progress, so its topic is asked for by name.
+        # A consumer group has no offsets before its first worker, so also query its topic by name.
         found = [*await self._admin.lag(topic, topic), *await self._admin.lag(topic)]
         return {lag.queue: lag.lag for lag in found}

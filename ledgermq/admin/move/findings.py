@@ -1,20 +1,20 @@
-"""Judges what a Java cluster uses: what ledgermq takes over, what needs care, what it lacks.
+"""Checks the features that a Java cluster uses: supported, needing care, or unsupported.
 
-Each check is a function from what the servers answered to findings.
+Each check is a function from the cluster's state to findings.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 
 from .facts import Broker, Cluster
 from .uncounted import IN_ROCKSDB
 
 
 class Verdict(StrEnum):
-    """Whether something can move."""
+    """Whether something can be migrated."""
 
     IMPOSSIBLE = "not possible"
     CARE = "needs care"
@@ -30,14 +30,12 @@ class Finding(NamedTuple):
     advice: str = ""
 
 
-# Attribute of a topic -> the values that ledgermq serves.
+# Attribute of a topic -> the values that ledgermq supports.
 _SERVED_VALUES: Final = {
     "message.type": ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"),
     "queue.type": ("SimpleCQ",),
     "cleanup.policy": ("DELETE",),
 }
-# ledgermq's own attribute; its value is the name of a group.
-_KEEP_UNREAD: Final = "keep.unread.for"
 # The features behind other attributes, by "name=value" or by name.
 _FEATURES: Final = {
     "message.type=PRIORITY": "topics with priorities (message.type=PRIORITY)",
@@ -54,7 +52,7 @@ _COPIED_KEYS: Final = {
     "autoCreateTopicEnable": "true",
     "autoCreateSubscriptionGroup": "true",
 }
-# Names in one line of the output.
+# Maximum number of names in one line of the output.
 _SHOWN = 5
 
 
@@ -64,7 +62,7 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
         return "static topics, whose queues are numbered across brokers"
     # "message.type" names the feature better than the attributes that belong to it.
     for name, value in sorted(topic.attributes.items(), key=lambda a: a[0] not in _SERVED_VALUES):
-        if name != _KEEP_UNREAD and value not in ("", *_SERVED_VALUES.get(name, ())):
+        if name != KEEP_UNREAD_FOR and value not in ("", *_SERVED_VALUES.get(name, ())):
             setting = f"{name}={value}"
             return _FEATURES.get(setting) or _FEATURES.get(name, f"topics with {setting}")
     return None
@@ -158,7 +156,7 @@ def features(cluster: Cluster) -> Iterator[Finding]:
                 Verdict.CARE,
                 "accounts",
                 "ledgermq has accounts with rules of its own, and secret keys are not copied",
-                "Create them before clients come: docs/security.md",
+                "Create them before clients connect: docs/security.md",
             ),
         ),
         (
@@ -193,7 +191,7 @@ def _has_rocksdb_store(broker: Broker) -> bool:
 
 
 def settings(cluster: Cluster) -> Iterator[Finding]:
-    """Keys that a new broker needs, too, because clients would notice their defaults."""
+    """Changed keys that the new brokers need too, because clients would notice the difference."""
     for broker in cluster.brokers:
         changed = [
             f"{key}={value}"
@@ -216,7 +214,7 @@ def order(cluster: Cluster) -> Iterator[Finding]:
             Verdict.CARE,
             f"order of topics {_listed(names)}",
             "with the number of queues that producers see, the queue of a key changes",
-            "Move them one by one with ledgermq move switch: sends to them fail meanwhile",
+            "Migrate them one by one with ledgermq move switch: sends to them fail meanwhile",
         )
     if any(c.get("orderMessageEnable") == "true" for c in cluster.name_servers.values()):
         yield Finding(
@@ -233,7 +231,7 @@ def consumers(cluster: Cluster) -> Iterator[Finding]:
         yield Finding(
             Verdict.CARE,
             f"broadcasting groups {_listed(found)}",
-            "their members begin at the end of each queue that is new to them",
+            "their members start at the end of each queue that is new to them",
             "ledgermq move copy lets them find the queues before producers do",
         )
     unread: dict[str, int] = {}
@@ -251,11 +249,11 @@ def consumers(cluster: Cluster) -> Iterator[Finding]:
         )
 
 
-def invisible(_cluster: Cluster) -> Iterator[Finding]:
-    """What no request shows."""
+def undetectable(_cluster: Cluster) -> Iterator[Finding]:
+    """Features that cannot be detected through requests."""
     yield Finding(
         Verdict.CARE,
-        "what the servers do not tell",
+        "what the servers do not report",
         "custom classes for access or transactions in the brokers, and proxies for gRPC clients",
         "Ask the teams; ledgermq has a proxy of its own: docs/clients.md",
     )
@@ -269,7 +267,7 @@ _CHECKS: Final = (
     settings,
     order,
     consumers,
-    invisible,
+    undetectable,
 )
 
 

@@ -6,7 +6,7 @@ Source: docs/reference/remoting.md §5.1.
 
 import struct
 import zlib
-from typing import Self
+from typing import Final, Self
 
 import msgspec
 
@@ -36,6 +36,10 @@ class DataVersion(Body):
     state_version: int = 0
     timestamp: int = 0
     counter: int = 0
+
+
+# A topic attribute of ledgermq: retention keeps the messages that this consumer group has not read.
+KEEP_UNREAD_FOR: Final = "keep.unread.for"
 
 
 class TopicConfig(Body):
