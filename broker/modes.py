@@ -1,4 +1,4 @@
-"""What differs between a node of a group and a broker without one."""
+"""The behaviour that differs between a node of a broker group and a standalone broker."""
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
@@ -52,11 +52,11 @@ class Mode:
         return 0
 
     def node_state(self) -> Mapping[str, str]:
-        """Figures of this node in its group, or of a master's slaves."""
+        """Statistics of this node in its group, or of a master's slaves."""
         return {}
 
     def problems(self) -> dict[str, str]:
-        """What a group lacks, by the name of the figure that says it."""
+        """Descriptions of the group's problems, by the name of the statistic that reports each."""
         return {}
 
     def replication(self) -> ReplicationInfo | None:
@@ -68,13 +68,13 @@ class Mode:
         return ()
 
     def transfer(self, target: str) -> None:
-        """Begin to hand leadership over to a member."""
+        """Start a leadership transfer to a member."""
 
     def check(self, registrar: Registrar) -> None:
         """Look for changes of the group; call it every 2 s."""
 
     def ask_name_servers(self) -> None:
-        """Let another node lead if only that one reaches a name server; call it every second."""
+        """Transfer leadership if only another node reaches a name server; call it every second."""
 
     def found_master(self, clients: str, slaves: str) -> None:
         """Take the addresses of a slave's master, from a name server."""
@@ -83,7 +83,7 @@ class Mode:
         """Send new records to the slaves."""
 
     def moved(self) -> None:
-        """Tell the peers the new address of this machine."""
+        """Send the peers the new address of this machine."""
 
     def can_commit(self) -> bool:
         """Whether pending appends can be committed."""
@@ -92,7 +92,7 @@ class Mode:
     async def hand_over(
         self, gate: Gate, registrar: Registrar, languages: Callable[[], set[str]]
     ) -> None:
-        """Let another node lead before this one stops.
+        """Transfer leadership before this node stops.
 
         Args:
             gate: of the requests that only a leader may run.
@@ -101,7 +101,7 @@ class Mode:
         """
 
     def unanswered(self) -> Iterable[bytes]:
-        """Records whose senders an earlier leader may not have answered."""
+        """Records that an earlier leader may not have acknowledged to their producers."""
         return ()
 
     async def close(self) -> None:
@@ -265,7 +265,7 @@ class MasterMode(Mode):
         host: Host | None,
         sign: Sign | None,
     ) -> None:
-        """Open the store; `sign` signs what a slave asks its master."""
+        """Open the store; `sign` signs a slave's requests to its master."""
         # Imported here: they would cost each node of a group a megabyte.
         from .ha.replication import Replication  # noqa: PLC0415
         from .standalone.engine import Master  # noqa: PLC0415

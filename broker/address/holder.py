@@ -1,4 +1,4 @@
-"""Makes the group address lead to this node while the node is the leader."""
+"""Routes the group address to this node while the node is the leader."""
 
 import asyncio
 import logging
@@ -116,7 +116,7 @@ class CommandHolder(Holder):
 
 
 async def _failure_of(words: list[str]) -> str:
-    """Run a program; return how it has failed, or ""."""
+    """Run a program; return the reason of its failure, or ""."""
     try:
         process = await asyncio.create_subprocess_exec(
             *words, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, start_new_session=True
@@ -131,7 +131,7 @@ async def _failure_of(words: list[str]) -> str:
                 output = (output + data)[-_OUTPUT_BYTES:]
             code = await process.wait()
     except TimeoutError:
-        # With its children: a late `up` must not overtake the next `down`.
+        # Kill its children too: a late `up` must not overtake the next `down`.
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
         # Bounded: a command that runs as another user survives the signal.

@@ -29,7 +29,7 @@ _INHERIT_S = 1.0
 
 
 class GroupAddress:
-    """The parts of a node that exist only with a group address."""
+    """The components of a node that exist only with a group address."""
 
     def __init__(
         self, broker: Broker, node: Node, server: RemotingServer, tls: ClientTls | None
@@ -67,7 +67,7 @@ class GroupAddress:
         self._tasks = [asyncio.create_task(self._inherit()), asyncio.create_task(self._check())]
 
     def lead(self, ready: bool) -> None:
-        """Follow this node's role."""
+        """Take or release the address when this node's role changes."""
         self._holder.lead(ready)
         if ready:
             self._wake_up.watch()

@@ -70,7 +70,7 @@ class SharedSocket(Holder):
 
     @override
     async def start(self) -> None:
-        """Obtain the sockets; go on in the background if the nodes that have them are stalled.
+        """Obtain the sockets; keep trying in the background if their owners are stalled.
 
         Raises:
             CallerError: another program has a port, or the folder is unusable.
@@ -207,7 +207,7 @@ class SharedSocket(Holder):
 
 
 class _Port:
-    """One listening socket: the leader accepts at once, a follower what the leader leaves."""
+    """One listening socket: the leader accepts at once, a follower only after a timeout."""
 
     def __init__(self, listening: socket.socket, acceptor: Acceptor) -> None:
         self._socket = listening

@@ -1,8 +1,8 @@
 """Decides whether a consumer waits for a pull that a dead node will never answer. Pure.
 
 A consumer reports when it last tried to pull each of its queues (request 307). That time also
-advances while the consumer is paused, throttled or retrying. So a pull is lost if the time stands
-still and no node holds a pull of that queue.
+advances while the consumer is paused, throttled or retrying. So a pull is lost if the time does not
+advance and no node holds a pull of that queue.
 """
 
 from collections.abc import Container

@@ -154,7 +154,7 @@ class WakeUp:
     async def _report(self, group: str, client_id: str) -> ConsumerRunningInfo | None:
         """Return the state of a consumer's queues; None if the consumer does not report it.
 
-        The Go client answers without a body while its statistics have only one sample, for 10 s.
+        The Go client responds without a body while its statistics have only one sample, for 10 s.
         """
         code = RequestCode.GET_CONSUMER_RUNNING_INFO
         ext = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id).to_ext()

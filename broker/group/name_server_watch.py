@@ -1,8 +1,8 @@
-"""Lets another node lead while name servers answer that node, and not the leader.
+"""Transfers leadership when the leader reaches no name server but another node does.
 
-Clients are usually where the name servers are. They cannot reach such a leader either, and learn
-the address of a new one from the name servers, whatever client they are. A leader that name servers
-do not answer stays if they answer nobody: then they are down.
+Clients are usually where the name servers are. They cannot reach such a leader either, and all
+kinds of clients learn the new leader's address from the name servers. If no node reaches a name
+server, the name servers are down, and the leader stays.
 """
 
 import asyncio
@@ -15,12 +15,12 @@ from ledgermq.dledger.server import LogServer
 
 log = logging.getLogger(__name__)
 
-# So many checks in a row must fail: one may be late because a machine is busy.
+# Consecutive failed checks before a transfer: one check may fail because a machine is busy.
 _MISSES = 2
 
 
 class NameServerWatch:
-    """Checks one node, again and again."""
+    """Periodically checks whether this node reaches a name server."""
 
     def __init__(
         self,
@@ -36,8 +36,8 @@ class NameServerWatch:
         Args:
             node: this node.
             log_server: its log.
-            reaches: returns whether a name server answers this node.
-            lets_reach: returns whether one answers the node with this address.
+            reaches: returns whether this node reaches a name server.
+            lets_reach: returns whether the node with this address reaches a name server.
             is_preferred: whether this node is to lead when it can (preferredLeaderId). Then it is
                 checked as a follower, too, so that it gives leadership back at once.
         """
@@ -50,7 +50,7 @@ class NameServerWatch:
         self._checking: asyncio.Task[None] | None = None
 
     def check(self) -> None:
-        """Begin a check, unless one is under way; call it every second."""
+        """Start a check, unless one is running; call it every second."""
         if self._checking is None or self._checking.done():
             self._checking = asyncio.get_running_loop().create_task(self._check())
 
@@ -66,7 +66,7 @@ class NameServerWatch:
         better = [member for member, is_better in zip(others, answers, strict=True) if is_better]
         if better and self._node.ready:
             log.warning(
-                "no name server answers this leader, but one answers %s, which shall lead",
+                "this leader reaches no name server, but %s does: transferring leadership",
                 better[0],
             )
             self._log.transfer(better[0])
@@ -76,7 +76,7 @@ class NameServerWatch:
         return address is not None and await self._lets_reach(address)
 
     async def close(self) -> None:
-        """End the check that is under way."""
+        """Cancel the running check."""
         if self._checking is not None:
             self._checking.cancel()
             await asyncio.gather(self._checking, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The log of a broker with all that is built from it, whatever kind the log is."""
+"""The interface of both storage engines: a log, and the queues and metadata built from it."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
@@ -27,8 +27,8 @@ class EngineEvents:
     """Callbacks of an engine.
 
     Attributes:
-        on_ready: the engine takes messages (True), or no longer does (False).
-        on_applied: everything up to this place in the log is visible. Second argument: the new
+        on_ready: the engine accepts messages (True), or no longer does (False).
+        on_applied: everything up to this log position is visible. Second argument: the new
             messages by queue; None when any queue may have some.
         on_change: metadata changed.
         on_stop: the broker must stop, for this reason.
@@ -105,7 +105,7 @@ class Engine(ABC):
         """Store time of the log's oldest record, ms since 1970; None: the log is empty."""
 
     def deleted_topics(self) -> dict[str, int]:
-        """What slaves must delete: name of a topic -> end of the log at its deletion."""
+        """Topics that slaves must delete: name -> end of the log at the deletion."""
         return {}
 
     @abstractmethod
@@ -122,7 +122,7 @@ class Engine(ABC):
 
     @abstractmethod
     async def join(self) -> None:
-        """Take part in the group, or begin to take messages.
+        """Join the broker group, or start to accept messages.
 
         Raises:
             CallerError: the port for the group is taken.

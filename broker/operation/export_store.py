@@ -1,9 +1,9 @@
 """Writes the store of a group's stopped node as the store that a Java DLedger group opens.
 
 The log has the same layout in both programs, so its files are copied. Java builds its queues from
-every message of the log. Therefore messages that no queue has are marked as rolled back in the
-copy: those of deleted topics, and those of topics that only ledgermq has. What waits there follows
-at the end of the log. Topics, groups and offsets become files.
+every message of the log. Therefore the copy marks the messages of deleted topics and of ledgermq's
+internal topics as rolled back. Pending timer messages and unacknowledged pops of the internal
+topics are appended to the log in Java's format. Topics, groups and offsets become files.
 """
 
 import shutil
@@ -58,7 +58,7 @@ def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Repo
     """Fill an empty folder with the store for a Java group.
 
     Args:
-        configs: of stopped nodes of one group; the most advanced one is used.
+        configs: configurations of stopped nodes of one group; the most advanced log is used.
         folder: becomes the storePathRootDir of a Java node.
         report: gets a line of text for each step.
 
@@ -66,9 +66,9 @@ def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Repo
         The node's part of `folder`, which has the node's id in its name.
 
     Raises:
-        CallerError: a broker runs on one of the stores, there is none, or `folder` is not empty.
+        CallerError: a store is in use or missing, or `folder` is not empty.
         DamagedError: a message is damaged.
-        DiskFullError: no room.
+        DiskFullError: the disk is full.
         StorageError: a disk failed.
     """
     if not all(config.in_group for config in configs):
@@ -102,7 +102,7 @@ def write_java_store(configs: Sequence[BrokerConfig], folder: Path, report: Repo
 
 
 def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
-    """Convert the backup of a store to a store of Java's."""
+    """Convert the backup of a store to Java's format."""
     report("converting the log")
     snapshot = SnapshotStore(copy / "snapshot").newest
     index = snapshot.index if snapshot is not None else NONE
@@ -131,7 +131,7 @@ def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
 
 
 def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Waiting) -> Ends:
-    """Mark messages that no queue has, and append those that wait; return the ends of queues."""
+    """Mark unneeded messages as rolled back, append pending ones; return the queues' ends."""
     ends: Ends = {}
     unneeded: list[bytes] = []
     for part in log.parts():
@@ -156,7 +156,7 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
 def _append(
     ledger: Ledger, builder: RecordBuilder, messages: Iterator[OutgoingRecord], ends: Ends
 ) -> None:
-    """Append messages to their queues, and raise the ends of these."""
+    """Append messages to the log, and advance the end offsets of their queues."""
     term = ledger.header_of(ledger.end_index).term
     while run := list(islice(messages, _APPEND_COUNT)):
         queue_offsets: list[int] = []
@@ -172,7 +172,7 @@ def _append(
 def _write_tables(folder: Path, metadata: Metadata, progress: FlatOffsets, ends: Ends) -> None:
     """Write topics, groups and offsets.
 
-    A queue without messages begins at 0 in Java, so groups begin there too.
+    A queue without messages starts at offset 0 in Java, so its consumer offsets become 0 too.
     """
     stamp_ms = wall_ms()
     metadata.stamp_ms = stamp_ms

@@ -1,14 +1,14 @@
 """Fills the store of a group's node from the store of a Java DLedger group.
 
-The log is copied to the same places. Java has topics, groups and offsets in files of their own, and
-ledgermq in the log, so they become a snapshot. Queues and key index are written as well: the first
-start need not read the log.
+Entries keep their log positions. Java stores topics, groups and offsets in separate files, and
+ledgermq in the log, so they become a snapshot. Queues and key index are written as well, so that
+the first start need not read the log.
 
-Each entry's index is one higher than in Java's log. So the log never begins at index 0, and a node
+Each entry's index is one higher than in Java's log. So the log never starts at index 0, and a node
 that joins with an empty store gets the snapshot from its leader.
 
-The last entry is of ledgermq, and has a hash of the snapshot. So the logs of nodes that were filled
-from different Java nodes differ, and these nodes refuse each other's entries.
+The import appends a final entry with the snapshot's hash. Nodes that were filled from different
+Java nodes therefore have different logs, and reject each other's entries.
 """
 
 import hashlib
@@ -39,17 +39,17 @@ _DISK: Final = OsDisk()
 
 
 async def import_java_store(config: BrokerConfig, folders: Sequence[Path], report: Report) -> None:
-    """Fill the empty store of a node that does not run.
+    """Fill the empty store of a stopped node.
 
     Args:
-        config: of the node.
+        config: the node's configuration.
         folders: storePathRootDir of stopped nodes of one Java group; the most advanced one is used.
         report: gets a line of text for each step.
 
     Raises:
-        CallerError: a broker runs on one of them, it cannot be taken over, or there is a store.
+        CallerError: a Java store is in use or unsupported, or the node already has a store.
         DamagedError: a message is damaged.
-        DiskFullError: no room.
+        DiskFullError: the disk is full.
         StorageError: a disk failed.
     """
     target = config.dledger_dir
@@ -140,5 +140,5 @@ def _become_member(config: BrokerConfig, java: JavaStore, last: int) -> None:
     if end != last or standing is not Standing.MEMBER:
         raise CallerError(
             f"{java.node}: entry {end} of {last} could be read; {reason or 'the rest is damaged'}."
-            " Take the store of another node"
+            " Use the store of another node"
         )

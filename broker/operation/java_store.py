@@ -1,4 +1,4 @@
-"""Reads the store of a stopped node of a Java DLedger group; its files stay as they are.
+"""Reads the store of a stopped node of a Java DLedger group; no file is changed.
 
 Layout: docs/reference/message-format.md §9. Topics, groups and offsets are in `config/*.json`.
 """
@@ -18,14 +18,14 @@ from ledgermq.remoting.errors import PeerError
 from .log_files import LogFiles
 
 B = TypeVar("B", bound=Body)
-# In a unit of a message that the queue never had, in place of the size.
+# The size in Java's filler units, which precede a queue's first message.
 _NO_SIZE = 0x7FFFFFFF
 # Java writes the other tables only once they have a row.
 _ALWAYS_WRITTEN = ("topics", "consumerOffset")
 
 
 class QueueFiles(NamedTuple):
-    """What the files of a consume queue say.
+    """The bounds of a consume queue, read from its files.
 
     Attributes:
         first_pos: physical offset of its first message; None: its files are empty, or the first
@@ -50,7 +50,7 @@ class JavaStore:
         """The folder with the node's log.
 
         Raises:
-            CallerError: there is none, or messages of a standalone commitlog are before it.
+            CallerError: there is not exactly one, or the store also has a standalone commitlog.
         """
         found = [path for path in self.folder.glob("dledger-*") if (path / "data").is_dir()]
         if len(found) != 1:
@@ -71,7 +71,7 @@ class JavaStore:
         return LogFiles(self.node / "data")
 
     def check_readable(self) -> None:
-        """Refuse a store of which an import would leave something out.
+        """Reject a store with data that an import would omit.
 
         Raises:
             CallerError: the text names each such part and the next step.
@@ -97,14 +97,14 @@ class JavaStore:
         if name not in _ALWAYS_WRITTEN and all(p.endswith("is missing") for p in problems):
             return kind()
         raise CallerError(
-            f"{'; '.join(problems)}. Copy the whole store, or take the store of another node"
+            f"{'; '.join(problems)}. Copy the whole store, or use the store of another node"
         )
 
     def queues(self) -> Iterator[QueueFiles]:
         """Read the bounds of each consume queue.
 
-        The log cannot tell where a queue continues whose messages have all expired, and which
-        messages belong to a topic that was deleted and created again.
+        The log alone shows neither the next offset of a queue whose messages have all expired, nor
+        which messages belong to a topic that was deleted and created again.
 
         Raises:
             CallerError: the folder of the queues is missing.

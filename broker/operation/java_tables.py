@@ -1,4 +1,4 @@
-"""Topics, groups and offsets of a Java broker, as they are in a snapshot of ledgermq."""
+"""Topics, groups and offsets of a Java broker, converted for a ledgermq snapshot."""
 
 from collections import defaultdict
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ class JavaTables:
     Attributes:
         queues: the bounds of its consume queues.
         topics: (index of the first entry that can belong to it, settings) of each topic.
-        groups: settings.
+        groups: the settings of each consumer group.
     """
 
     def __init__(self, java: JavaStore) -> None:
@@ -39,7 +39,7 @@ class JavaTables:
         self.groups = list(groups.subscription_group_table.values())
 
     def _read_topics(self) -> list[tuple[int, TopicConfig]]:
-        """Read the topics; those that only have queues reached this node too late for its table."""
+        """Read the topics, and add those with queues that this node's table does not list yet."""
         found = self._java.table("topics", TopicConfigSerializeWrapper).topic_config_table
         queues: dict[str, list[QueueFiles]] = defaultdict(list)
         for queue in self.queues:
@@ -61,10 +61,10 @@ class JavaTables:
         return self._java.log.header_of(min(known)).log_index + 1  # see `import_store.py`
 
     def offsets(self, rows: Iterable[QueueRow]) -> Offsets:
-        """Return the offsets of all groups, and the progress of what waits to be delivered.
+        """Return the offsets of all groups, and the progress of delayed and timer messages.
 
         Args:
-            rows: the bounds of each queue. A group beyond its end would miss the next messages.
+            rows: the bounds of each queue. An offset beyond the end would skip new messages.
         """
         java = self._java
         found = from_table(java.table("consumerOffset", ConsumerOffsetTable).offset_table)

@@ -32,18 +32,18 @@ from ledgermq.remoting.message.types import SysFlag
 from .java_store import QueueFiles
 from .node_log import read_all_runs
 
-# Of a record with IPv4 hosts: CRC of the body, system flag, length of the body, which follows.
+# Fields before the body of a record with IPv4 hosts: body CRC, system flag, body length.
 _BODY: Final = struct.Struct(">8xI24xi44xi")
 _V6: Final = SysFlag.BORN_HOST_V6 | SysFlag.STORE_HOST_V6
 _NO_HOST: Final = bytes(8)
 
 
 class LogCopy:
-    """The copy, with what a node derives from its log.
+    """The copied log, with the queues and the key index that are built from it.
 
     Attributes:
-        progress: the end of what is copied.
-        deleted: names in the log that no topic has.
+        progress: the end of the copied log.
+        deleted: topics that have messages in the log but no longer exist.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class LogCopy:
         """Copy the entries of a log file.
 
         Raises:
-            DamagedError: entries are missing, or a message is not what was sent.
+            DamagedError: entries are missing, or a message fails its CRC check.
         """
         for batch in batches:
             data = self._copy(path, batch)
@@ -123,7 +123,7 @@ class LogCopy:
             at += count
         ledger.write_staged()
         if ledger.end_pos != last.pos + last.size:
-            what = f"entry {last.log_index} is not where it has to be"
+            what = f"entry {last.log_index} has a wrong position"
             raise DamagedError(path, last.pos - int(path.name), what)
         return ledger.cache.newest
 
@@ -135,14 +135,14 @@ class LogCopy:
                 queue.reset(java.end)
 
     async def finish_queues(self) -> list[QueueRow]:
-        """Write all queues to the disk; return their bounds."""
+        """Flush all queues to disk; return their bounds."""
         await self._queues.flush_all()
         await self._queues.sync()
         self._mark.save(reliable=True)
         return self._queues.rows()
 
     def close_log(self, content: str) -> Progress:
-        """Append an entry that differs for every other content; return the log's end."""
+        """Append a final entry with `content`, the snapshot's hash; return the log's end."""
         progress = self.progress
         record = _closing_record(progress, content, 0)
         (pos,) = self._ledger.reserve([len(record)])
@@ -158,7 +158,7 @@ def _checked_records(path: Path, batch: EntryBatch) -> list[bytes]:
     """Return the records of these entries.
 
     Raises:
-        DamagedError: the body of a message is not what was sent.
+        DamagedError: the body of a message fails its CRC check.
     """
     records: list[bytes] = []
     data, at = batch.data, 0
@@ -176,7 +176,7 @@ def _checked_records(path: Path, batch: EntryBatch) -> list[bytes]:
 
 
 def _closing_record(progress: Progress, content: str, pos: int) -> bytes:
-    """Return a record that belongs to no queue, like the first one of a leader.
+    """Return a record that belongs to no queue, like a new leader's no-op entry.
 
     It must be the same on all nodes, so it has neither their clock nor their address.
     """

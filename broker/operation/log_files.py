@@ -17,7 +17,7 @@ from ledgermq.remoting.errors import PeerError
 _READ_BYTES = 4 << 20
 # A record has at most 16 MiB.
 _LONGEST_ENTRY_BYTES = 17 << 20
-# Of DLedger 0.4: entries with other headers. No release of RocketMQ uses it.
+# Magic numbers of DLedger 0.4, whose entry headers differ. No release of RocketMQ uses it.
 _LATER_MAGICS = (2, 3)
 
 
@@ -80,7 +80,7 @@ class LogFiles:
         """Yield the entries of a file, up to its blank end, a torn entry, or one of an older log.
 
         Raises:
-            CallerError: a program wrote it that ledgermq does not know.
+            CallerError: the file has an unsupported format.
         """
         pos, end = int(path.name), None
         with path.open("rb", buffering=0) as file:
@@ -113,7 +113,7 @@ def _read_batch(file: BinaryIO, at: int) -> EntryBatch:
 def _count_consecutive(batch: EntryBatch, pos: int, before: LogEnd | None) -> int:
     """Count the entries that continue the log from byte `pos` on.
 
-    What a leader has removed from the end of a Java log stays in the file behind newer entries.
+    Entries that were truncated from a Java log stay in the file, after the newer entries.
     """
     if not len(batch):
         return 0

@@ -1,4 +1,4 @@
-"""Reads the log of a group's stopped node from its begin to its end."""
+"""Reads the log of a group's stopped node from start to end."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -30,7 +30,7 @@ def read_all_runs(data: bytes, index: int, codes: TagsCodes) -> Iterator[QueueRu
 
     Args:
         data: the entries.
-        index: of the first.
+        index: log index of the first entry.
         codes: computes tags codes.
     """
     at = 0
@@ -81,7 +81,7 @@ class NodeLog:
                 self.metadata.apply(run.log_index, entry.decode(data).term, payload)
 
     def parts(self, pos: int = 0, end_pos: int = _NO_END) -> Iterator[QueuePart]:
-        """Yield in the order of the log the messages between two bytes, and some around them."""
+        """Yield the messages between two log positions, and some around them, in log order."""
         begins = [index for start, index in self._ledger.segment_begins() if start <= pos]
         return self._parts(begins[-1] if begins else self._ledger.begin.index, end_pos)
 

@@ -1,7 +1,8 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
-"""Which groups pop a topic: Java has a file for it, ledgermq offsets (`requests/assignments.py`).
+"""Converts the request modes of consumer groups between Java's file and ledgermq's offsets.
 
-A group that pulled after a move would never read the retries of what it had popped.
+See `requests/assignments.py`. A group that changed from pop to pull in a migration would never read
+the retries of its popped messages.
 """
 
 from ledgermq.broker.state.offset_keys import FlatOffsets
@@ -17,7 +18,7 @@ class RequestModeTable(Body):
 
 
 def mode_offsets(table: RequestModeTable) -> FlatOffsets:
-    """The groups that pop, as offsets."""
+    """Return the consumer groups in pop mode, encoded as offsets."""
     return {
         (group, topic, REQUEST_MODE_ID): max(mode.pop_share_queue_num, 0) + 1
         for topic, groups in table.message_request_mode_map.items()

@@ -1,7 +1,7 @@
-"""Finds messages that wait in topics of ledgermq, and converts them for a Java broker.
+"""Finds pending messages in ledgermq's internal topics, and converts them for a Java broker.
 
-Messages with a time of delivery wait in a timer wheel; RocketMQ 5 has one topic for them. Messages
-that were popped and not acknowledged are delivered again, as at the end of their invisible time.
+Timer messages wait in a timer wheel; RocketMQ 5 has one topic for them. Popped messages without an
+ack are redelivered, as if their invisible time had ended.
 """
 
 from collections import defaultdict
@@ -41,10 +41,10 @@ _END: Final = 1 << 62
 
 
 class Waiting:
-    """The messages that a node has not delivered; `add` sees the whole log first.
+    """The messages that a node has not delivered; pass the whole log to `add` first.
 
     Attributes:
-        offsets: of all groups, with the deliveries and pops that the leader had not counted yet.
+        offsets: all consumer offsets, advanced past deliveries and pops that they did not include.
     """
 
     def __init__(self, log: NodeLog) -> None:
@@ -56,7 +56,7 @@ class Waiting:
         self._count_deliveries()
 
     def _count_deliveries(self) -> None:
-        """Raise the offsets of delayed messages by their copies, as a new leader does."""
+        """Advance the offsets of delayed messages past those delivered, as a new leader does."""
         pos = self.offsets.get((SCHEDULE_GROUP, SCHEDULE_TOPIC, LOG_POSITION_ID))
         if pos is None:
             return
@@ -71,7 +71,7 @@ class Waiting:
                     self.offsets[key] = max(self.offsets.get(key, 0), offset + 1)
 
     def add(self, part: QueuePart) -> None:
-        """Note the messages of a part of the log, if they are of a topic of ledgermq."""
+        """Collect the messages of a part of the log, if they belong to an internal topic."""
         (topic, queue_id), run = part
         if topic not in _READERS:
             return
@@ -100,14 +100,14 @@ class Waiting:
         return read_stored(self._log.record(unit.physical_offset, unit.size))
 
     def timers(self) -> Iterator[OutgoingRecord]:
-        """Yield the messages with a time of delivery, for the timer of a Java 5 broker."""
+        """Yield the timer messages that are not recalled, for the timer of a Java 5 broker."""
         for message in map(self._read, self._wheel):
             if recall_name(message.properties) not in self._recalled:
                 yield for_java_timer(message)
 
     def retries(self) -> Iterator[OutgoingRecord]:
         """Yield the messages that were popped and not acknowledged, for their retry topics."""
-        # Those that are popped in order stay in their queue, and the group's offset before them.
+        # Ordered pops need no retry: the consumer offset has not passed their messages.
         popped = [i for i in self._invisible.due(_END) if i.note.lease is None]
         wanted: dict[QueueKey, dict[int, list[Invisible]]] = defaultdict(lambda: defaultdict(list))
         for invisible in popped:

@@ -11,7 +11,7 @@ _REPEAT_MS = 1000
 
 
 class AnsweredReset(NamedTuple):
-    """An answered reset.
+    """An offset reset to which this node has responded.
 
     Attributes:
         forwarded: a follower passed the request on.

@@ -56,7 +56,7 @@ class ClientManager:
         self.notify(change)
 
     def notify(self, change: HeartbeatChange) -> None:
-        """Soon tell all members of the changed groups to distribute the queues again."""
+        """Schedule a rebalance notification to all members of the changed consumer groups."""
         for group in filter(self.may_notify, change.changed_groups):
             if not self.changed_groups:
                 asyncio.get_running_loop().call_later(_NOTIFY_S, self._notify_members)
@@ -74,7 +74,7 @@ class ClientManager:
         self._notify_next(members)
 
     def _notify_next(self, members: Iterator[tuple[Connection, str]]) -> None:
-        """Notify members of groups until this turn is over, and the others in later ones."""
+        """Notify members of groups within this loop iteration's time limit; defer the rest."""
         for connection, group in members:
             ext = NotifyConsumerIdsChangedRequest(consumer_group=group).to_ext()
             connection.oneway(request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext))

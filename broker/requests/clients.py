@@ -17,7 +17,7 @@ from ledgermq.remoting.headers.client import (
 from .broker import Broker
 
 # Ordinal of V5_0_0. Clients from then on notice a regular close at once. After a reset they may
-# open another connection first, and then wait in vain for the answers expected on the old one.
+# open another connection first, and then wait in vain for the responses expected on the old one.
 _NOTICES_CLOSE_VERSION = 413
 
 

@@ -35,7 +35,7 @@ def delete_expired(
 def transfer_leadership(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77002: the leader begins to hand over; if the target cannot take over, it goes on leading."""
+    """77002: start a leadership transfer; if the target cannot take over, the leader stays."""
     target = TransferLeadershipRequest.of(command).node
     nodes = sorted(broker.operations.nodes())
     if target not in nodes:

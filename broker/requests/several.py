@@ -9,7 +9,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.turn_limit import TurnLimit, do_all
 
 T = TypeVar("T")
-# Refusals that an answer names.
+# Maximum number of rejections that a response names.
 _NAMED = 5
 
 
@@ -18,7 +18,7 @@ async def put_several(
     put: Callable[[T], Awaitable[object]],
     turn: TurnLimit,
 ) -> RemotingCommand:
-    """Store all settings that are possible.
+    """Store each valid item; a rejected item does not stop the others.
 
     Args:
         items: the name of each topic or group, and a function that returns its checked settings or
@@ -27,7 +27,7 @@ async def put_several(
         turn: of the connection.
 
     Returns:
-        An error that names the settings that were refused, if there are any.
+        An error that names the settings that were rejected, if there are any.
     """
     found: list[T] = []
     refused: list[str] = []

@@ -23,7 +23,7 @@ class TopicCreation:
     def then(
         self, wanted: TopicConfig, size: int, proceed: Callable[[PeerError | None], None]
     ) -> None:
-        """Create a topic, then call `proceed`, with the refusal if it was refused.
+        """Create a topic, then call `proceed`, with the error if the creation failed.
 
         Args:
             wanted: the topic.

@@ -34,7 +34,7 @@ def usual_records(
     queue: StoredQueue,
     magic: int,
 ) -> list[bytes]:
-    """Return the first records that are right and have IPv4 hosts."""
+    """Return the first records that are valid and have IPv4 hosts."""
     found: list[bytes] = []
     topic, queue_id = queue
     for (physical_offset, size, _), offset in zip(units, offsets, strict=True):
@@ -62,10 +62,10 @@ def usual_records(
 
 
 class StandaloneCheck(RecordCheck):
-    """Checks magic, place, queue, queue offset, and the CRC of the body."""
+    """Checks magic, position, queue, queue offset, and the CRC of the body."""
 
     def __init__(self, topic: str, queue_id: int, end_pos: int) -> None:
-        """`end_pos`: byte after the last record that may be shown."""
+        """`end_pos`: byte after the last record that consumers may read."""
         super().__init__(topic, queue_id)
         self._magic = MAGIC_V1 if len(self._topic) <= MAX_TOPIC_V1_BYTES else MAGIC_V2
         self._end_pos = end_pos

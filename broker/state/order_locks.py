@@ -16,7 +16,7 @@ SWEEP_AT: Final = 100_000
 
 @dataclass(slots=True)
 class _Lock:
-    """One for all queues that a client has locked at once."""
+    """One lock object, shared by all queues that a client locked in one request."""
 
     client_id: str
     renewed_ms: int

@@ -1,4 +1,4 @@
-"""Changes that the file of a long table does not have yet.
+"""A journal of the changes that a large table's file does not contain yet.
 
 Rewriting a file takes longer with each row that it has. So a change is appended here, and the file
 follows some seconds later. Each line is the CRC and the JSON of a `Change`.
@@ -52,7 +52,7 @@ class RowJournal:
         """Yield the rows that a table of this version lacks, in order.
 
         A table with another timestamp was written after another start, or by another program; it
-        has them, or has gone on without them.
+        contains these rows or supersedes them.
 
         Raises:
             OSError: the file cannot be read.
@@ -79,7 +79,7 @@ class RowJournal:
         """Append a row; it is on disk when this returns.
 
         Raises:
-            DiskFullError: no room.
+            DiskFullError: the disk is full.
             StorageError: the disk failed.
         """
         data = msgspec.json.encode(Change(version, msgspec.Raw(msgspec.json.encode(row))))
@@ -88,7 +88,7 @@ class RowJournal:
         await self._appends.run()
 
     def table_saved(self, counter: int) -> None:
-        """Begin a new file if the saved table has all rows; `counter`: its number of changes."""
+        """Start a new file if the saved table has all rows; `counter`: its number of changes."""
         if counter >= self._newest and self._appends.is_idle:
             self._end = 0
 

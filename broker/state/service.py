@@ -5,7 +5,7 @@ from typing import Final
 
 
 class Service(Enum):
-    """The states of a node."""
+    """The states of a node. In the comments, "it" is the node and "them" the leader's requests."""
 
     # It has had no role yet, and holds the requests.
     STARTING = auto()
@@ -15,7 +15,7 @@ class Service(Enum):
     PREPARING = auto()
     # It runs them.
     SERVING = auto()
-    # It holds new ones for the next leader, and answers those that it has.
+    # It holds new ones for the next leader, and completes those that it has accepted.
     HANDING_OVER = auto()
     # It refuses them because it stops; it still leads, and stores its last consumer offsets.
     CLOSING = auto()

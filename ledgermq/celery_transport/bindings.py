@@ -1,4 +1,4 @@
-"""Which messages of exchanges a queue gets. Pure."""
+"""Matches the messages of exchanges against a queue's bindings. No I/O."""
 
 import re
 from collections.abc import Mapping
@@ -8,21 +8,21 @@ from typing import Any
 class Bindings:
     """The bindings of one queue, as this process has declared them.
 
-    A change replaces the table, so the loop's thread may read while the program changes it.
+    A change replaces the table, so the event loop's thread may read it while another one writes.
     """
 
     def __init__(self, exchanges: Mapping[str, Mapping[str, Any]]) -> None:
-        """`exchanges`: those that the process has declared, with their types."""
+        """`exchanges`: the exchanges that the process has declared, with their types."""
         self._exchanges = exchanges
         self._patterns: dict[tuple[str, str], re.Pattern[str] | None] = {}
 
     def add(self, exchange: str, key: str, pattern: str | None) -> None:
-        """Take the messages of an exchange with this key, or pattern of keys."""
+        """Bind the queue to an exchange with this routing key, or this pattern of keys."""
         compiled = re.compile(pattern) if pattern else None
         self._patterns = {**self._patterns, (exchange, key): compiled}
 
     def discard(self, exchange: str, key: str) -> None:
-        """Take them no longer."""
+        """Remove a binding."""
         self._patterns = {b: p for b, p in self._patterns.items() if b != (exchange, key)}
 
     @property
@@ -30,8 +30,8 @@ class Bindings:
         """The exchanges that the queue is bound to."""
         return {exchange for exchange, _ in self._patterns}
 
-    def take(self, exchange: str, key: str) -> bool:
-        """Whether the queue gets a message; its sender need not know the exchange's type."""
+    def matches(self, exchange: str, key: str) -> bool:
+        """Whether a binding matches a message; the publisher need not know the exchange's type."""
         is_fanout = (self._exchanges.get(exchange) or {}).get("type") == "fanout"
         return any(
             bound_to == exchange

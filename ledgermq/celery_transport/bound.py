@@ -1,11 +1,11 @@
-"""Brings messages of exchanges to a shared queue that their senders have not declared.
+"""Routes messages of exchanges to a shared queue that their publishers have not declared.
 
-A sender puts a task into the queues that it knows. What it sends to an exchange, and wants to be
-kept, is also in a topic that all exchanges share. The workers of a queue read it as one group, and
-put what the queue is bound to into the queue.
+A publisher writes a task to the queues that it knows. It also writes each persistent message of an
+exchange to a topic that all exchanges share. The workers of a queue read that topic as one consumer
+group, and copy the messages that match the queue's bindings into the queue.
 
 For an `auto_delete` queue they also read the bus. Such queues often listen to transient messages,
-and senders of version 0.1 put their tasks there.
+and publishers of version 0.1 put their tasks there.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ _PAUSE_S: Final = 0.5
 
 
 class BoundQueue:
-    """Reads for one queue; the first worker of a queue starts at the end."""
+    """Copies matching messages into one queue; its first worker starts at the latest offset."""
 
     def __init__(self, link: Link, queue: str) -> None:
         self._link = link
@@ -37,7 +37,7 @@ class BoundQueue:
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Read with the present bindings; return when the first attempt to start has ended."""
+        """Start reading with the current bindings; return after the first attempt to connect."""
         await self.stop()
         tags = {KEPT: sorted(map(exchange_tag, self._bindings.exchanges))}
         if self._queue in self._link.declared.auto_delete:
@@ -49,7 +49,7 @@ class BoundQueue:
             await tried.wait()
 
     async def stop(self) -> None:
-        """Read no more."""
+        """Stop reading."""
         if self._reading is not None:
             self._reading.cancel()
             await asyncio.wait([self._reading])
@@ -79,11 +79,11 @@ class BoundQueue:
             properties = payload["properties"]
             sent_to = properties["delivery_info"]
             exchange, key = sent_to["exchange"], sent_to["routing_key"]
-            is_wanted = self._bindings.take(exchange, key) if exchange else key == self._queue
+            is_wanted = self._bindings.matches(exchange, key) if exchange else key == self._queue
             is_stored = self._queue in properties.pop(STORED_IN, ())
             is_copy = exchange and not is_kept and not is_transient(payload)
         except (ValueError, KeyError, TypeError, AttributeError) as e:
-            log.warning("queue %s: a message is no message of Kombu: %r", self._queue, e)
+            log.warning("queue %s: ignoring a message not in Kombu's format: %r", self._queue, e)
             return
         if is_wanted and not is_stored and not is_copy:
             await self._link.put(self._queue, payload)

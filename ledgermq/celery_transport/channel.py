@@ -25,7 +25,7 @@ _PROPERTIES = {name for name, _ in AmqpMessage.PROPERTIES} | {"delivery_info"}
 
 
 class QoS(virtual.QoS):
-    """Settles messages at the queue that has received them; any thread may do so."""
+    """Passes acks and rejects to the queue that received the message; thread-safe."""
 
     @override
     def ack(self, delivery_tag: str) -> None:
@@ -43,7 +43,7 @@ class Channel(DeclaringChannel):
     """A channel of Kombu."""
 
     QoS = QoS
-    # Brokers deliver again what is not acknowledged.
+    # Brokers redeliver unacknowledged messages, so Kombu need not restore them.
     do_restore = False
 
     def __init__(self, connection: "Transport", **kwargs: Any) -> None:
@@ -55,7 +55,7 @@ class Channel(DeclaringChannel):
 
     @override
     def _after_fork(self) -> None:
-        """The tasks that the parent holds stay with the parent."""
+        """Forget the parent's queues: the parent settles the tasks that it holds."""
         self._queues, self._cancelled = {}, []
         super()._after_fork()
 
@@ -70,7 +70,7 @@ class Channel(DeclaringChannel):
         return message
 
     def create_publish_batch(self, max_size: int) -> Batch:
-        """Return what `producer.batch()` collects messages in."""
+        """Return the buffer in which `producer.batch()` collects messages."""
         return Batch(self, self._call, max_size)
 
     @override
@@ -96,7 +96,7 @@ class Channel(DeclaringChannel):
                 sends += [partial(link.keep, exchange, copy), cast]
             elif link.is_worker and message["properties"].get("delivery_mode") == 1:
                 link.send_later(cast)
-            else:  # a pool's child, for one, ends without closing its link
+            else:  # wait: a prefork child, for example, exits without closing its link
                 sends.append(cast)
 
         async def send_all() -> None:
@@ -108,7 +108,7 @@ class Channel(DeclaringChannel):
             self._call(send_all, timeout)
 
     def _known_queues(self, exchange: str, key: str) -> list[str]:
-        """Return the shared queues that get a message, as far as this process can tell."""
+        """Return the shared queues that get a message, by this process's declarations."""
         declared = self._link.declared
         table = (self.state.exchanges.get(exchange) or {}).get("table", ())
         bound = set(self.typeof(exchange).lookup(table, exchange, key, None))
@@ -145,7 +145,7 @@ class Channel(DeclaringChannel):
             link.call(tasks.cancel)
 
     def _task_queue(self, queue: str) -> TaskQueue:
-        """Return the queue, which receives nothing by itself unless it is consumed."""
+        """Get or create the `TaskQueue`; it fetches no messages until it is consumed."""
         link, transport = self._link, self._transport
 
         async def create() -> TaskQueue:
@@ -159,7 +159,7 @@ class Channel(DeclaringChannel):
         return room(self.qos.prefetch_count, queue, list(self._queues.values()))
 
     def next_message(self) -> tuple[str, Payload] | None:
-        """Return a queue and its next message that the program may get now."""
+        """Return the next message within the prefetch limit, with the name of its queue."""
         for queue in list(self._active_queues):
             if inbox := self._link.inboxes.get(queue):
                 if inbox.messages:
@@ -177,15 +177,15 @@ class Channel(DeclaringChannel):
         return payload
 
     def settle(self, delivery_tag: str, *, requeue: bool = False, message: Any = None) -> None:
-        """Acknowledge a message, or give it back; for any thread."""
+        """Acknowledge or requeue a message; thread-safe."""
         link = self._link
         for tasks in (*list(self._queues.values()), *self._cancelled):
             if tasks.holds(delivery_tag):
                 settle = partial(self._settle_at, tasks, delivery_tag, requeue=requeue)
                 link.soon(settle)
-                if not tasks.has_consumer:  # the caller of `basic_get` may end at once
+                if not tasks.has_consumer:  # the caller of `basic_get` may exit at once
                     link.call(tasks.flush)
-                self._transport.notify()  # there is room for a message that waits
+                self._transport.notify()  # the prefetch limit now allows another delivery
                 return
         if requeue and message is not None:
             inbox = link.inboxes.get(message.properties.get("inbox"))
@@ -210,7 +210,7 @@ class Channel(DeclaringChannel):
     @override
     def basic_recover(self, requeue: bool = False) -> None:
         if not requeue:
-            raise ValueError("messages always go back to their queue: use recover(requeue=True)")
+            raise ValueError("messages are always requeued: use recover(requeue=True)")
         for delivery_tag in list(self.qos._delivered):
             self.basic_reject(delivery_tag, requeue=True)
 

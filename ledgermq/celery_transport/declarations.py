@@ -37,7 +37,7 @@ class DeclaringChannel(virtual.Channel):
         super().__init__(connection, **kwargs)
         self._transport = connection
         self._last_link: Link = connection.link
-        # The bindings of the last inboxes that ended with their consumer, which may start again.
+        # Bindings of recent inboxes that were deleted with their consumer, in case it restarts.
         self._ended = LRUCache(_MAX_ENDED)
         # Kombu declares a queue's exchange right before the queue.
         self._follows_fanout = False
@@ -56,7 +56,7 @@ class DeclaringChannel(virtual.Channel):
             self._listen(queue)
 
     def _call(self, work: Callable[[], Coroutine[Any, Any, T]], timeout: float | None = None) -> T:
-        """Run what a sender waits for, within the option `send_timeout`."""
+        """Run a publisher's request in the event loop, within the option `send_timeout`."""
         return self._link.call(work, timeout or self._transport.options.send_timeout_s)
 
     # --- queues -------------------------------------------------------------------------------
@@ -132,7 +132,7 @@ class DeclaringChannel(virtual.Channel):
         link = self._link
         is_by_name = queue in link.declared.topics and queue not in link.declared.auto_delete
         if is_by_name and exchange == key == queue:
-            return  # senders find the queue without a binding
+            return  # publishers find the queue without a binding
         link.declared.bindings_of(queue).add(exchange, key, pattern)
         if inbox := link.inboxes.get(queue):
             link.soon(inbox.rebind)
@@ -167,7 +167,7 @@ class DeclaringChannel(virtual.Channel):
 
     @override
     def after_reply_message_received(self, queue: str) -> None:
-        """An inbox has ended with its consumer already, so spare the search for a topic."""
+        """Skip the topic lookup for an inbox that was already deleted with its consumer."""
         if queue in self._link.inboxes or queue in self._link.declared.topics:
             self.queue_delete(queue)
 
@@ -194,7 +194,7 @@ class DeclaringChannel(virtual.Channel):
         listeners[queue] = (*listeners.get(queue, ()), self._transport.notify)
 
     def _stop_listening(self, queue: str) -> None:
-        """End an inbox with its last consumer, unless results may still arrive there."""
+        """Delete an inbox with its last consumer, unless results may still arrive there."""
         link = self._link
         others = list(link.listeners.get(queue, ()))
         if self._transport.notify in others:
@@ -210,7 +210,7 @@ class DeclaringChannel(virtual.Channel):
                 link.end_inbox(queue)
 
     def _restore_inbox(self, queue: str) -> None:
-        """Declare an ended inbox for a consumer that starts again, which Kombu does not do."""
+        """Redeclare a deleted inbox when its consumer restarts; Kombu does not do that."""
         if (bindings := self._ended.pop(queue, None)) is not None:
             self._declare_inbox(queue, None)
             for binding in bindings:

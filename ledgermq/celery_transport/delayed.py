@@ -18,7 +18,7 @@ from ledgermq.remoting.message.recall_handle import RecallHandle
 
 _WHEEL: Final = "RMQ_SYS_LEDGERMQ_WHEEL"
 _RECALLS: Final = "RMQ_SYS_LEDGERMQ_RECALL"
-# Its offsets in both topics are the first messages that still matter.
+# This consumer group's offsets in both topics point to the first pending messages.
 _GROUP: Final = "SCHEDULE_CONSUMER"
 _DUE: Final = "TIMER_OUT_MS"
 

@@ -1,7 +1,8 @@
 """Queues that belong to one process: replies, events, remote control, results of `rpc://`.
 
-They have no topic. Their messages go through one topic, the bus; each process reads it from the end
-it had when the queue was declared. Brokers store nothing about it, so dead workers leave nothing.
+They have no topic. Their messages go through one topic, the bus; a process reads the bus from the
+offset at which it declared the queue. Brokers keep no state for an inbox, so a dead worker leaves
+nothing behind.
 """
 
 import asyncio
@@ -20,16 +21,16 @@ from .outage import Outage, log
 _POLL_S: Final = 15.0
 _BATCH: Final = 32
 _PAUSE_S: Final = 0.1
-_LONGEST_PAUSE_S: Final = 5.0
-# More than this only waits if the process has stopped to read; the oldest go first.
+_MAX_PAUSE_S: Final = 5.0
+# An inbox fills up only if the process has stopped consuming; then the oldest messages are dropped.
 _MAX_MESSAGES: Final = 100_000
 
 
 class Inbox:
-    """One such queue.
+    """A queue of this process.
 
     Attributes:
-        messages: those that no consumer has got.
+        messages: received messages that are not yet delivered to a consumer.
         owners: the open connections that have declared the queue.
         used_s: when the program last used it, by `time.monotonic`.
     """
@@ -48,11 +49,11 @@ class Inbox:
         self._reading = asyncio.create_task(self._read())
 
     def stop(self) -> None:
-        """Read no more."""
+        """Stop reading."""
         self._reading.cancel()
 
     def rebind(self) -> None:
-        """Read with the tags of the present bindings from the same offset, so nothing is missed."""
+        """Restart reading with the current bindings, at the same offset so nothing is missed."""
         if self._link.inboxes.get(self._queue) is self:
             self.stop()
             self._reading = asyncio.create_task(self._read())
@@ -74,7 +75,7 @@ class Inbox:
             except ClientError as e:
                 self._outage.failed(e)
                 await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+                pause_s = min(2 * pause_s, _MAX_PAUSE_S)
                 continue
             self._outage.over()
             pause_s, self._offset = _PAUSE_S, found.next_offset
@@ -93,7 +94,7 @@ class Inbox:
             payload["properties"].pop(STORED_IN, None)
             exchange, key = sent_to["exchange"], sent_to["routing_key"]
             # Tags of different names can be equal.
-            if self._bindings.take(exchange, key) if exchange else key == self._queue:
+            if self._bindings.matches(exchange, key) if exchange else key == self._queue:
                 self.messages.append(payload)
         except (ValueError, KeyError, TypeError) as e:
-            log.warning("queue %s: a message is no message of Kombu: %r", self._queue, e)
+            log.warning("queue %s: ignoring a message not in Kombu's format: %r", self._queue, e)

@@ -1,4 +1,4 @@
-"""What all connections of a process to one cluster share: an event loop in a thread, the clients.
+"""The event loop and the clients that all connections of a process to one cluster share.
 
 Celery opens several connections, and its threads block. All of them use this loop, whose clients
 find the next leader after a failover, so that Celery never sees a lost connection.
@@ -31,14 +31,14 @@ from .names import Payload, due_s, exchange_tag, queue_tag
 from .outage import log
 from .target import SEND_S, Target
 
-# Brokers delay for 3 days at most. The receiver of a task that is still early sends it on.
-_LONGEST_DELAY_S: Final = 3 * 86_400 - 600
-# A delay below this is not worth a detour.
-_LEAST_DELAY_S: Final = 0.2
+# Brokers delay for 3 days at most. A worker that receives a task early republishes it.
+_MAX_DELAY_S: Final = 3 * 86_400 - 600
+# A task with a shorter delay is sent as an ordinary message.
+_MIN_DELAY_S: Final = 0.2
 _CLOSE_S: Final = 10.0
-# Events and replies that wait for their broker.
+# Maximum number of events and replies that are being sent in the background.
 _MAX_LATER: Final = 10_000
-# A property of messages for an exchange: the shared queues that have got them from the sender.
+# Property of an exchange's message: the shared queues that the publisher has already written to.
 STORED_IN: Final = "stored_in"
 # The topics that the queues of a virtual host share; see `inbox.py` and `bound.py`.
 BUS: Final = "celery-bus"
@@ -61,7 +61,7 @@ class Declared:
     Attributes:
         state: the exchanges and bindings, as Kombu stores them.
         topics: queue -> topic, for the shared queues that are known to exist.
-        bindings: those of each declared queue.
+        bindings: queue -> its bindings.
         auto_delete: the shared queues that were declared with this flag.
     """
 
@@ -88,7 +88,7 @@ class Declared:
 class Link:
     """The clients of one process for one `Target`; the first `call` connects them.
 
-    The methods that are coroutines run in the loop; `call` and `soon` bring them there.
+    The methods that are coroutines run in the loop; other threads use `call` and `soon`.
 
     Attributes:
         options: the arguments that all clients have in common.
@@ -125,7 +125,7 @@ class Link:
         """Run a coroutine in the loop and wait for its result.
 
         Raises:
-            RequestFailed: `timeout_s` is over.
+            RequestFailed: `timeout_s` has expired.
         """
 
         async def in_time() -> T:
@@ -146,9 +146,9 @@ class Link:
         self._thread.soon(function)
 
     def send_later(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Send without waiting: a worker's main thread must not wait for disks at each event."""
+        """Send without waiting: a worker's main thread must not wait for an fsync at each event."""
 
-        def begin() -> None:
+        def start() -> None:
             if len(self._later) >= _MAX_LATER:
                 log.warning("an event is dropped: %d others wait for the broker", _MAX_LATER)
                 return
@@ -156,7 +156,7 @@ class Link:
             self._later.add(task)
             task.add_done_callback(self._sent)
 
-        self.soon(begin)
+        self.soon(start)
 
     def _sent(self, task: asyncio.Task[None]) -> None:
         self._later.discard(task)
@@ -164,14 +164,14 @@ class Link:
             log.warning("an event or a reply is lost: %s", error)
 
     async def flush(self) -> None:
-        """Wait for what `send_later` has started."""
+        """Wait for the background sends of `send_later`."""
         if self._later:
             await asyncio.wait(self._later)
 
     # --- clients ------------------------------------------------------------------------------
 
     async def connect(self) -> None:
-        """Start the clients, unless they run."""
+        """Start the clients, unless they are running."""
         if self._clients is not None:
             return
         async with self._opening, AsyncExitStack() as stack:
@@ -196,13 +196,13 @@ class Link:
                 await self._clients.aclose()
 
     def close(self) -> None:
-        """Give back what the process holds, and close the clients."""
+        """Requeue the messages that the process holds, and close the clients."""
         if not self.is_own or not self._thread.is_running:
             return
         try:
             self._thread.call(self._close)
         except (ClientError, TimeoutError) as e:
-            log.warning("not all is closed: %r. What was not acknowledged comes again", e)
+            log.warning("closing failed: %r. Unacknowledged messages will be redelivered", e)
         self._thread.stop()
 
     # --- messages -----------------------------------------------------------------------------
@@ -227,15 +227,15 @@ class Link:
         return await until_done(lambda: self.reader.max_offset(bus))
 
     async def put(self, queue: str, payload: Payload) -> None:
-        """Send a message to a queue, wherever it is."""
+        """Send a message to a queue's topic, or to the bus if the queue has none."""
         topic = None if queue in self.inboxes else await self.catalog.find(queue)
         if topic is None:
             await self._cast(queue_tag(queue), payload)
             return
         due, now_s = due_s(payload), time.time()
         deliver_at = None
-        if due > now_s + _LEAST_DELAY_S:
-            deliver_at = int(min(due, now_s + _LONGEST_DELAY_S) * 1000)
+        if due > now_s + _MIN_DELAY_S:
+            deliver_at = int(min(due, now_s + _MAX_DELAY_S) * 1000)
         await self._producer.send(topic, dumps(payload), deliver_at=deliver_at, timeout=SEND_S)
 
     async def cast(self, exchange: str, payload: Payload) -> None:
@@ -273,7 +273,7 @@ class Links:
             return link
 
     def close(self) -> None:
-        """Close all; the next `get` connects again."""
+        """Close all links; the next `get` connects again."""
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             while self._known:
                 self._known.popitem()[1].close()

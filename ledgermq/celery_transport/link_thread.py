@@ -1,7 +1,7 @@
 """The event loop of a link, in a thread of the operating system even under gevent.
 
-gevent turns threads into greenlets, which stop while a task computes. The loop must go on: it
-acknowledges and renews tasks, and brokers would otherwise deliver them to another worker.
+gevent turns threads into greenlets, which stop while a task computes. The loop must keep running:
+it acknowledges and renews tasks, which brokers would otherwise redeliver to another worker.
 """
 
 import asyncio
@@ -92,7 +92,7 @@ class LinkThread:
 
     def __init__(self) -> None:
         self.is_running = True
-        # Each call reaches the loop before the loop stops, or it would wait for ever.
+        # Orders calls and `stop`: a call that reached a stopped loop would wait forever.
         # An RLock, because a signal handler may call too.
         self._lock = threading.RLock()
         self._started, self._stopped = new_event(), new_event()
@@ -139,7 +139,7 @@ class LinkThread:
             return self.is_running
 
     def stop(self) -> None:
-        """End the loop and its thread."""
+        """Stop the loop and its thread."""
         with self._lock:
             self.soon(self._loop.stop)
             self.is_running = False

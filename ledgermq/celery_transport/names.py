@@ -1,4 +1,4 @@
-"""What queues and exchanges of AMQP are called here, and when a task is due. Pure."""
+"""Maps AMQP queues and exchanges to topics and tags, and reads a task's due time. No I/O."""
 
 import re
 from collections.abc import Mapping
@@ -79,12 +79,12 @@ def queue_tag(queue: str) -> str:
 
 
 def _tag(kind: str, name: str) -> str:
-    """Brokers separate tags by bars and blanks."""
+    """Return a tag without bars and whitespace, which separate tags in a subscription."""
     return f"{kind}." + re.sub(r"[\s|]", "_", name)
 
 
 def due_s(payload: Mapping[str, Any]) -> float:
-    """When a worker may get a task, seconds since 1970; 0: at once.
+    """Return a task's `eta` in seconds since 1970; 0 if it has none.
 
     A time without a zone is UTC, whatever the settings. Source: `celery.worker.request.Request`.
     """

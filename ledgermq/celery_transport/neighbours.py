@@ -1,4 +1,4 @@
-"""Lets Celery's workers learn from each other what is revoked, and who runs."""
+"""Enables Celery's mingle and gossip, by which workers share revoked tasks and worker status."""
 
 from typing import Any
 
@@ -6,18 +6,18 @@ from .target import SCHEMES
 
 
 def join_neighbours() -> None:
-    """Name this transport to the steps `Mingle` and `Gossip` when a worker starts.
+    """Register this transport with the steps `Mingle` and `Gossip` when a worker starts.
 
-    Celery has a list of the transports that can do it. Without Celery nothing happens.
+    Celery runs these steps only for listed transports. Without Celery this function does nothing.
     """
     try:
         from celery.signals import celeryd_init  # noqa: PLC0415
     except ModuleNotFoundError:
         return
-    celeryd_init.connect(_name_transport, weak=False)
+    celeryd_init.connect(_register_transport, weak=False)
 
 
-def _name_transport(**_: Any) -> None:
+def _register_transport(**_: Any) -> None:
     from celery.worker.consumer.gossip import Gossip  # noqa: PLC0415
     from celery.worker.consumer.mingle import Mingle  # noqa: PLC0415
 

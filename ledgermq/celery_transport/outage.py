@@ -1,4 +1,4 @@
-"""Logs that brokers are away: once, and not for the second that an election takes."""
+"""Logs a broker outage once, and only if it lasts longer than a failover."""
 
 import logging
 import time
@@ -7,11 +7,11 @@ from typing import Final
 
 log = logging.getLogger("ledgermq.celery")
 
-_LEAST_S: Final = 3.0
+_MIN_S: Final = 3.0
 
 
 class Outage:
-    """What one job of the transport says about its failures."""
+    """Tracks the consecutive failures of one background job of the transport."""
 
     def __init__(self, what: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._what = what
@@ -20,16 +20,16 @@ class Outage:
         self._is_logged = False
 
     def failed(self, error: Exception) -> None:
-        """Log an error if the failures last."""
+        """Log an error once the failures have lasted for `_MIN_S`."""
         now_s = self._clock()
         if self._since_s is None:
             self._since_s = now_s
-        if not self._is_logged and now_s - self._since_s >= _LEAST_S:
+        if not self._is_logged and now_s - self._since_s >= _MIN_S:
             self._is_logged = True
-            log.warning("%s: %s. It is tried until it works", self._what, error)
+            log.warning("%s: %s. Retrying until it succeeds", self._what, error)
 
     def over(self) -> None:
         """Log how long the failures lasted, if they were logged."""
         if self._is_logged and self._since_s is not None:
-            log.warning("%s: works again after %.0f s", self._what, self._clock() - self._since_s)
+            log.warning("%s: recovered after %.0f s", self._what, self._clock() - self._since_s)
         self._since_s, self._is_logged = None, False

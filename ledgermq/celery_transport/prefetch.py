@@ -1,9 +1,9 @@
-"""How many messages a queue of a channel may ask for. Pure."""
+"""Divides a channel's prefetch limit among its queues. No I/O."""
 
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-# Most messages of one request, and of a channel without a limit.
+# Maximum number of messages per request, and per channel without a prefetch limit.
 MAX_REQUEST: Final = 32
 MAX_HELD: Final = 256
 
@@ -17,11 +17,11 @@ class Holder(Protocol):
 
     @property
     def asked(self) -> int:
-        """Most messages that a request under way may bring."""
+        """Maximum number of messages that the pending request may return."""
 
 
 def room(limit: int, own: Holder, queues: Iterable[Holder]) -> int:
-    """Return how many messages a queue may ask for now.
+    """Return how many messages a queue may request now.
 
     The limit counts for all queues of the channel together (`prefetch_count`; 0: none). But a queue
     that holds none may always ask for one: the long poll of an empty queue must not keep the others
@@ -29,5 +29,5 @@ def room(limit: int, own: Holder, queues: Iterable[Holder]) -> int:
     """
     others = [queue for queue in queues if queue is not own]
     taken = own.held + sum(queue.held + queue.asked for queue in others)
-    least = 1 if others and not own.held else 0
-    return min(max((limit or MAX_HELD) - taken, least), MAX_REQUEST)
+    minimum = 1 if others and not own.held else 0
+    return min(max((limit or MAX_HELD) - taken, minimum), MAX_REQUEST)

@@ -1,4 +1,4 @@
-"""For `with producer.batch():`, whose messages are under way together."""
+"""Buffers the messages of `with producer.batch():`, and sends them concurrently."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -25,7 +25,7 @@ class Batch:
             self.flush()
 
     def add(self, send: _Send) -> None:
-        """Add what `basic_publish` would do at once."""
+        """Add a send that `basic_publish` has deferred."""
         self._waiting.append(send)
 
     def flush(self) -> None:

@@ -1,4 +1,4 @@
-"""Which cluster a connection of Kombu means, and the options for it."""
+"""Reads the cluster and the transport options from a Kombu connection."""
 
 import ssl
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ from ledgermq.client.errors import InvalidArgument
 
 SCHEMES: Final = ("ledgermq", "ledgermqs")
 DEFAULT_PORT: Final = 9876
-# Clients repeat a send with the same message id; a second `publish` of Kombu is a second task.
+# Timeout of a send. Retries within it keep the message id; Kombu's own retry duplicates the task.
 SEND_S: Final = 30.0
 _MIN_INVISIBLE_S: Final = 3
 _DEFAULT_REDELIVERIES: Final = 16
@@ -23,11 +23,11 @@ class Options:
     """The `broker_transport_options` of one connection; docs/celery.md describes them.
 
     Attributes:
-        invisible_s: after so long other workers get what a killed worker has held.
-        queues: of each new topic, on each broker group.
+        invisible_s: time after which the tasks of a killed worker are redelivered to others.
+        queues: number of queues of each new topic, on each broker group.
         send_timeout_s: limits each attempt to connect, declare or publish; None: `SEND_S` for each
             of its requests.
-        max_redeliveries: of a task whose workers are killed; None if the user has not set it.
+        max_redeliveries: limit for a task whose workers are killed; None if it is not set.
         min_redeliveries: the lower bound of that limit if the user has not set it.
     """
 
@@ -84,7 +84,7 @@ class Target:
 
     Attributes:
         name_servers: such as "a:9876;b:9876".
-        virtual_host: begins the names of topics and groups; "" for none.
+        virtual_host: prefix of the names of topics and groups; "" for none.
         access_key, secret_key: of the account; None for none.
         tls: the files of Celery's `broker_use_ssl`; empty for the system's CAs; None: without TLS.
         cluster: where topics are created; None if the name servers know only one cluster.
@@ -130,7 +130,7 @@ class Target:
 
 
 def _name_servers(connection: Any) -> set[str]:
-    """Kombu takes the addresses of "ledgermq://a;ledgermq://b" in turn, the clients all at once."""
+    """Return all addresses of "ledgermq://a;ledgermq://b"; Kombu would use one at a time."""
     found = {(connection.hostname, connection.port)}
     for url in connection.alt or ():
         parts = parse_url(url if "://" in url else f"{SCHEMES[0]}://{url}")

@@ -1,7 +1,7 @@
-"""A durable queue that a channel reads: receives ahead, renews what is not settled, settles.
+"""A shared queue that a channel consumes: prefetches, renews and settles its messages.
 
-Each task is invisible to other workers for a time that is renewed while this process has it. So
-users choose no time for their longest task, and what a killed worker held comes back soon.
+A task's invisible time is renewed while this process holds the task. So users need not configure
+a timeout for their longest task, and the tasks of a killed worker are redelivered soon.
 """
 
 import asyncio
@@ -30,20 +30,20 @@ _POLL_S: Final = 5.0
 _PAUSE_S: Final = 0.2
 _CLOSE_S: Final = 5.0
 _MAX_ACKS: Final = 256
-# Each request that brings tasks costs every broker a write. So while tasks take less than
-# `_QUICK_S`, the next request waits up to `_GATHER_S`, and brings more of them.
+# Each request that returns tasks costs every broker a write. So while tasks take less than
+# `_QUICK_S`, the next request waits up to `_GATHER_S`, and fetches more of them.
 _GATHER_S: Final = 0.02
 _QUICK_S: Final = 0.1
-# A task that is earlier than this goes back to the broker, which could not delay it for longer.
+# Republish a task that arrives this long before its ETA; broker delays are capped.
 _EARLY_S: Final = 1.0
 
 
 class TaskQueue:
-    """One such queue. Methods run in the loop of the link, unless they say otherwise.
+    """One consumed queue. Methods run in the link's event loop, unless they are thread-safe.
 
     Attributes:
-        messages: received messages that the program has not got; any thread may take one.
-        asked: most messages that the request under way may bring.
+        messages: prefetched messages that are not yet delivered; any thread may take one.
+        asked: maximum number of messages that the pending request may return.
         has_consumer: False if the queue has served only `basic_get`.
     """
 
@@ -61,7 +61,7 @@ class TaskQueue:
             link: has the clients.
             queue: the name of the queue.
             options: those of the connection.
-            room: returns how many messages the queue may ask for.
+            room: returns how many messages the queue may request.
             on_arrival: is called when there are new messages.
         """
         self.messages: deque[Payload] = deque()
@@ -101,11 +101,11 @@ class TaskQueue:
         return len(self._held)
 
     def holds(self, delivery_tag: str) -> bool:
-        """Whether a message of this queue is not settled; for any thread."""
+        """Whether a message of this queue is not settled; thread-safe."""
         return delivery_tag in self._held
 
     def consumes(self, queue: str) -> bool:
-        """Whether this is that queue, and has a consumer now; for any thread."""
+        """Whether this queue has the given name and a consumer; thread-safe."""
         return queue == self._queue and self._receiving is not None and not self._receiving.done()
 
     async def _open(self) -> SimpleConsumer:
@@ -122,14 +122,14 @@ class TaskQueue:
     # --- receiving ----------------------------------------------------------------------------
 
     async def consume(self) -> None:
-        """Receive messages from now on, also those of the queue's present bindings."""
+        """Start to receive the queue's messages, and those that match its current bindings."""
         self.has_consumer = self._link.is_worker = True
         if self._receiving is None:
             self._receiving = asyncio.create_task(self._receive())
         await self._bound.start()
 
     def wake(self) -> None:
-        """Look again whether there is room."""
+        """Check again whether the prefetch limit allows a request."""
         self._has_room.set()
 
     async def _receive(self) -> None:
@@ -149,7 +149,7 @@ class TaskQueue:
                 await asyncio.sleep(_PAUSE_S)
 
     async def _wait_for_room(self) -> None:
-        """Wait for room, then a moment for more, unless the program has run out of tasks."""
+        """Wait for prefetch room; while the worker still has tasks, wait briefly for more room."""
         await self._has_room.wait()
         with suppress(TimeoutError):
             async with asyncio.timeout(_GATHER_S):
@@ -162,13 +162,13 @@ class TaskQueue:
         oldest = self._held.oldest()
         return oldest is not None and mono_ms() - oldest.received_ms < _QUICK_S * 1000
 
-    async def _receive_some(self, most: int, wait_s: float) -> int:
-        """Receive up to `most` messages, and return their number."""
+    async def _receive_some(self, limit: int, wait_s: float) -> int:
+        """Receive up to `limit` messages, and return their number."""
         consumer = await self._open()
-        self.asked = most
+        self.asked = limit
         try:
             found = await consumer.receive(
-                most, timeout=wait_s, invisible=self._options.invisible_s
+                limit, timeout=wait_s, invisible=self._options.invisible_s
             )
         finally:
             self.asked = 0
@@ -188,13 +188,13 @@ class TaskQueue:
                 properties = payload["properties"]
                 info = properties["delivery_info"]
             except (ValueError, KeyError, TypeError) as e:
-                # It comes again, and after some times it is a dead letter.
-                log.warning("queue %s: a message is no task: %r", self._queue, e)
+                # The broker redelivers the message, and finally dead-letters it.
+                log.warning("queue %s: cannot decode a message as a task: %r", self._queue, e)
                 continue
             if due_s(payload) > time.time() + _EARLY_S:
                 early.append((message, payload))
                 continue
-            # The sender's tag would be the same in a second delivery.
+            # A new tag: the publisher's tag would be the same in a redelivery.
             properties["delivery_tag"] = tag = uuid()
             info["redelivered"] = PropertyName.FIRST_POP_TIME in message.properties
             self._held.add(tag, message, message.broker_name, self._invisible_ms)
@@ -208,24 +208,24 @@ class TaskQueue:
     # --- settling -----------------------------------------------------------------------------
 
     def settle(self, delivery_tag: str, *, requeue: bool = False) -> None:
-        """Acknowledge a message, or give it back."""
+        """Acknowledge or requeue a message."""
         held = self._held.remove(delivery_tag)
         if held is None:
             return
         if requeue:
-            task = asyncio.get_running_loop().create_task(self._give_back([held]))
+            task = asyncio.get_running_loop().create_task(self._requeue([held]))
             self._returning.add(task)
             task.add_done_callback(self._returning.discard)
         else:
             self._acknowledge(held)
 
     async def flush(self) -> None:
-        """Wait until brokers know what is settled; an outage ends the wait after some seconds."""
+        """Wait for the pending acks and requeues; during an outage only for some seconds."""
         if running := [*self._returning, *filter(None, [self._acknowledging])]:
             await asyncio.wait(running, timeout=_CLOSE_S)
 
     def _acknowledge(self, held: Held[MessageExt]) -> None:
-        """Acknowledge soon; what comes during one request is the next one."""
+        """Batch acks: those that arrive during a request go into the next."""
         self._acks.append(held)
         if self._acknowledging is None or self._acknowledging.done():
             self._acknowledging = asyncio.get_running_loop().create_task(self._send_acks())
@@ -242,8 +242,8 @@ class TaskQueue:
             if self._acks:
                 await asyncio.sleep(0 if len(batch) == _MAX_ACKS else _PAUSE_S)
 
-    async def _give_back(self, held: list[Held[MessageExt]]) -> None:
-        """Let other workers have them at once; that is no failure of the tasks."""
+    async def _requeue(self, held: list[Held[MessageExt]]) -> None:
+        """Make messages visible to other workers at once, without counting a failed delivery."""
         consumer = await self._open()
 
         async def release(one: Held[MessageExt]) -> None:
@@ -251,7 +251,7 @@ class TaskQueue:
 
         for error in await asyncio.gather(*map(release, held), return_exceptions=True):
             if isinstance(error, BaseException):
-                log.warning("queue %s: a task comes again later: %s", self._queue, error)
+                log.warning("queue %s: a task will be redelivered later: %s", self._queue, error)
 
     async def _renew(self, message: MessageExt, invisible_ms: int) -> MessageExt:
         consumer = await self._open()
@@ -259,12 +259,14 @@ class TaskQueue:
         return message
 
     def _log_lost(self, _delivery_tag: str, reason: str) -> None:
-        log.warning("queue %s: another worker gets a task of this one: %s", self._queue, reason)
+        log.warning(
+            "queue %s: a held task will be redelivered to another worker: %s", self._queue, reason
+        )
 
     # --- the end ------------------------------------------------------------------------------
 
     async def cancel(self) -> None:
-        """Receive no more, and give back what the program has not got."""
+        """Stop receiving, and requeue the prefetched messages."""
         if self._receiving is not None:
             self._receiving.cancel()
             await asyncio.wait([self._receiving])
@@ -275,16 +277,16 @@ class TaskQueue:
             if held := self._held.remove(tag):
                 unseen.append(held)
         if unseen:
-            await self._give_back(unseen)
+            await self._requeue(unseen)
 
     async def close(self) -> None:
-        """Send the last acknowledgements, and give back everything else."""
+        """Send the last acknowledgements, and requeue all other messages."""
         self._link.users.discard(self)
         with suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
                 await self.cancel()
                 if held := self._held.remove_all():
-                    await self._give_back(held)
+                    await self._requeue(held)
                 await self.flush()
                 await self._link.flush()
         self._held.remove_all()  # after a timeout

@@ -1,4 +1,4 @@
-"""What Kombu calls for connections, and how messages get to the program's own thread or loop."""
+"""Kombu's connection interface; delivers messages to the program's own thread or event loop."""
 
 import os
 import socket
@@ -18,15 +18,15 @@ from .link_thread import new_event
 from .names import is_for_results
 from .target import DEFAULT_PORT, SCHEMES, Options, Target
 
-# Deliveries between two looks of a worker at its other sockets.
+# Maximum deliveries before the worker polls its other sockets.
 _MAX_DELIVERIES: Final = 100
 
 
 class Transport(virtual.Transport):
-    """A connection of Kombu; all of a process share a `Link`.
+    """A Kombu connection; the connections of a process share a `Link`.
 
     Attributes:
-        options: those of this connection.
+        options: the transport options of this connection.
     """
 
     Channel = OwnChannel
@@ -69,7 +69,7 @@ class Transport(virtual.Transport):
 
     @property
     def link(self) -> Link:
-        """The clients of this process; a fork goes on using the connections of Celery's pool."""
+        """The clients of this process; a fork keeps using the connections of Celery's pool."""
         if self._link is None or not self._link.is_own:
             self._has_arrived = new_event()
             self._link = links.get(self._target)
@@ -103,7 +103,7 @@ class Transport(virtual.Transport):
     # --- deliveries ---------------------------------------------------------------------------
 
     def notify(self) -> None:
-        """Say that there may be something to deliver; for any thread."""
+        """Wake the consumer, because a message may be ready; thread-safe."""
         self._has_arrived.set()
         if ends := self._ends:
             with suppress(OSError):  # full, or closed a moment ago
@@ -131,7 +131,7 @@ class Transport(virtual.Transport):
         """Deliver one message.
 
         Raises:
-            TimeoutError: there was none in time.
+            TimeoutError: no message arrived in time.
         """
         end_s = None if timeout is None else time.monotonic() + timeout
         while not self._deliver_next():

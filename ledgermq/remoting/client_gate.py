@@ -33,7 +33,7 @@ class ClientGate(Gate):
 
         Args:
             tls: for connections that begin with a handshake.
-            balancers: the hosts whose PROXY headers are believed.
+            balancers: the hosts whose PROXY headers are trusted.
             serve: makes a protocol, given the client's address; "" means the socket's peer.
             needs_address: close a connection whose header gives no verified address. A broker
                 stores the client's IP address in each message.

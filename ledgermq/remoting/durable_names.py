@@ -1,4 +1,4 @@
-"""Gives a synced file its name, so that a loss of power leaves the new file or the old one."""
+"""Replaces a file atomically: after a power loss it has the new content or the old one."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from .flush import flush_folder
 
 
 def replace_durably(fresh: Path, path: Path) -> None:
-    """Rename `fresh`, whose content is synced, to `path`, and sync the folder.
+    """Rename `fresh`, whose content is flushed to disk, to `path`, and fsync the folder.
 
     Raises:
         OSError: the file may have either content after a loss of power.

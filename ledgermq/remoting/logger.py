@@ -16,7 +16,7 @@ class _Logger(logging.Logger):
 
 
 def get_logger(name: str) -> logging.Logger:
-    """Return the logger of a module; an error of a log handler does not end what logs."""
+    """Return the logger of a module; an error in a log handler does not reach the caller."""
     logger = logging.getLogger(name)
     if type(logger) is logging.Logger:
         logger.__class__ = _Logger

@@ -10,14 +10,14 @@ from .logger import get_logger
 
 log = get_logger(__name__)
 
-# Most tasks of one connection, and how many of them run at once: each may produce an answer of
+# Maximum tasks of one connection, and how many of them run at once: each may produce a response of
 # megabytes.
 MAX_TASKS = 4096
 MAX_RUNNING = 64
 # One-way requests cannot be rejected: with this many tasks, later requests wait. They have their
 # own `MAX_RUNNING`, since other tasks may wait for a response that is then not read.
 MAX_ONEWAY_TASKS = 1024
-# Longest remark of a refusal, which may quote what the other side sent.
+# Maximum length of an error's remark, which may quote what the other side sent.
 MAX_REMARK_CHARS = 2000
 
 
@@ -70,7 +70,7 @@ class RequestTasks:
             self._count_oneways(1)
 
     def cancel(self) -> None:
-        """Cancel all of them."""
+        """Cancel all tasks."""
         for task in self._tasks:
             task.cancel()
 
@@ -100,7 +100,7 @@ class RequestTasks:
             if answer is not None:
                 self._reply(command, answer)
             if not command.is_oneway:
-                # The next task starts when the other side has read this answer.
+                # The next task starts when the other side has read this response.
                 await self._writable.wait()
 
 

@@ -1,4 +1,4 @@
-"""Runs the same work for all who want it at the same time."""
+"""Coalesces concurrent requests for the same work into one execution."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,7 +8,7 @@ T = TypeVar("T")
 
 
 class SharedRuns(Generic[T]):
-    """One run at a time; all callers until a run begins share it."""
+    """Runs the work once at a time; callers that arrive before a run starts share its result."""
 
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
         self._work = work
@@ -17,11 +17,11 @@ class SharedRuns(Generic[T]):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no run is under way, and none will follow."""
+        """Whether no run is active or scheduled."""
         return self._running is None and self._next is None
 
     async def run(self) -> T:
-        """Return the result of a run that begins after this call."""
+        """Return the result of a run that starts after this call."""
         if self._next is None:
             self._next = asyncio.create_task(self._run_after(self._running))
         # A cancelled caller must not cancel the run: others may wait for it.

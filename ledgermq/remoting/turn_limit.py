@@ -1,4 +1,4 @@
-"""Keeps a backlog of requests, answers or messages from holding up everything else."""
+"""Keeps a backlog of requests, responses or messages from blocking the event loop."""
 
 import asyncio
 from collections import deque
@@ -10,32 +10,32 @@ from .clock import mono_ms
 T = TypeVar("T")
 
 _TURN_MS = 10
-# Changes that begin in one turn.
+# Maximum number of changes that start in one loop iteration.
 _AT_ONCE = 100
 
 
 async def do_all(change: Callable[[T], Awaitable[object]], items: Sequence[T]) -> None:
-    """Make a change for each item, many at a time, but not thousands in one turn."""
+    """Make a change for each item, many at a time, but not thousands in one loop iteration."""
     for at in range(0, len(items), _AT_ONCE):
         await asyncio.gather(*map(change, items[at : at + _AT_ONCE]))
 
 
 class TurnLimit:
-    """Limits how long a backlog is worked off in one turn of the event loop.
+    """Limits the time spent on a backlog in one iteration ("turn") of the event loop.
 
-    Work that is put off has as much time in each turn as new work: neither can hold up the other.
+    Deferred work gets as much time in each iteration as new work, so neither starves the other.
     """
 
     def __init__(self) -> None:
         self._begin_ms: int | None = None
-        # Begin of the last turn that was timed. Timing costs a callback at the turn's end, so it
+        # Start of the last turn that was timed. Timing costs a callback at the turn's end, so it
         # pauses for a quarter of the limit from then on; a long turn may last that much longer.
         self._timed_ms = 0
-        # What waits for a later turn: single requests, and parts of backlogs.
+        # Work deferred to a later turn: single requests, and parts of backlogs.
         self._single: deque[Callable[[], None]] = deque()
         self._backlog: deque[Callable[[], None]] = deque()
         self._is_planned = False
-        # Held while a long answer is built: each turn has time for a part of one of them.
+        # Held while a long response is built: a turn has time for one part of one response.
         self._building = asyncio.Lock()
 
     def is_over(self) -> bool:
@@ -70,7 +70,7 @@ class TurnLimit:
     def put_off(self, work: Callable[[], None], *, is_single: bool = False) -> None:
         """Run `work`, which should be short, in a later turn.
 
-        Single requests alternate with parts of backlogs: a client that waits for one answer need
+        Single requests alternate with parts of backlogs: a client that waits for one response need
         not wait for thousands of others.
         """
         (self._single if is_single else self._backlog).append(work)

@@ -1,1 +1,1 @@
-"""`ledgermq move`: from a running Java cluster to ledgermq, and back."""
+"""`ledgermq move`: migrates a running Java cluster to ledgermq, and back."""

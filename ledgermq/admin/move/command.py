@@ -10,7 +10,7 @@ from .switch import switch
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 def move() -> None:
-    """Move from a running Java cluster to ledgermq, and back."""
+    """Migrate from a running Java cluster to ledgermq, and back."""
 
 
 for _command in (look, copy, switch, drain):

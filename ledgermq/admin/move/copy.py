@@ -18,10 +18,10 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.namesrv import PutKVConfigRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 
+from .cluster_state import brokers_of_side, order_values, read_cluster
 from .copying import Plan, plan, wanted_topics, with_brokers
 from .facts import Broker
 from .options import TIMEOUT
-from .questions import ask_cluster, order_values, side
 from .uncounted import uncounted
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ T = TypeVar("T")
     "copy",
     help_text="Give the brokers of ledgermq the topics and consumer groups of the Java brokers that"
     " have the same name servers. Topics are read-only at first, until all consumers know them."
-    " Repeat the command after an interruption: it goes on.",
+    " After an interruption, repeat the command: it resumes.",
     examples="""
         ledgermq move copy -n "OLD:9876;NEW:9876"
         ledgermq move copy -n "OLD:9876;NEW:9876" -t Orders -t Refunds   these topics only
@@ -58,8 +58,8 @@ async def copy(
 ) -> None:
     """Create groups (200) and topics (17), wait, then open the topics (17, 100)."""
     async with common.session(timeout_s * 1000) as session:
-        old = await ask_cluster(session, own=back)
-        targets = await side(session, own=not back)
+        old = await read_cluster(session, own=back)
+        targets = await brokers_of_side(session, own=not back)
         topics, left_out = wanted_topics(old.brokers)
         if names:
             topics, left_out = _only(names, topics), _only(names, left_out)
@@ -71,23 +71,23 @@ async def copy(
             found = plans[target.name]
             await _create(session, target, found)
             created = f"{len(found.groups)} groups and {len(found.topics)} read-only topics"
-            _tell(common, f"{target.name}: {created} created")
+            _print(common, f"{target.name}: {created} created")
         if any(found.to_open for found in plans.values()):
-            _tell(common, f"Consumers look for the new queues: {pause_s} s")
+            _print(common, f"Waiting {pause_s} s for consumers to find the new queues")
             await asyncio.sleep(pause_s)
         for target in targets:
             for topic in plans[target.name].to_open:
                 await put_topic(session, target.address, topic)
             opened = len(plans[target.name].to_open)
-            _tell(common, f"{target.name}: {opened} topics opened for producers")
+            _print(common, f"{target.name}: {opened} topics opened for producers")
         await _add_order_values(session, topics, [target.name for target in targets])
     _report(common, plans, left_out)
     for broker in old.brokers:
         for kind in uncounted(broker):
             output.warn(f"drain cannot count {kind.subject} at {broker.name}. {kind.next_step}")
-    if refused := {what: why for found in plans.values() for what, why in found.refused.items()}:
+    if rejected := {what: why for found in plans.values() for what, why in found.rejected.items()}:
         raise AdminError(
-            "; ".join(f"{what} was refused: {why}" for what, why in refused.items()),
+            "; ".join(f"{what} was rejected: {why}" for what, why in rejected.items()),
             "All others are copied. Correct these at the old brokers, and repeat the command",
         )
 
@@ -105,32 +105,32 @@ def _check_names(names: Iterable[str], found: Container[str]) -> None:
 
 
 async def _create(session: Session, target: Broker, found: Plan) -> None:
-    """Create groups and read-only topics one by one: Java brokers of 4.9 know no lists."""
+    """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
         code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        with _noted(found, f"group {group.group_name}"):
+        with _recording_rejection(found, f"group {group.group_name}"):
             await session.call_broker(target.address, code, body=group.encode())
     for topic in found.topics:
-        with _noted(found, f"topic {topic.topic_name}"):
+        with _recording_rejection(found, f"topic {topic.topic_name}"):
             await put_topic(session, target.address, topic, is_new=True)
-    found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.refused]
+    found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.rejected]
 
 
 @contextmanager
-def _noted(found: Plan, what: str) -> Iterator[None]:
-    """Note a refusal: it stops no other topic or group."""
+def _recording_rejection(found: Plan, what: str) -> Iterator[None]:
+    """Record a broker's rejection in the plan, so that other topics and groups are still copied."""
     try:
         yield
     except AdminError as e:
         if not isinstance(e.__cause__, PeerError):
             raise
-        found.refused[what] = str(e.__cause__)
+        found.rejected[what] = str(e.__cause__)
 
 
 async def put_topic(
     session: Session, address: str, topic: TopicConfig, *, is_new: bool = False
 ) -> None:
-    """Create a topic or change it (17); the attributes of one that is there stay as they are."""
+    """Create or update a topic (17); an existing topic keeps its attributes."""
     changes = [f"+{name.lstrip('+')}={value}" for name, value in topic.attributes.items()]
     header = CreateTopicRequest(
         topic=topic.topic_name,
@@ -149,7 +149,7 @@ async def put_topic(
 async def _add_order_values(
     session: Session, topics: Mapping[str, TopicConfig], targets: list[str]
 ) -> None:
-    """Add the new brokers to the queues that name servers list of ordered topics."""
+    """Add the new brokers to the name servers' queue lists for ordered topics."""
     for name, value in (await order_values(session)).items():
         if name in topics:
             queues = dict.fromkeys(targets, topics[name].write_queue_nums)
@@ -184,6 +184,6 @@ def _report(common: CommonOptions, plans: Mapping[str, Plan], left_out: Mapping[
         )
 
 
-def _tell(common: CommonOptions, text: str) -> None:
+def _print(common: CommonOptions, text: str) -> None:
     if not common.as_json:
         output.print_line(text)

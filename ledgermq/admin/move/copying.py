@@ -24,8 +24,8 @@ class Plan:
         topics: topics to create read-only.
         to_open: topics that get their real permission when consumers know them.
         held: names of ordered topics that stay read-only.
-        different: names of topics and groups that are there with other settings.
-        refused: names of those that the broker refuses, with the reason.
+        different: names of topics and groups that exist with other settings.
+        rejected: names of topics and groups that the broker rejected, with the reason.
     """
 
     groups: list[SubscriptionGroupConfig] = field(default_factory=list)
@@ -33,13 +33,13 @@ class Plan:
     to_open: list[TopicConfig] = field(default_factory=list)
     held: list[str] = field(default_factory=list)
     different: list[str] = field(default_factory=list)
-    refused: dict[str, str] = field(default_factory=dict)
+    rejected: dict[str, str] = field(default_factory=dict)
 
 
 def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], dict[str, str]]:
-    """Return the topics of brokers by name, and what ledgermq lacks for those to leave out.
+    """Return the brokers' topics by name, and the missing feature of each unsupported topic.
 
-    A topic with several brokers gets as many queues as it has at one of them.
+    A topic on several brokers gets the largest of their queue counts.
     """
     found: dict[str, TopicConfig] = {}
     left_out: dict[str, str] = {}
@@ -55,7 +55,7 @@ def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], di
 
 
 def read_only(topic: TopicConfig) -> TopicConfig:
-    """Return the topic as producers cannot use it."""
+    """Return a read-only copy of the topic."""
     return msgspec.structs.replace(topic, perm=topic.perm & ~PERM_WRITE)
 
 
@@ -68,15 +68,15 @@ def plan(
     """Compare what a broker should have with what it has; a repeated copy finds less to do.
 
     Args:
-        topics: all that it should have, by name.
-        groups: the same.
+        topics: the topics that the broker should have, by name.
+        groups: the consumer groups that it should have, by name.
         to: the broker.
         ordered: topics that producers may use only when the old queues are empty.
     """
     found = Plan()
     for name, group in groups.items():
         there = to.groups.get(name)
-        # A consumer that was early has created the group with the usual settings.
+        # A consumer that connected before the copy has created the group with default settings.
         if there is None or _same(there, SubscriptionGroupConfig(group_name=name)):
             found.groups += [] if there and _same(there, group) else [group]
         elif not _same(there, group):
@@ -88,7 +88,7 @@ def plan(
         elif _shape(existing) != _shape(topic):
             found.different.append(f"topic {name}")
             continue
-        # Never less permission: `switch` leaves a topic read-only at the old brokers.
+        # Never reduce a permission: `switch` leaves a topic read-only at the old brokers.
         if existing is None or topic.perm & ~existing.perm:
             if name in ordered:
                 found.held.append(name)

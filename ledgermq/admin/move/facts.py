@@ -1,4 +1,4 @@
-"""What the servers of a cluster have answered: all that the decisions about a move know."""
+"""The state of a cluster as its servers report it: the input of all migration decisions."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -7,12 +7,12 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 
 PERM_WRITE = 2
-# In the version that a broker of ledgermq tells.
+# Prefix of the version that a ledgermq broker reports.
 _OWN_VERSION = "ledgermq"
 
 
 class TopicTable(TopicConfigSerializeWrapper):
-    """Reply of 21, with the static topics of RocketMQ 5, which ledgermq does not have."""
+    """Response to 21, with the static topics of RocketMQ 5, which ledgermq does not have."""
 
     topic_queue_mapping_detail_map: dict[str, object] | None = None
 
@@ -25,7 +25,7 @@ class Members:
         count: how many there are.
         broadcasting: whether each gets all messages.
         orderly: whether they process each queue in order.
-        topics: what they subscribe.
+        topics: the topics that they subscribe to.
     """
 
     count: int
@@ -36,18 +36,18 @@ class Members:
 
 @dataclass(frozen=True, slots=True)
 class Broker:
-    """A broker that leads, or a master.
+    """The leader of a broker group, or a master.
 
     Attributes:
         name: its brokerName.
         cluster: its cluster.
         address: host:port.
         config: its configuration (26).
-        figures: its runtime information (28).
-        topics: those that programs use (21).
-        static_topics: names of those whose queues are numbered across brokers.
-        groups: the consumer groups of programs (201).
-        unread: number of messages that a group has not finished (317).
+        stats: its runtime information (28).
+        topics: its topics, without system, retry and dead-letter topics (21).
+        static_topics: names of the topics whose queues are numbered across brokers.
+        groups: its consumer groups, without system groups (201).
+        unread: consumer group -> its backlog in messages (317).
         has_accounts: whether it has users of ACL 2.0 (3005).
     """
 
@@ -55,7 +55,7 @@ class Broker:
     cluster: str
     address: str
     config: Mapping[str, str] = field(default_factory=dict)
-    figures: Mapping[str, str] = field(default_factory=dict)
+    stats: Mapping[str, str] = field(default_factory=dict)
     topics: Mapping[str, TopicConfig] = field(default_factory=dict)
     static_topics: frozenset[str] = frozenset()
     groups: Mapping[str, SubscriptionGroupConfig] = field(default_factory=dict)
@@ -65,7 +65,7 @@ class Broker:
     @property
     def is_own(self) -> bool:
         """Whether it is a broker of ledgermq."""
-        return self.figures.get("brokerVersionDesc", "").startswith(_OWN_VERSION)
+        return self.stats.get("brokerVersionDesc", "").startswith(_OWN_VERSION)
 
     def is_on(self, *keys: str) -> bool:
         """Whether one of these keys of the configuration is true."""
@@ -74,12 +74,12 @@ class Broker:
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """Everything that one list of name servers knows.
+    """The cluster behind one list of name servers.
 
     Attributes:
         name_servers: the configuration of each (319), by address.
-        brokers: those of one side that lead, Java's or ledgermq's.
-        members: of each group that has any (203, 307).
+        brokers: the leaders and masters of one side, Java's or ledgermq's.
+        members: consumer group -> its connected consumers, if it has any (203, 307).
         order_values: the queues of ordered topics (219).
     """
 

@@ -5,28 +5,28 @@ from typing import NamedTuple
 
 from .facts import Broker, Cluster
 
-# Per message, besides the record that Java stores as well: the entry's header and its place in the
-# index, a unit in the queue, one or two keys.
+# Bytes per message in addition to Java's record: the entry header, its index unit, a consume queue
+# unit, and one or two keys.
 _BESIDES_RECORD = 48 + 32 + 20 + 40
-# Above it, brokers remove old files before their time.
+# Above this disk usage, brokers remove log files before their retention time ends.
 _FULL_DISK = 0.75
 _HOURS_PER_DAY = 24
-# Two log files, as a node has them from the beginning.
-_LEAST_DISK = 2 << 30
-# Of a broker under load, and for each client: docs/internals/performance.md.
+# Two log files, which a node has from its first start.
+_MIN_DISK_BYTES = 2 << 30
+# Memory of a broker under load, and per client: docs/internals/performance.md.
 _BROKER_BYTES = 60_000_000
 _CLIENT_BYTES = 10_000
 
 
 class Need(NamedTuple):
-    """What each node of the group needs that replaces a broker.
+    """The resources of each node in the broker group that replaces an old broker.
 
     Attributes:
         broker: name of the old broker.
         kept_bytes: size of its log.
-        daily_bytes: what was stored yesterday.
+        daily_bytes: bytes stored yesterday.
         disk_bytes: size of the disk for as many days as the old broker keeps messages.
-        memory_bytes: of the process; the page cache takes what else the machine has.
+        memory_bytes: memory of the process; the page cache uses the rest of the machine's.
     """
 
     broker: str
@@ -43,11 +43,11 @@ def needs(cluster: Cluster) -> list[Need]:
 
 
 def _need(broker: Broker, clients: int) -> Need:
-    figures = broker.figures
-    kept = _number(figures, "commitLogMaxOffset") - _number(figures, "commitLogMinOffset")
-    size = _number(figures, "putMessageAverageSize")
-    yesterday = _number(figures, "msgPutTotalTodayMorning") - _number(
-        figures, "msgPutTotalYesterdayMorning"
+    stats = broker.stats
+    kept = _number(stats, "commitLogMaxOffset") - _number(stats, "commitLogMinOffset")
+    size = _number(stats, "putMessageAverageSize")
+    yesterday = _number(stats, "msgPutTotalTodayMorning") - _number(
+        stats, "msgPutTotalYesterdayMorning"
     )
     hours = _number(broker.config, "fileReservedTime") or 72
     log = max(kept, yesterday * size * hours / _HOURS_PER_DAY)
@@ -56,13 +56,13 @@ def _need(broker: Broker, clients: int) -> Need:
         broker.name,
         int(kept),
         int(yesterday * size),
-        max(int(disk), _LEAST_DISK),
+        max(int(disk), _MIN_DISK_BYTES),
         _BROKER_BYTES + clients * _CLIENT_BYTES,
     )
 
 
 def _number(table: Mapping[str, str], key: str) -> float:
-    """A number; 0 if the broker does not tell it, as Java's "null" or "NaN"."""
+    """Return a statistic as a number; 0 if it is missing, or Java's "null" or "NaN"."""
     try:
         value = float(table.get(key, "0"))
     except ValueError:

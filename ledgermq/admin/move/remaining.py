@@ -1,4 +1,4 @@
-"""Judges whether a broker that producers have left may stop."""
+"""Decides whether a drained broker may stop."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,13 +14,14 @@ class Remaining:
     """What a broker must still deliver.
 
     Attributes:
-        unread: number of messages that each group has not finished, retries included.
-        stored: number of messages that it got today; it grows while producers send.
+        unread: consumer group -> its backlog, retries included.
+        stored: number of messages stored today; it grows while producers send.
         delayed: delayed messages and retries that are not due.
-        transactions: open ones.
+        transactions: open transactions.
         timers: timer messages of RocketMQ 5.
-        undelivered: of ledgermq's brokers, instead of the last three: names of what they hold.
-        uncounted: kinds of messages that it may hold besides these.
+        undelivered: the kinds of pending messages that a ledgermq broker reports in place of the
+            last three counts.
+        uncounted: kinds of messages that the broker may hold, but that cannot be counted.
     """
 
     unread: Mapping[str, int]
@@ -33,11 +34,11 @@ class Remaining:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is left."""
+        """Whether no message is left."""
         return not self.lines()
 
     def lines(self) -> list[str]:
-        """What is left, a line for each kind."""
+        """Return a line for each kind of remaining messages."""
         groups = sorted((name, count) for name, count in self.unread.items() if count)
         found = [f"{count} messages are not read by {name}" for name, count in groups]
         for count, what in (
@@ -55,17 +56,19 @@ def behind(ends: Mapping[int, tuple[int, int]], done: Mapping[int, int]) -> int:
 
     Args:
         ends: the first and the next offset of each queue.
-        done: the offset up to which each queue is processed; none before the first message is.
+        done: the offset up to which each queue is processed; absent if nothing is processed.
     """
     return sum(max(end - max(done.get(q, 0), begin), 0) for q, (begin, end) in ends.items())
 
 
-def homeless(mine: Mapping[str, TopicConfig], others: list[Mapping[str, TopicConfig]]) -> list[str]:
+def topics_without_other_broker(
+    mine: Mapping[str, TopicConfig], others: list[Mapping[str, TopicConfig]]
+) -> list[str]:
     """Return the topics whose producers would have no broker without this one.
 
     Args:
         mine: the topics of the broker to drain.
-        others: those of all others.
+        others: the topics of each other broker.
     """
     elsewhere = {name for table in others for name, topic in table.items() if _is_open(topic)}
     return sorted(name for name, topic in mine.items() if _is_open(topic) and name not in elsewhere)

@@ -1,4 +1,4 @@
-"""The way from a Java cluster to a group of ledgermq, as commands that can be typed."""
+"""The steps of a migration from a Java cluster to a ledgermq broker group, with commands."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ from .facts import Cluster
 
 
 class Step(NamedTuple):
-    """What to do, and the command for it, if one does it."""
+    """One step, and its command if it has one."""
 
     text: str
     command: str = ""
@@ -18,7 +18,7 @@ def steps(cluster: Cluster, old: str, new: str = "NEW:9876") -> list[Step]:
     both = f'"{old};{new}"'
     found = [
         Step(
-            "Start ledgermq's name server, without queues that a Java name server does not list",
+            "Start ledgermq's name server, without write aliases: Java's name server lacks them",
             "mqnamesrv -c namesrv.conf    # with writeAliasEnable=false",
         ),
         Step(
@@ -31,13 +31,13 @@ def steps(cluster: Cluster, old: str, new: str = "NEW:9876") -> list[Step]:
     if ordered := sorted(cluster.ordered_topics()):
         found.append(
             Step(
-                f"Move each topic whose keys must stay in order: {', '.join(ordered)}",
+                f"Migrate each topic whose keys must stay in order: {', '.join(ordered)}",
                 f"ledgermq move switch -n {both} -t {ordered[0]}",
             )
         )
     found += [
         Step(
-            f"Let producers leave {broker.name}, and wait until all is delivered; then stop it",
+            f"Drain {broker.name}: wait until all its messages are delivered, then stop it",
             f"ledgermq move drain -n {both} -b {broker.name} --watch",
         )
         for broker in cluster.brokers

@@ -1,4 +1,4 @@
-"""`ledgermq move switch`: moves one topic so that the messages of each key stay in order."""
+"""`ledgermq move switch`: migrates one topic so that the messages of each key stay in order."""
 
 import asyncio
 from collections import Counter
@@ -14,18 +14,18 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.clock import mono_ms
 
+from .cluster_state import brokers_of_side, unread
 from .copy import put_topic
 from .copying import read_only
 from .drain import OLD_ROUTES_MS, ROUND_S
 from .facts import PERM_WRITE, Broker
 from .options import TIMEOUT
-from .questions import side, unread
-from .uncounted import LIGHT_QUEUES, POPS, refusal, uncounted
+from .uncounted import LIGHT_QUEUES, POPS, uncounted, uncounted_error
 
 
 @subcommand(
     "switch",
-    help_text="Move a topic that `copy` has left read-only: producers leave the old queues, then"
+    help_text="Migrate a topic that `copy` has left read-only: producers leave the old queues, then"
     " consumers read them to the end, then producers may use the new ones. Sends fail meanwhile,"
     " for 35 s or longer, so stop the producers before.",
     examples="""
@@ -38,7 +38,7 @@ from .uncounted import LIGHT_QUEUES, POPS, refusal, uncounted
 @click.option("--back", is_flag=True, help="From the brokers of ledgermq to those of Java.")
 @TIMEOUT
 async def switch(common: CommonOptions, topic: str, back: bool, timeout_s: int) -> None:
-    """Change the permission of the topic at both sides (17); in between, count what is unread."""
+    """Make the old topic read-only (17), wait until it is consumed, then open the new topic."""
     name = topic.strip()
     async with common.session(timeout_s * 1000) as session:
         old, new = [await _with_topic(session, name, own=own) for own in (back, not back)]
@@ -58,16 +58,16 @@ async def switch(common: CommonOptions, topic: str, back: bool, timeout_s: int) 
 
 
 def _check_countable(broker: Broker, name: str) -> None:
-    """Refuse to wait for consumers whose progress in the topic no request shows."""
+    """Refuse to wait for consumers whose progress in the topic cannot be queried."""
     is_lite = broker.topics[name].attributes.get("message.type") == "LITE"
     relevant = (POPS, LIGHT_QUEUES) if is_lite else (POPS,)
     if kinds := [kind for kind in uncounted(broker) if kind in relevant]:
-        raise refusal(broker, kinds)
+        raise uncounted_error(broker, kinds)
 
 
 async def _with_topic(session: Session, name: str, *, own: bool) -> list[Broker]:
     """The brokers of one side that have the topic."""
-    brokers = await side(session, own=own)
+    brokers = await brokers_of_side(session, own=own)
     found = [broker for broker in brokers if name in broker.topics]
     if not found:
         raise AdminError(
@@ -81,7 +81,7 @@ async def _wait_until_read(
     common: CommonOptions, session: Session, name: str, brokers: Sequence[Broker]
 ) -> None:
     """Wait until producers have left the brokers, and consumers have finished the topic there."""
-    begin_ms, before = mono_ms(), ""
+    start_ms, before = mono_ms(), ""
     while True:
         left = Counter[str]()
         for broker in brokers:
@@ -90,7 +90,7 @@ async def _wait_until_read(
         now = f"Not read yet: {', '.join(rows) or 'nothing'}"
         if now != before and not common.as_json:
             output.print_line(now)
-        if not rows and mono_ms() - begin_ms >= OLD_ROUTES_MS:
+        if not rows and mono_ms() - start_ms >= OLD_ROUTES_MS:
             return
         before = now
         await asyncio.sleep(ROUND_S)

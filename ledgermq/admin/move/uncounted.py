@@ -1,4 +1,4 @@
-"""Options with which a Java broker keeps undelivered messages where no request shows them."""
+"""Options with which a Java broker keeps undelivered messages where no request can count them."""
 
 from typing import Final, NamedTuple
 
@@ -8,7 +8,7 @@ from .facts import Broker
 
 
 class Uncounted(NamedTuple):
-    """Messages that cannot be counted while one of the keys is true, and how to end that."""
+    """Messages that cannot be counted while one of the keys is true, and how to turn that off."""
 
     what: str
     keys: tuple[str, ...]
@@ -57,8 +57,8 @@ def uncounted(broker: Broker) -> list[Uncounted]:
     return [kind for kind in (*IN_ROCKSDB, LIGHT_QUEUES) if broker.is_on(*kind.keys)]
 
 
-def refusal(broker: Broker, kinds: list[Uncounted]) -> AdminError:
-    """Make the error of a command that would wait until such messages are delivered."""
+def uncounted_error(broker: Broker, kinds: list[Uncounted]) -> AdminError:
+    """Return the error of a command that would have to wait for such messages."""
     return AdminError(
         f"cannot count at {broker.name}: {'; '.join(kind.subject for kind in kinds)}; nothing was"
         " changed",

@@ -1,5 +1,5 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
-"""What the nodes of a broker group tell each other about their consumers. Not in upstream."""
+"""The consumer state that the nodes of a broker group exchange. Not in upstream."""
 
 from .base import Body
 from .heartbeat import ConsumerData

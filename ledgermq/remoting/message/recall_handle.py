@@ -11,11 +11,11 @@ _VERSION = "v1"
 
 
 class RecallHandle(NamedTuple):
-    """A delayed message, in the answer to its send.
+    """Identifies a delayed message; the response to its send contains the handle.
 
     Attributes:
         topic: the topic of the message.
-        broker_name: of the group that has it.
+        broker_name: of the broker group that stores the message.
         due_ms: when it is due, as text.
         unique_key: the sender's id of the message.
     """
@@ -30,14 +30,14 @@ class RecallHandle(NamedTuple):
         """Read a handle.
 
         Raises:
-            ValueError: it is another text.
+            ValueError: the text is not a recall handle.
         """
         try:
             version, *parts = urlsafe_b64decode(text).decode().split(" ")
         except (binascii.Error, ValueError):
             version, parts = "", []
         if version != _VERSION or len(parts) != len(cls._fields):
-            raise ValueError("it is not from the answer to a send")
+            raise ValueError("it is not from the response to a send")
         if not parts[2].isdecimal():
             raise ValueError(f"{parts[2]!r} is no time")
         return cls(*parts)

@@ -1,4 +1,4 @@
-"""Serves the figures of a process as `GET /metrics`, in the text format of Prometheus.
+"""Serves the metrics of a process as `GET /metrics`, in the text format of Prometheus.
 
 `prometheus_client` is imported with the first request, so a process without one needs no memory
 for it.
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 _REQUEST_BYTES = 8192
 _REQUEST_S = 10.0
-# A long text is made, kept and sent in parts of so many lines: joined, it may have 50 MB.
+# Lines per chunk: a response may have 50 MB, so it is built, kept and sent in chunks.
 _LINES = 500
 # Labels that only some samples have, and the value.
 Sample = tuple[Mapping[str, str], float]
@@ -47,14 +47,14 @@ class Metric(NamedTuple):
 
 
 class Figures:
-    """The metrics of one answer.
+    """The metrics of one response.
 
-    Thousands of samples should come from a generator: it runs while the answer is written, in parts
-    between which others are served.
+    Thousands of samples should come from a generator: it runs in chunks while the response is
+    written, and other requests are served between the chunks.
 
     Attributes:
         common: labels that all samples have.
-        metrics: in the order of the answer.
+        metrics: in the order of the response.
     """
 
     def __init__(self, **common: str) -> None:
@@ -85,12 +85,12 @@ Collect = Callable[[], Awaitable[Figures]]
 
 
 class MetricsServer:
-    """Answers Prometheus; `collect` is called for each of its requests."""
+    """Serves Prometheus; `collect` is called for each of its requests."""
 
     def __init__(self, collect: Collect) -> None:
         self._collect = collect
         self._turn = TurnLimit()
-        # A hundred who ask at the same time wait for the same text.
+        # Concurrent scrapes share one rendered text.
         self._texts = SharedRuns(self._make_text)
         self._servers: list[Listener] = []
         self._connections: set[asyncio.Task[None]] = set()
@@ -115,7 +115,7 @@ class MetricsServer:
             log.info("metrics: http://%s:%d/metrics", host, port)
 
     async def close(self) -> None:
-        """Stop listening, and end what is being answered."""
+        """Stop listening, and cancel the running responses."""
         await stop_listening(self._servers)
         for task in self._connections:
             task.cancel()
@@ -166,7 +166,7 @@ class MetricsServer:
 
 
 def open_to_all(port: int) -> str:
-    """Return a warning for a server with accounts: its figures need none."""
+    """Return a warning for a server with accounts: its metrics need no account."""
     return (
         f"aclEnable=true does not protect port {port} (metricsPromExporterPort): whoever reaches it"
         " can read figures, with the names of topics and groups. Let only Prometheus reach it"

@@ -85,14 +85,14 @@ RESTRICTIONS: Final[dict[str, Restriction]] = {
 }
 
 
-# Keys with an effect that keep somebody out.
+# Supported keys that restrict access.
 _GUARDS: Final = ("aclEnable", "bindAddress", "peerSecretFile", "peerNeedsCertificate", *TLS_KEYS)
 _BY_LOWER_CASE: Final = {name.lower(): name for name in (*_GUARDS, *RESTRICTIONS)}
 _LIKENESS: Final = 0.8
 
 
 def why_misspelt(key: str, value: str) -> str:
-    """Return why a server cannot start with an unknown key: it was meant to keep somebody out."""
+    """Return why a server cannot start with an unknown key: it resembles a restriction."""
     found = get_close_matches(key.lower(), _BY_LOWER_CASE, n=1, cutoff=_LIKENESS)
     if not found or value.strip().lower() in {"", "false"}:
         return ""

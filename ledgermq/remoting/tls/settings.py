@@ -101,8 +101,8 @@ class TlsSettings:
 
     Attributes:
         places: key -> where it was set.
-        problems: what may keep somebody out and has no effect: servers refuse to start with it.
-            Clients ignore it, because their file may be for several versions.
+        problems: settings that may restrict access but have no effect; servers refuse to start.
+            Clients ignore them, because their file may be for several versions.
     """
 
     def __init__(self, values: Mapping[str, str] | None = None) -> None:

@@ -161,7 +161,7 @@ async def test_a_refused_topic_stops_no_other(name_server, java, ours):
     )
     result = await run_command(move, "copy", "-n", name_server, "--pause", "0")
     assert result.code == 1
-    assert "topic Bad was refused: " in result.err
+    assert "topic Bad was rejected: " in result.err
     assert created(ours) == [("Bad", 4), ("Good", 4), ("Good", 6)]
 
 
@@ -211,7 +211,7 @@ async def test_drain_ends_when_the_broker_may_stop(name_server, name_server_app,
     where = ("-n", name_server, "-b", "RaftNode00")
     result = await run_command(move, "drain", *where)
     assert result.code == 1
-    assert "no other broker takes messages of Orders, Prices; nothing was changed" in result.err
+    assert "no other broker accepts messages of Orders, Prices; nothing was changed" in result.err
 
     ours.answers |= answers()
     unread = iter([STATS.encode(), STATS.encode()])

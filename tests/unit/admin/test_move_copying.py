@@ -4,7 +4,7 @@ import pytest
 
 from ledgermq.admin.move.copying import plan, wanted_topics, with_brokers
 from ledgermq.admin.move.facts import Broker, Cluster, Members
-from ledgermq.admin.move.remaining import Remaining, behind, homeless
+from ledgermq.admin.move.remaining import Remaining, behind, topics_without_other_broker
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 
@@ -120,4 +120,4 @@ def test_messages_behind(ends, done, left):
 def test_topics_without_another_broker():
     mine = broker(topic("A"), topic("B"), topic("C", perm=4), topic("D")).topics
     others = [broker(topic("A")).topics, broker(topic("B", perm=4)).topics]
-    assert homeless(mine, others) == ["B", "D"]
+    assert topics_without_other_broker(mine, others) == ["B", "D"]

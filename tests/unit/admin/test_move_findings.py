@@ -33,13 +33,13 @@ def java_broker(version):
         "DefaultCluster",
         "127.0.0.1:10911",
         config=properties(answer(version, Code.GET_BROKER_CONFIG), version),
-        figures=KVTable.decode(answer(version, Code.GET_BROKER_RUNTIME_INFO)).table,
+        stats=KVTable.decode(answer(version, Code.GET_BROKER_RUNTIME_INFO)).table,
         topics={"Orders": TopicConfig(topic_name="Orders")},
     )
 
 
 def judged(cluster):
-    return [(f.verdict, f.subject) for f in examine(cluster) if "do not tell" not in f.subject]
+    return [(f.verdict, f.subject) for f in examine(cluster) if "do not report" not in f.subject]
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -141,12 +141,12 @@ def test_needs_follow_from_the_larger_of_today_and_three_days():
         "msgPutTotalYesterdayMorning": "1000000",
         "msgPutTotalTodayMorning": "11000000",
     }
-    broker = replace(java_broker("4.9.5"), figures=figures)
+    broker = replace(java_broker("4.9.5"), stats=figures)
     [need] = needs(Cluster({}, (broker,), {"stock": Members(1000)}))
     assert (need.kept_bytes, need.daily_bytes) == (20 * 10**9, 14 * 10**9)
     # Three days of 14 GB, a tenth more for queues and keys, on a disk that is three quarters full.
     assert need.disk_bytes == pytest.approx(3 * 14e9 * 1.1 / 0.75)
     assert size_text(need.disk_bytes) == "61.6 GB"
     assert size_text(need.memory_bytes) == "70.0 MB"
-    [new] = needs(Cluster({}, (replace(broker, figures={"putMessageAverageSize": "NaN"}),)))
+    [new] = needs(Cluster({}, (replace(broker, stats={"putMessageAverageSize": "NaN"}),)))
     assert (new.kept_bytes, new.daily_bytes) == (0, 0)

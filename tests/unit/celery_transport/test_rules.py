@@ -170,8 +170,8 @@ def test_an_outage_is_logged_once_if_it_lasts(caplog):
     found.over()
     found.over()
     assert [r.getMessage() for r in caplog.records] == [
-        "queue a: no leader. It is tried until it works",
-        "queue a: works again after 9 s",
+        "queue a: no leader. Retrying until it succeeds",
+        "queue a: recovered after 9 s",
     ]
 
 

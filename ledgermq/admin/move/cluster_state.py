@@ -1,5 +1,5 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
-"""Asks servers what the other modules judge."""
+"""Collects the cluster's state for the migration checks."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -35,7 +35,7 @@ from .uncounted import uncounted
 
 # Request of RocketMQ 5.3 for the users of ACL 2.0; ledgermq and older brokers do not know it.
 _LIST_USERS = 3005
-# Of RocketMQ 5: how many timer messages each topic has.
+# Request of RocketMQ 5 for the number of timer messages of each topic.
 _TIMER_METRICS = 61
 _OF_GROUPS = (RETRY_PREFIX, "%DLQ%")
 _SCHEDULE_TOPIC, _HALF_TOPIC = "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"
@@ -49,21 +49,21 @@ class _TimerCount(Body):
 
 
 class _Timers(Body):
-    """Reply of 61."""
+    """Response to 61."""
 
     timing_count: dict[str, _TimerCount] = {}
 
 
-async def ask_cluster(session: Session, *, own: bool = False) -> Cluster:
-    """Ask the name servers and the brokers of one side, Java's or ledgermq's own.
+async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
+    """Query the name servers and the brokers of one side, Java's or ledgermq's own.
 
     Raises:
-        AdminError: a server does not answer or refuses, or there is no such broker.
+        AdminError: a server does not respond or returns an error, or that side has no broker.
     """
-    answers, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
-    _require_answers(problems)
-    name_servers = {address: properties(a.body, address) for address, a in answers.items()}
-    brokers = tuple(await side(session, own=own))
+    responses, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
+    _require_responses(problems)
+    name_servers = {address: properties(a.body, address) for address, a in responses.items()}
+    brokers = tuple(await brokers_of_side(session, own=own))
     groups = {name for broker in brokers for name in broker.groups}
     members = {name: await _members(session, name) for name in sorted(groups)}
     return Cluster(
@@ -74,7 +74,7 @@ async def ask_cluster(session: Session, *, own: bool = False) -> Cluster:
     )
 
 
-def _require_answers(problems: Mapping[str, LedgerMQError]) -> None:
+def _require_responses(problems: Mapping[str, LedgerMQError]) -> None:
     if problems:
         raise AdminError(
             "; ".join(f"the name server {address}: {e}" for address, e in problems.items()),
@@ -82,13 +82,13 @@ def _require_answers(problems: Mapping[str, LedgerMQError]) -> None:
         )
 
 
-async def side(session: Session, *, own: bool) -> list[Broker]:
+async def brokers_of_side(session: Session, *, own: bool) -> list[Broker]:
     """Return the brokers of one side with everything but the members of groups.
 
     Raises:
-        AdminError: there is none; see also `leading_brokers`.
+        AdminError: that side has no broker; see also `leading_brokers`.
     """
-    return [await ask_broker(session, broker) for broker in await _found(session, own=own)]
+    return [await with_details(session, broker) for broker in await _found(session, own=own)]
 
 
 async def _found(session: Session, *, own: bool) -> list[Broker]:
@@ -107,16 +107,16 @@ async def _found(session: Session, *, own: bool) -> list[Broker]:
 
 async def _cluster_infos(session: Session) -> dict[str, ClusterInfo]:
     """Return the brokers of every name server: ledgermq's does not know the Java brokers."""
-    answers, problems = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
-    _require_answers(problems)
-    return {address: ClusterInfo.decode(answer.body) for address, answer in answers.items()}
+    responses, problems = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
+    _require_responses(problems)
+    return {address: ClusterInfo.decode(response.body) for address, response in responses.items()}
 
 
 async def leading_brokers(session: Session) -> list[Broker]:
-    """Return all brokers that lead, with their figures (28) only.
+    """Return all leaders and masters, with their runtime statistics (28) only.
 
     Raises:
-        AdminError: a broker has no leader or master, or does not answer.
+        AdminError: a broker has no leader or master, or does not respond.
     """
     infos = reversed((await _cluster_infos(session)).values())
     table = {name: broker for info in infos for name, broker in info.broker_addr_table.items()}
@@ -124,40 +124,42 @@ async def leading_brokers(session: Session) -> list[Broker]:
     if missing:
         raise AdminError(
             f"no leader or master: {', '.join(sorted(missing))}",
-            f"Start it, and look again: mqadmin clusterList -n {session.name_server}",
+            f"Start it, then check: mqadmin clusterList -n {session.name_server}",
         )
     found = []
     for name, broker in sorted(table.items()):
         address = broker.broker_addrs[LEADER_ID]
-        found.append(Broker(name, broker.cluster, address, figures=await figures(session, address)))
+        found.append(
+            Broker(name, broker.cluster, address, stats=await runtime_stats(session, address))
+        )
     return found
 
 
-async def figures(session: Session, address: str) -> dict[str, str]:
+async def runtime_stats(session: Session, address: str) -> dict[str, str]:
     """Return the runtime information of a broker (28)."""
-    answer = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO)
-    return KVTable.decode(answer.body).table
+    response = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO)
+    return KVTable.decode(response.body).table
 
 
 async def with_config(session: Session, broker: Broker) -> Broker:
     """Add a broker's configuration (26)."""
-    answer = await session.call_broker(broker.address, RequestCode.GET_BROKER_CONFIG)
-    return replace(broker, config=properties(answer.body, broker.address))
+    response = await session.call_broker(broker.address, RequestCode.GET_BROKER_CONFIG)
+    return replace(broker, config=properties(response.body, broker.address))
 
 
 async def _topic_table(session: Session, address: str) -> TopicTable:
-    answer = await session.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
-    return TopicTable.decode(answer.body)
+    response = await session.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
+    return TopicTable.decode(response.body)
 
 
-async def ask_broker(session: Session, broker: Broker) -> Broker:
+async def with_details(session: Session, broker: Broker) -> Broker:
     """Add a broker's configuration (26), topics (21, 305), groups (201) and backlog (317)."""
     address = broker.address
-    answer = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
-    system = {*TopicList.decode(answer.body).topic_list, broker.cluster, broker.name}
+    response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
+    system = {*TopicList.decode(response.body).topic_list, broker.cluster, broker.name}
     topics = await _topic_table(session, address)
-    answer = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-    groups = SubscriptionGroupTable.decode(answer.body).subscription_group_table
+    response = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+    groups = SubscriptionGroupTable.decode(response.body).subscription_group_table
     users = await session.ask_broker(address, _LIST_USERS)
     return replace(
         await with_config(session, broker),
@@ -174,17 +176,17 @@ async def ask_broker(session: Session, broker: Broker) -> Broker:
 
 
 async def unread(session: Session, address: str, topic: str | None = None) -> dict[str, int]:
-    """Return how many messages each group has not finished at a broker (21, 208, 317).
+    """Return the backlog of each consumer group at a broker (21, 208, 317).
 
-    These are its retries, too; or only the messages of one topic.
+    The backlog includes the group's retries. With `topic`, only that topic is counted.
     """
     header = BrokerConsumeStatsRequest(is_order=False)
-    answer = await session.call_broker(address, RequestCode.GET_BROKER_CONSUME_STATS, header)
+    response = await session.call_broker(address, RequestCode.GET_BROKER_CONSUME_STATS, header)
     # Java's 317 covers the write queues of a topic, its 208 the read queues.
     settings = (await _topic_table(session, address)).topic_config_table
     narrowed = {name for name, t in settings.items() if t.write_queue_nums < t.read_queue_nums}
     found: dict[str, int] = {}
-    for by_group in BrokerConsumeStats.decode(answer.body).consume_stats_list:
+    for by_group in BrokerConsumeStats.decode(response.body).consume_stats_list:
         for group, topics in by_group.items():
             if not is_own_group(group):
                 continue
@@ -202,21 +204,21 @@ async def _progress(
 ) -> dict[MessageQueue, OffsetWrapper]:
     """The offsets of a group in all its read queues (208)."""
     header = ConsumeStatsRequest(consumer_group=group)
-    answer = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
-    return ConsumeStats.decode(answer.body).offset_table
+    response = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
+    return ConsumeStats.decode(response.body).offset_table
 
 
 async def remaining(session: Session, broker: Broker) -> Remaining:
     """Return what a broker must still deliver (21, 26, 28, 30, 31, 45, 61, 202, 208, 317)."""
     address = broker.address
-    known = await figures(session, address)
+    known = await runtime_stats(session, address)
     stored = known.get("msgPutTotalTodayNow", "")
     groups = await unread(session, address)
     if broker.is_own:
         return Remaining(groups, stored, undelivered=known.get(UNDELIVERED, ""))
-    broker = await with_config(session, replace(broker, figures=known))
-    answer = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
-    delivered = DelayOffsetTable.decode(answer.body).offset_table
+    broker = await with_config(session, replace(broker, stats=known))
+    response = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
+    delivered = DelayOffsetTable.decode(response.body).offset_table
     checked = await _progress(session, address, _TRANSACTIONS)
     return Remaining(
         groups,
@@ -238,10 +240,10 @@ async def _timers(session: Session, broker: Broker) -> int:
     """The number of timer messages and unacknowledged pops of RocketMQ 5 (61)."""
     if not broker.is_on("timerWheelEnable"):
         return 0
-    answer = await session.call_broker(broker.address, _TIMER_METRICS)
-    counts = [one.count for one in _Timers.decode(answer.body).timing_count.values()]
+    response = await session.call_broker(broker.address, _TIMER_METRICS)
+    counts = [one.count for one in _Timers.decode(response.body).timing_count.values()]
     # 61 omits the messages that the timer has not read from its topic yet.
-    counts.append(int(broker.figures.get("timerOffsetBehind", "0")))
+    counts.append(int(broker.stats.get("timerOffsetBehind", "0")))
     # A count can be negative after a crash; it must not cancel that of another topic.
     return sum(count for count in counts if count > 0)
 
@@ -250,15 +252,15 @@ async def _ends(session: Session, address: str, topic: str) -> dict[int, tuple[i
     """The first and the next offset of each queue (202); nothing if there is no such topic."""
     header, accept = TopicRequest(topic=topic), {ResponseCode.TOPIC_NOT_EXIST}
     code = RequestCode.GET_TOPIC_STATS_INFO
-    answer = await session.call_broker(address, code, header, accept=accept)
-    table = TopicStatsTable.decode(answer.body).offset_table
+    response = await session.call_broker(address, code, header, accept=accept)
+    table = TopicStatsTable.decode(response.body).offset_table
     return {queue.queue_id: (o.min_offset, o.max_offset) for queue, o in table.items()}
 
 
 async def _half_ends(session: Session, address: str) -> tuple[int, int]:
     """The first and the next offset of half messages (31, 30).
 
-    Not by 202: Java creates their topic only with its first check of transactions.
+    Request 202 cannot be used: Java creates their topic only with its first check of transactions.
     """
     header = QueueOffsetRequest(topic=_HALF_TOPIC, queue_id=0)
     first, end = [
@@ -269,17 +271,19 @@ async def _half_ends(session: Session, address: str) -> tuple[int, int]:
 
 
 async def order_values(session: Session) -> dict[str, str]:
-    """Return the queues of ordered topics at the name server that answers first (219)."""
+    """Return the queues of ordered topics at the name server that responds first (219)."""
     header = KVNamespaceRequest(namespace=ORDER_NAMESPACE)
-    answers, problems = await session.ask_name_servers(RequestCode.GET_KVLIST_BY_NAMESPACE, header)
-    _require_answers(
+    responses, problems = await session.ask_name_servers(
+        RequestCode.GET_KVLIST_BY_NAMESPACE, header
+    )
+    _require_responses(
         {
             address: e
             for address, e in problems.items()
             if not (isinstance(e, PeerError) and e.code == ResponseCode.QUERY_NOT_FOUND)
         }
     )
-    return KVTable.decode(next(iter(answers.values())).body).table if answers else {}
+    return KVTable.decode(next(iter(responses.values())).body).table if responses else {}
 
 
 async def _members(session: Session, group: str) -> Members | None:
@@ -299,7 +303,7 @@ async def _members(session: Session, group: str) -> Members | None:
 
 
 async def _is_orderly(session: Session, group: str, client_ids: Iterable[str]) -> bool:
-    """Whether the first member that answers has an orderly listener."""
+    """Whether the first member that responds has an orderly listener."""
     for client_id in client_ids:
         try:
             info = await running_info(session, group, client_id)
