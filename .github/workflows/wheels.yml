@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       # Configured in pyproject.toml, under tool.cibuildwheel.
-      - run: pipx run --spec 'cibuildwheel>=3,<4' cibuildwheel --output-dir dist
+      - run: pipx run --spec 'cibuildwheel>=4,<5' cibuildwheel --output-dir dist
       - uses: actions/upload-artifact@v4
         with:
           name: wheels-${{ matrix.os }}
