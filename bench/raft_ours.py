@@ -104,7 +104,7 @@ async def member(me: int, ports: list[int], folder: Path, options: RaftOptions) 
         on_hand_over=lambda: None,
         on_transfer_ended=lambda _: None,
         make_noop=lambda _term, _index: (len(NOOP), lambda _offset: NOOP),
-        on_seeded=lambda _: None,
+        on_snapshot_installed=lambda _: None,
         on_stop=proposer.measured.fail,
     )
     server = LogServer(server_config(me, ports, folder, sync=options.sync), callbacks)

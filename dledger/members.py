@@ -63,7 +63,7 @@ class GroupMembers:
         # The lists in the store, in the order of their entries.
         self._lists = store.lists
         # With `bootstrap`: lists up to this entry are ignored.
-        self._ignored = max(core.log.last_index, store.snapshots.index) if bootstrap else None
+        self._ignored = max(core.last_index, store.snapshots.index) if bootstrap else None
         self.follow()
 
     def find_lists(self, members_in: Callable[[bytes], list[MemberList]]) -> None:
@@ -107,10 +107,12 @@ class GroupMembers:
             DiskFullError: no room; nothing has changed.
             StorageError: the disk failed.
         """
-        index, before = self._core.log.last_index + 1, self._lists
+        # Steady replication does not look for lists of members.
+        self._core.end_steady()
+        index, before = self._core.last_index + 1, self._lists
         self.record([MemberList(index, self._core.term, members)])
         write()
-        if self._core.log.last_index < index:
+        if self._core.last_index < index:
             # `write` appended nothing, so another entry will get this index and term.
             try:
                 self._save(before)
@@ -120,7 +122,7 @@ class GroupMembers:
     @property
     def is_changing(self) -> bool:
         """Whether a list is stored whose entry the core does not know yet."""
-        return bool(self._lists) and self._lists[-1].index > self._core.log.last_index
+        return bool(self._lists) and self._lists[-1].index > self._core.last_index
 
     def restore(self, found: MemberList | None, index: int) -> None:
         """Use the list that the state after entry `index` contains, if any.

@@ -1,7 +1,7 @@
 """One member's shell around the Raft core: owns time, sockets and disk, and carries out effects.
 
 Order: persist term and vote, then send; persist entries, then count them; commit, then apply, then
-answer.
+respond.
 """
 
 import asyncio
@@ -33,10 +33,10 @@ from .raft.effects import Effect, Role
 from .raft.log_view import LogView
 from .raft.messages import InstallSnapshot, InstallSnapshotReply, Push, TimeoutNow
 from .rpc import codec
-from .rpc.codec import Frame, Kind
+from .rpc.codec import Frame
 from .rpc.plausible import checked_message
 from .scrubber import Scrubber
-from .seeding import SnapshotReceiver, SnapshotSender
+from .snapshot_transfer import SnapshotReceiver, SnapshotSender
 from .store import entry
 from .store.begin import Begin
 from .store.entry_batch import EntryBatch
@@ -64,8 +64,8 @@ class LogServer:
     """One member of a group.
 
     The leader appends in two steps: `reserve` returns the offset of the next record, `stage` adds
-    the record. Everything staged in one turn of the event loop is one write to the file, one step
-    of the core and one push to each follower.
+    the record. Everything staged in one loop iteration is one write to the file, one step of the
+    core and one push to each follower.
     """
 
     def __init__(
@@ -80,7 +80,38 @@ class LogServer:
         self.config = config
         self.host = host or Host()
         self._callbacks = callbacks
-        self._store = MemberStore(
+        self._store = self._open_store()
+        self.ledger = self._store.ledger
+        self.core = self._make_core()
+        self._peers = self._make_peers()
+        self.wall_ms = self._peers.clocks.wall_ms
+        # Names of the timers: mark, flush, hold, retry, snapshot, standing.
+        self._timers = Timers(self._stop)
+        self._init_reads()
+        self._init_writes()
+        self._init_steps()
+        # The last snapshot that was given to a thread.
+        self._saving: Future[None] | None = None
+        self._snapshot_senders: dict[NodeId, SnapshotSender] = {}
+        self._snapshot_receiver = SnapshotReceiver()
+        # When this member last heard the leader, and whether that leader then handed over to it.
+        self.leader_heard_ms = 0
+        self.is_successor = False
+        self._steady = self._make_steady() if IS_COMPILED else None
+        self.stopped = self._closed = False
+        self.members = GroupMembers(
+            configured(config.members),
+            self._store,
+            self.core,
+            self._peers,
+            self._step,
+            bootstrap=config.bootstrap,
+        )
+        self.members.find_lists(callbacks.members_in)
+
+    def _open_store(self) -> MemberStore:
+        config = self.config
+        return MemberStore(
             config.folder,
             config.data_folder,
             group=config.group,
@@ -91,17 +122,18 @@ class LogServer:
             bootstrap=config.bootstrap,
             host=self.host,
         )
-        self.ledger = ledger = self._store.ledger
-        self.core = self._make_core()
-        self._peers = self._make_peers()
-        self.wall_ms = self._peers.clocks.wall_ms
-        # Names of the timers: mark, flush, hold, retry, seed, standing.
-        self._timers = Timers(self._stop)
+
+    def _init_reads(self) -> None:
+        ledger = self.ledger
         self._readers = ledger.data.threads = self.host.threads(2, "read")
         self._client_reads = reads = ClientReads(ledger, self.host)
         self.read_entries, self.read_entry = reads.read_entries, reads.read_entry
         self.read_at = reads.read_at
         self.cached_entries, self.cached_parts = ledger.cache.get, ledger.cache.get_parts
+        self._scrubber = Scrubber(ledger, self._readers, on_damage=self._stop)
+
+    def _init_writes(self) -> None:
+        config, ledger = self.config, self.ledger
         self.stage_encoded = ledger.stage_encoded
         if config.sync_flush:
             ledger.zero_ahead = ZeroAhead(ledger.data, self._readers)
@@ -114,24 +146,20 @@ class LogServer:
         self.fsync_latency = self._flusher.latency
         # The owner stops it when it has applied the entries.
         self.commit_timer = CommitTimer(self.host.mono_s)
-        self._scrubber = Scrubber(ledger, self._readers, on_damage=self._stop)
         # Is called before anything is staged or written; stages what its owner still encodes.
         self.before_stage: Callable[[], None] = lambda: None
-        # Whether `flush_now` runs at the end of this turn of the event loop.
+        # Whether `flush_now` runs at the end of this loop iteration.
         self._flush_scheduled = False
-        # The last snapshot that was given to a thread.
-        self._saving: Future[None] | None = None
-        self._seed_senders: dict[NodeId, SnapshotSender] = {}
-        self._seed_receiver = SnapshotReceiver()
+        # Whether written entries count before they are synced.
+        self._counts_written = not config.sync_flush
+
+    def _init_steps(self) -> None:
         # Effects that are not carried out yet.
         self._queue: deque[Effect] = deque()
         self._running_effects = False
         # Payload of the message that is being processed, and the entries in it.
         self._payload = b""
         self._entries: EntryBatch | None = None
-        # When this member last heard the leader, and whether that leader then handed over to it.
-        self.leader_heard_ms = 0
-        self.is_successor = False
         # Entries for pushes, by the token of the `Fetch` or `Appended`.
         self._pushed: dict[int, bytes] = {}
         self._ticker = Ticker(
@@ -139,19 +167,6 @@ class LogServer:
             lambda: self.core.deadline_ms,
             lambda stalled: self._step(ev.Tick(stalled=stalled)),
         )
-        # Whether written entries count before they are synced.
-        self._counts_written = not config.sync_flush
-        self._steady = self._make_steady() if IS_COMPILED else None
-        self.stopped = self._closed = False
-        self.members = GroupMembers(
-            configured(config.members),
-            self._store,
-            self.core,
-            self._peers,
-            self._step,
-            bootstrap=config.bootstrap,
-        )
-        self.members.find_lists(callbacks.members_in)
 
     def _make_steady(self) -> steady.SteadyReplication:
         made = steady.SteadyReplication(
@@ -381,7 +396,7 @@ class LogServer:
         return self.core.term, self.ledger.tail()
 
     def flush_soon(self) -> None:
-        """Write the staged records at the end of this turn of the event loop."""
+        """Write the staged records at the end of this loop iteration."""
         if not self._flush_scheduled:
             self._flush_scheduled = True
             asyncio.get_running_loop().call_soon(self.flush_now)
@@ -403,7 +418,7 @@ class LogServer:
         """Append one entry that changes nothing, unless the term has ended meanwhile."""
         if self.core.role is not Role.LEADER or self.core.term != e.term:
             return
-        # It goes behind the records staged in this turn, which have their offsets already.
+        # It goes behind the records staged in this iteration, which have their offsets already.
         size, build = self._callbacks.make_noop(e.term, self.ledger.end_index + 1)
         self.ledger.stage(e.term, (build(self.reserve(size)),))
         try:
@@ -568,15 +583,10 @@ class LogServer:
 
     def _on_data_down(self, peer: NodeId) -> None:
         # The next connection starts with a new snapshot.
-        self._seed_senders.pop(peer, None)
+        self._snapshot_senders.pop(peer, None)
         self._step(ev.LinkDown(peer))
 
     def _on_frame(self, peer: NodeId, frame: Frame) -> None:
-        if frame.kind is Kind.PUSH_REPLY and self.core.expects_ack(peer, frame.head):
-            self._step(ev.Acknowledged(peer, frame.head[4]))
-            return
-        if frame.kind is Kind.PUSH and self._continue_log(peer, frame):
-            return
         message, entries = checked_message(self.core, peer, frame)
         if peer == self.core.leader:
             self.leader_heard_ms = self.host.mono_ms()
@@ -584,7 +594,7 @@ class LogServer:
         if isinstance(message, (Push, InstallSnapshot)):
             self._payload, self._entries = frame.payload, entries
         elif isinstance(message, InstallSnapshotReply):
-            self._on_seed_reply(message)
+            self._on_snapshot_reply(message)
         self._step(ev.Received(message))
 
     def _on_durable(self, index: int) -> None:
@@ -596,33 +606,12 @@ class LogServer:
         self.leader_heard_ms, self.is_successor = now_ms, False
         self._on_written(is_counted=self._counts_written)
 
-    def _continue_log(self, peer: NodeId, frame: Frame) -> bool:
-        """Follower: write and count the entries of a push that only continue this log.
-
-        Return False, with nothing done, if the push needs a decision, or if its entries are wrong
-        or cannot be written: handled like any other message, it has the right consequences.
-        """
-        core = self.core
-        if self.stopped or not core.expects_push(peer, frame.head):
-            return False
-        match frame.head:
-            case [*_, [[core.term, int(count)]], int(commit)]:
-                pass
-            case _:
-                return False
-        try:
-            if not self._append_pushed(frame.payload, count):
-                return False
-        except Exception as e:  # noqa: BLE001 - as in a step
-            self._stop(e)
-            return True
-        self._step(ev.Continued(count, commit, self._counts_written))
-        self.members.follow()
-        self._on_pushed(self.host.mono_ms())
-        return True
-
     def _append_pushed(self, payload: bytes, count: int) -> bool:
-        """Follower: write `count` entries of the present term; False as for `_continue_log`."""
+        """Follower: write `count` entries of the current term, for steady replication.
+
+        Return False, with nothing done, if they are wrong or cannot be written. The core then gets
+        the push and handles the failure.
+        """
         try:
             entries = EntryBatch(payload)
             # Lists of members must be stored before their entries.
@@ -656,7 +645,7 @@ class LogServer:
 
     # --- snapshots for followers that lack the log's beginning --------------------------------
 
-    def _send_seed(self, e: fx.SendSnapshot) -> None:
+    def _send_snapshot(self, e: fx.SendSnapshot) -> None:
         """Leader: send the first piece of the newest snapshot."""
         snapshot, begin = self._store.snapshots.newest, self.begin
         if snapshot is None or snapshot.index < begin.index - 1:
@@ -664,53 +653,53 @@ class LogServer:
         log.info("peer=%s is given the snapshot of index=%d", e.peer, snapshot.index)
         self_id = self.config.raft.self_id
         sender = SnapshotSender(self_id, self.core.term, e.session, begin, snapshot)
-        self._seed_senders[e.peer] = sender
+        self._snapshot_senders[e.peer] = sender
         self._peers.send_push(e.peer, *sender.piece(0))
 
-    def _on_seed_reply(self, reply: InstallSnapshotReply) -> None:
+    def _on_snapshot_reply(self, reply: InstallSnapshotReply) -> None:
         """Leader: send the piece that a follower asks for with its reply."""
-        sender = self._seed_senders.get(reply.sender)
+        sender = self._snapshot_senders.get(reply.sender)
         if sender is None:
             return
         if self.core.role is not Role.LEADER or sender.term != self.core.term:
-            del self._seed_senders[reply.sender]
+            del self._snapshot_senders[reply.sender]
         elif sender.follows(reply):
             self._peers.send_push(reply.sender, *sender.piece(reply.received_bytes))
 
-    def _take_seed(self, e: fx.ReceiveSnapshot) -> None:
+    def _take_snapshot(self, e: fx.ReceiveSnapshot) -> None:
         """Follower: store a piece of a snapshot; after the last one, replace the log by it."""
         m = e.message
-        received = self._seed_receiver.take(m, self._payload)
-        snapshot = self._seed_receiver.whole(m)
+        received = self._snapshot_receiver.take(m, self._payload)
+        snapshot = self._snapshot_receiver.whole(m)
         if snapshot is not None:
             try:
-                self._install_seed(m, snapshot)
+                self._install_snapshot(m, snapshot)
             except DiskFullError as error:
                 log.error("the snapshot of leader %s cannot be saved: %s", m.sender, error)
                 # The leader sends it again in its next session.
-                self._timers.after("seed", _DISK_FULL_RETRY_S, self._peers.hang_up, m.sender)
+                self._timers.after("snapshot", _DISK_FULL_RETRY_S, self._peers.hang_up, m.sender)
                 return
         reply = InstallSnapshotReply(self.config.raft.self_id, self.core.term, m.session, received)
         self._peers.send(m.sender, reply)
 
-    def _install_seed(self, m: InstallSnapshot, snapshot: Snapshot) -> None:
+    def _install_snapshot(self, m: InstallSnapshot, snapshot: Snapshot) -> None:
         """Replace the log by a snapshot, which is on disk before the log is emptied."""
         self._flusher.settle()
         if self._saving is not None and not self._saving.done():
             # Two writers would remove each other's temporary files.
             self._saving.exception()
         self._store.snapshots.save(snapshot)
-        if not self.core.wants_seed(m):
+        if not self.core.wants_snapshot(m):
             return  # another leader has sent entries meanwhile
         self.ledger.reset(Begin(m.base_index + 1, m.base_pos, m.base_term, m.base_chain))
         self._flusher.cut(m.base_index)
         log.warning("filled from leader %s: the log begins at index=%d", m.sender, m.base_index + 1)
         self._step(ev.SnapshotInstalled(m.session, m.base_index, m.base_term))
-        self._callbacks.on_seeded(snapshot)
+        self._callbacks.on_snapshot_installed(snapshot)
 
 
 # Frequent events that never bring the core's deadline forward.
-_KEEP_DEADLINE = {ev.Appended, ev.Durable, ev.Continued, ev.Acknowledged}
+_KEEP_DEADLINE = {ev.Appended, ev.Durable}
 
 _EFFECTS: dict[type, Callable[[LogServer, Any], None]] = {
     fx.PersistHardState: lambda s, e: s._store.hard_state.save(e.term, e.vote, e.standing),
@@ -718,8 +707,8 @@ _EFFECTS: dict[type, Callable[[LogServer, Any], None]] = {
     fx.Fetch: LogServer._fetch,
     fx.SendPush: LogServer._send_push,
     fx.AcceptEntries: LogServer._accept,
-    fx.SendSnapshot: LogServer._send_seed,
-    fx.ReceiveSnapshot: LogServer._take_seed,
+    fx.SendSnapshot: LogServer._send_snapshot,
+    fx.ReceiveSnapshot: LogServer._take_snapshot,
     fx.AppendNoop: LogServer._append_noop,
     fx.Commit: lambda s, e: s._on_commit(e.index, may_apply=False),
     fx.RoleChanged: LogServer._role_changed,

@@ -8,18 +8,22 @@ them in one push every `MAX_HOLD_MS`, which saves their wake-ups, writes and ack
 """
 
 from collections.abc import Callable
-from typing import Any
+from typing import Protocol
 
-from ledgermq.compiled import IS_COMPILED
+from ledgermq.compiled import twin_in
 
 from .ids import NodeId
 from .peers import Peers
 from .raft.core import RaftCore
+from .raft.steady import (
+    FollowerProgress,
+    FollowerSteadyState,
+    Following,
+    LeaderSteadyState,
+    Leading,
+)
 from .rpc.codec import Channel, Kind, head_start
 from .timers import Timers
-
-if IS_COMPILED:
-    from ledgermq.compiled._steady import MAX_FOLLOWERS, SteadyFollower, SteadyLeader
 
 # Entries for spare followers are held until a push has waited this long for its commit, or for the
 # next push: the longest delay if a commit needs a spare follower after all.
@@ -32,6 +36,68 @@ _REPLY_FIELDS = 9
 # Where a received frame has its kind, and two of the kinds as numbers.
 _KIND_AT = 5
 _PUSH, _PUSH_REPLY = int(Kind.PUSH), int(Kind.PUSH_REPLY)
+
+
+# A follower's progress, the constant starts of the heads of its pushes and of its acknowledgements,
+# and the function that writes to it (None if it has no connection).
+Link = tuple[FollowerProgress, bytes, bytes, Callable[[bytes], object] | None]
+
+
+class SteadyLeader(Leading, Protocol):
+    """Sends pushes and counts acknowledgements in one term.
+
+    A follower is *spare* if the last commit did not need it. Pushes to it can be held, and are then
+    sent as one.
+    """
+
+    @property
+    def held(self) -> list[bytes]:
+        """Entries of the last pushes, from the first one that some follower was not sent."""
+
+    def push(self, data: bytes, count: int, is_durable: bool, may_hold: bool) -> bool:
+        """Send `count` entries, written at the log's end; return False if the core must do it.
+
+        With `may_hold`, spare followers get them with the next `release`.
+        """
+
+    def release(self) -> None:
+        """Send the held entries."""
+
+    def acknowledge(self, peer: NodeId, frame: bytes, now_ms: int) -> bool:
+        """Count entries that a follower has on disk; return False for any other frame."""
+
+    def sync(self, index: int) -> None:
+        """Count entries that are on this member's disk."""
+
+
+class SteadyFollower(Following, Protocol):
+    """Reads the pushes of one leader in one session, and encodes their acknowledgements."""
+
+    def read(self, frame: bytes) -> tuple[bytes, int] | None:
+        """Return the entries of a push that continues the log, and their number; else None."""
+
+    def append(self, count: int, is_durable: bool, now_ms: int) -> None:
+        """Count the entries that `read` has returned: they are in the log's file."""
+
+    def sync(self, index: int) -> None:
+        """Count entries that are on this member's disk."""
+
+    def acknowledgement(self) -> bytes:
+        """Return the frame that acknowledges the entries on disk."""
+
+
+@twin_in("_steady")
+def start_leading(_state: LeaderSteadyState, _links: list[Link], /) -> SteadyLeader | None:
+    """Start a leader's steady replication; None in pure Python, or with over 16 followers."""
+    return None
+
+
+@twin_in("_steady")
+def start_following(
+    _state: FollowerSteadyState, _push_start: bytes, _ack_start: bytes, /
+) -> SteadyFollower | None:
+    """Start a follower's steady replication; None in pure Python."""
+    return None
 
 
 def _drop(_frame: bytes) -> None:
@@ -83,7 +149,10 @@ class SteadyReplication:
         self._on_commit = on_commit
         self._on_error = on_error
         self._closed = False
-        # The run that holds entries, and since when.
+        # The one that was started last, the other is None. It ends when the core drops it.
+        self._leading: SteadyLeader | None = None
+        self._following: SteadyFollower | None = None
+        # The leader that holds entries, and since when.
         self._holding: SteadyLeader | None = None
         self._held_ms = 0
         # The time of the last push, and the number of its entries.
@@ -101,28 +170,29 @@ class SteadyReplication:
         if self._closed:
             return False
         try:
-            run: Any = self._core.run or self._lead()
-            if run is None:
+            steady = self._leading if self._core.steady else self._lead()
+            if steady is None:
                 return False
-            now_ms, committed = self._mono_ms(), run.commit
+            now_ms, committed = self._mono_ms(), steady.commit
             # A lone push is sent to all.
-            if not run.push(data, count, self._counts_written, now_ms - self._pushed_ms < HOLD_MS):
+            may_hold = now_ms - self._pushed_ms < HOLD_MS
+            if not steady.push(data, count, self._counts_written, may_hold):
                 return False
             self._pushed_ms, self._pushed_count = now_ms, count
-            if self._holding is None and run.held:
-                self._holding, self._held_ms = run, now_ms
+            if self._holding is None and steady.held:
+                self._holding, self._held_ms = steady, now_ms
                 self._timers.after("hold", HOLD_MS / 1000, self._check_hold)
-            if run.commit > committed:
-                self._on_commit(run.commit, False)
+            if steady.commit > committed:
+                self._on_commit(steady.commit, False)
         except Exception as e:  # noqa: BLE001 - as in a step of the core
             self._on_error(e)
         return True
 
     def _check_hold(self) -> None:
         """Release the held entries, unless all but a recent last push are committed."""
-        run = self._holding
+        steady = self._holding
         wait_ms = min(self._pushed_ms + HOLD_MS, self._held_ms + MAX_HOLD_MS) - self._mono_ms()
-        if run is not None and wait_ms > 0 and run.commit >= run.last_index - self._pushed_count:
+        if steady and wait_ms > 0 and steady.commit >= steady.last_index - self._pushed_count:
             self._timers.after("hold", wait_ms / 1000, self._check_hold)
         else:
             self.release()
@@ -130,66 +200,67 @@ class SteadyReplication:
     def release(self) -> None:
         """Leader: send the held entries. Call it before each step: the core counts them as sent."""
         if self._holding is not None:
-            run, self._holding = self._holding, None
-            run.release()
+            steady, self._holding = self._holding, None
+            steady.release()
 
     def take(self, peer: NodeId, frame: bytes) -> bool:
         """Process a received frame that only has new entries, or acknowledges some."""
         if self._closed or len(frame) <= _KIND_AT:
             return False
         try:
-            run: Any = self._core.run
             if frame[_KIND_AT] == _PUSH:
-                return self._append_push(peer, frame, run or self._follow())
-            if frame[_KIND_AT] != _PUSH_REPLY or not isinstance(run, SteadyLeader):
+                return self._append_push(peer, frame)
+            steady = self._leading
+            if frame[_KIND_AT] != _PUSH_REPLY or steady is None or steady is not self._core.steady:
                 return False
-            committed = run.commit
-            if not run.acknowledge(peer, frame, self._mono_ms()):
+            committed = steady.commit
+            if not steady.acknowledge(peer, frame, self._mono_ms()):
                 return False
-            if run.commit > committed:
-                self._on_commit(run.commit, True)
+            if steady.commit > committed:
+                self._on_commit(steady.commit, True)
         except Exception as e:  # noqa: BLE001 - as in a step of the core
             self._on_error(e)
         return True
 
-    def _append_push(self, peer: NodeId, frame: bytes, run: Any) -> bool:
-        if not isinstance(run, SteadyFollower) or peer != self._leader:
+    def _append_push(self, peer: NodeId, frame: bytes) -> bool:
+        steady = self._following if self._core.steady else self._follow()
+        if steady is None or peer != self._leader:
             return False
-        found = run.read(frame)
+        found = steady.read(frame)
         if found is None or not self._append(*found):
             return False
-        now_ms, committed = self._mono_ms(), run.commit
-        run.append(found[1], self._counts_written, now_ms)
+        now_ms, committed = self._mono_ms(), steady.commit
+        steady.append(found[1], self._counts_written, now_ms)
         if self._counts_written:
-            self._reply(run.acknowledgement())
+            self._reply(steady.acknowledgement())
         self._on_append(now_ms)
-        if run.commit > committed:
-            self._on_commit(run.commit, True)
+        if steady.commit > committed:
+            self._on_commit(steady.commit, True)
         return True
 
     def sync(self, index: int) -> bool:
         """Count entries that are on this member's disk."""
-        run: Any = self._core.run
-        if self._closed or run is None:
+        steady = self._leading or self._following
+        if self._closed or steady is None or steady is not self._core.steady:
             return False
         try:
-            committed = run.commit
-            run.sync(index)
-            if isinstance(run, SteadyFollower):
-                self._reply(run.acknowledgement())
-            if run.commit > committed:
-                self._on_commit(run.commit, True)
+            committed = steady.commit
+            steady.sync(index)
+            if self._following is not None:
+                self._reply(self._following.acknowledgement())
+            if steady.commit > committed:
+                self._on_commit(steady.commit, True)
         except Exception as e:  # noqa: BLE001 - as in a step of the core
             self._on_error(e)
         return True
 
-    def _lead(self) -> "SteadyLeader | None":
+    def _lead(self) -> SteadyLeader | None:
         self.release()
-        begin = None if self._is_changing() else self._core.leader_run()
-        if begin is None or len(begin.followers) > MAX_FOLLOWERS:
+        state = None if self._is_changing() else self._core.steady_state_of_leader()
+        if state is None:
             return None
-        followers = []
-        for follower in begin.followers:
+        links: list[Link] = []
+        for follower in state.followers:
             peer, session = follower.peer, follower.session
             push = ack = b""
             write = None
@@ -197,23 +268,23 @@ class SteadyReplication:
                 write = self._peers.writer(peer, Channel.DATA)
                 if write is None:
                     return None
-                push = head_start(_PUSH_FIELDS, self._core.self_id, begin.term, session)
-                ack = head_start(_REPLY_FIELDS, peer, begin.term, session, True)
-            followers.append((follower, push, ack, write))
-        run: SteadyLeader = SteadyLeader(begin, followers)
-        self._core.run = run
-        return run
+                push = head_start(_PUSH_FIELDS, self._core.self_id, state.term, session)
+                ack = head_start(_REPLY_FIELDS, peer, state.term, session, True)
+            links.append((follower, push, ack, write))
+        self._leading, self._following = start_leading(state, links), None
+        self._core.steady = self._leading
+        return self._leading
 
-    def _follow(self) -> "SteadyFollower | None":
-        begin = self._core.follower_run()
-        if begin is None:
+    def _follow(self) -> SteadyFollower | None:
+        state = self._core.steady_state_of_follower()
+        if state is None:
             return None
-        reply = self._peers.writer(begin.leader, Channel.CONTROL)
+        reply = self._peers.writer(state.leader, Channel.CONTROL)
         if reply is None:
             return None
-        self._leader, self._reply = begin.leader, reply
-        push = head_start(_PUSH_FIELDS, begin.leader, begin.term, begin.session)
-        ack = head_start(_REPLY_FIELDS, self._core.self_id, begin.term, begin.session, True)
-        run: SteadyFollower = SteadyFollower(begin, push, ack)
-        self._core.run = run
-        return run
+        self._leader, self._reply = state.leader, reply
+        push = head_start(_PUSH_FIELDS, state.leader, state.term, state.session)
+        ack = head_start(_REPLY_FIELDS, self._core.self_id, state.term, state.session, True)
+        self._leading, self._following = None, start_following(state, push, ack)
+        self._core.steady = self._following
+        return self._following

@@ -16,8 +16,8 @@ from pathlib import Path
 
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
+from ledgermq.broker.queues.queue_batches import QueueBatches
 from ledgermq.broker.queues.queue_builder import QueueBuilder
-from ledgermq.broker.queues.queue_runs import QueueRuns
 from ledgermq.broker.queues.queue_snapshot import Progress, decode_payload
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.state.metadata import Change, ChangeKind, Metadata
@@ -173,7 +173,7 @@ class Dispatcher(Dispatched):
         await self._keeper.clear()
         rebuild.begin()
 
-    def reseed(self, snapshot: Snapshot) -> None:
+    def install_snapshot(self, snapshot: Snapshot) -> None:
         """Replace metadata and queues: the log starts again after a leader's snapshot."""
         if self._task is not None:
             self._task.cancel()
@@ -286,25 +286,25 @@ class Dispatcher(Dispatched):
             if self._progress.index < self._target:
                 self.committed(self._target)
 
-    def _apply_runs(self, runs: QueueRuns, arrivals: Arrivals) -> None:
-        self._builder.add_runs(runs, arrivals)
+    def _apply_batches(self, batches: QueueBatches, arrivals: Arrivals) -> None:
+        self._builder.add_batches(batches, arrivals)
         progress = self._progress
-        _, progress.index, progress.end_pos, progress.term, store_ms = runs
+        _, progress.index, progress.end_pos, progress.term, store_ms = batches
         progress.store_ms = max(progress.store_ms, store_ms)
 
     def _apply(self, data: bytes, arrivals: Arrivals) -> None:
         """Apply entries from the first on; the next turn applies those that are left out."""
         at = changes = 0
         while at < len(data) and changes < _CHUNK_CHANGES:
-            found = self._builder.read_runs(data, at, self._progress.index + 1)
+            found = self._builder.read_batches(data, at, self._progress.index + 1)
             if found is None:
                 changes += 1
                 if not self._apply_one(data, at, arrivals):
                     return
                 at += entry.decode(data, at).size
             else:
-                runs, at = found
-                self._apply_runs(runs, arrivals)
+                batches, at = found
+                self._apply_batches(batches, arrivals)
 
     def _apply_one(self, data: bytes, at: int, arrivals: Arrivals) -> bool:
         """Apply the entry at byte `at`, of any kind; False: it must wait."""

@@ -153,7 +153,7 @@ class Replica(Engine):
         self.gauge = self._retention.gauge
         self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
-        self._reseeding: asyncio.Task[None] | None = None
+        self._index_reset: asyncio.Task[None] | None = None
 
     def _make_index(self, host: Host) -> IndexView:
         config = self._config
@@ -175,7 +175,7 @@ class Replica(Engine):
             on_hand_over=self.node.flush_offsets,
             on_transfer_ended=self._on_transfer_ended,
             make_noop=self.node.make_noop,
-            on_seeded=self._on_seeded,
+            on_snapshot_installed=self._on_snapshot_installed,
             on_stop=self._stop,
             members_in=members_in,
         )
@@ -321,7 +321,7 @@ class Replica(Engine):
             self._retaining.cancel()
             await asyncio.gather(self._retaining, return_exceptions=True)
         if self.index is not None:
-            await asyncio.gather(*filter(None, [self._reseeding]), return_exceptions=True)
+            await asyncio.gather(*filter(None, [self._index_reset]), return_exceptions=True)
             await self.index.close()
             self._index_threads.shutdown(wait=True)
         await close_all((self.dispatcher.close, self.log.close))
@@ -357,22 +357,22 @@ class Replica(Engine):
         else:
             self.dispatcher.committed(index)
 
-    def _on_seeded(self, snapshot: Snapshot) -> None:
-        self.dispatcher.reseed(snapshot)
+    def _on_snapshot_installed(self, snapshot: Snapshot) -> None:
+        self.dispatcher.install_snapshot(snapshot)
         self._restore_members()
         self._check_progress_later()
         if self.index is not None:
-            reseeding = self._reseed_index(self.index, self.dispatcher.end_pos)
-            self._reseeding = asyncio.get_running_loop().create_task(reseeding)
+            reset = self._reset_index(self.index, self.dispatcher.end_pos)
+            self._index_reset = asyncio.get_running_loop().create_task(reset)
 
     def _restore_members(self) -> None:
         """Tell the log which members the applied state has."""
         self.log.members.restore(self.metadata.members, self.dispatcher.applied)
 
-    async def _reseed_index(self, index: IndexView, begin_pos: int) -> None:
+    async def _reset_index(self, index: IndexView, begin_pos: int) -> None:
         try:
             with translated_errors(self._config.index_dir, "removal of files"):
-                await index.reseed(begin_pos)
+                await index.reset(begin_pos)
         except (LedgerMQError, OSError) as e:
             self._stop(e)
 

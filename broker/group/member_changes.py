@@ -40,7 +40,7 @@ class RequestedChange(NamedTuple):
     remove: NodeId | None
 
 
-@twin_in("_queue_runs")
+@twin_in("_queue_batches")
 def may_have_internal(entries: bytes) -> bool:
     """Return False if no record of these log entries is of the internal topic.
 
@@ -172,7 +172,7 @@ class MemberChanges:
         match = core.match_of(new_id)
         if match < 0:
             return f"waiting for {new_id}: start it with all members and itself in dLegerPeers"
-        return f"{new_id} gets the log, {core.log.last_index - match} entries are left"
+        return f"{new_id} gets the log, {core.last_index - match} entries are left"
 
     def record_stores(self) -> None:
         """Append the list of members with new store ids if a member's disk was replaced."""
@@ -191,6 +191,7 @@ class MemberChanges:
         """Append a list of members; return "", or the reason to wait."""
         log, members = self._node.log, self._with_stores(members)
         voters = tuple(sorted(i for i, member in members.items() if member.votes))
+        log.core.end_steady()
         obstacle = log.core.change_obstacle(log.members.newest.index, voters)
         if not obstacle:
             self._node.put_members(members)

@@ -192,7 +192,7 @@ class IndexView:
         """Remove the files whose records are all below `pos`, the new begin of the log."""
         await self.index.remove_below(pos)
 
-    async def reseed(self, begin_pos: int) -> None:
+    async def reset(self, begin_pos: int) -> None:
         """Clear the index, because the log was replaced and begins at `begin_pos`."""
         await self._stop_task()
         await self.index.clear(begin_pos)

@@ -18,7 +18,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.queues.consume_queue import unpack_units
-from ledgermq.broker.queues.queue_runs import QueueKey
+from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state import config_json, topics
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
@@ -137,9 +137,9 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
     for part in log.parts():
         waiting.add(part)
         if part.queue[0] in _OWN_TOPICS or not log.holds(part):
-            unneeded.append(part.run.units)
+            unneeded.append(part.batch.units)
         else:
-            ends[part.queue] = part.run.queue_offset + len(part.run.tags_codes)
+            ends[part.queue] = part.batch.queue_offset + len(part.batch.tags_codes)
     ledger.data.clear_after(ledger.end_pos)
     ledger.data.drop_from(ledger.end_pos + -ledger.end_pos % ledger.data.segment_bytes)
     ledger.has_leftovers = False
@@ -158,14 +158,14 @@ def _append(
 ) -> None:
     """Append messages to the log, and advance the end offsets of their queues."""
     term = ledger.header_of(ledger.end_index).term
-    while run := list(islice(messages, _APPEND_COUNT)):
+    while batch := list(islice(messages, _APPEND_COUNT)):
         queue_offsets: list[int] = []
-        for message in run:
+        for message in batch:
             queue = message.topic, message.queue_id
             queue_offsets.append(ends.get(queue, 0))
             ends[queue] = queue_offsets[-1] + 1
-        places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(builder.sizes(run))]
-        ledger.stage(term, builder.encode_run(run, queue_offsets, places))
+        places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(builder.sizes(batch))]
+        ledger.stage(term, builder.encode_run(batch, queue_offsets, places))
         ledger.write_staged()
 
 

@@ -30,7 +30,7 @@ from ledgermq.remoting.message.record import encode_record, peek_record
 from ledgermq.remoting.message.types import SysFlag
 
 from .java_store import QueueFiles
-from .node_log import read_all_runs
+from .node_log import read_all_batches
 
 # Fields before the body of a record with IPv4 hosts: body CRC, system flag, body length.
 _BODY: Final = struct.Struct(">8xI24xi44xi")
@@ -95,10 +95,10 @@ class LogCopy:
         """
         for batch in batches:
             data = self._copy(path, batch)
-            for runs in read_all_runs(data, batch[0][1].log_index + 1, self._codes):
-                self.deleted |= {t for t, _ in runs.runs} - self._metadata.topics.keys()
-                self._builder.add_runs(runs, {})
-                self._advance(runs.log_index, runs.term, runs.end_pos, runs.store_ms)
+            for queues in read_all_batches(data, batch[0][1].log_index + 1, self._codes):
+                self.deleted |= {t for t, _ in queues.by_queue} - self._metadata.topics.keys()
+                self._builder.add_batches(queues, {})
+                self._advance(queues.log_index, queues.term, queues.end_pos, queues.store_ms)
             if self._index is not None:
                 keys, last = read_entry_keys(data).keys, batch[len(batch) - 1][1]
                 self._index.put(keys, last.pos + entry.HEADER_BYTES)

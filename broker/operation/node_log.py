@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ledgermq.broker.queues.consume_queue import pack_unit
-from ledgermq.broker.queues.queue_runs import QueueKey, QueueRun, QueueRuns, read_runs
+from ledgermq.broker.queues.queue_batches import QueueBatch, QueueBatches, QueueKey, read_batches
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.queues.tags_codes import TagsCodes, is_queued
 from ledgermq.broker.state.metadata import Metadata
@@ -22,11 +22,11 @@ class QueuePart(NamedTuple):
     """Consecutive messages of one queue."""
 
     queue: QueueKey
-    run: QueueRun
+    batch: QueueBatch
 
 
-def read_all_runs(data: bytes, index: int, codes: TagsCodes) -> Iterator[QueueRuns]:
-    """Yield the messages of whole entries, also those that `read_runs` leaves out.
+def read_all_batches(data: bytes, index: int, codes: TagsCodes) -> Iterator[QueueBatches]:
+    """Yield the messages of whole entries, also those that `read_batches` leaves out.
 
     Args:
         data: the entries.
@@ -35,26 +35,26 @@ def read_all_runs(data: bytes, index: int, codes: TagsCodes) -> Iterator[QueueRu
     """
     at = 0
     while at < len(data):
-        found = read_runs(data, at, index, codes)
+        found = read_batches(data, at, index, codes)
         if found is None:
             header = entry.decode(data, at)
             found = _read_one(data, at, header, codes), at + header.size
-        runs, at = found
-        index = runs.log_index + 1
-        yield runs
+        batches, at = found
+        index = batches.log_index + 1
+        yield batches
 
 
-def _read_one(data: bytes, at: int, header: entry.EntryHeader, codes: TagsCodes) -> QueueRuns:
+def _read_one(data: bytes, at: int, header: entry.EntryHeader, codes: TagsCodes) -> QueueBatches:
     """Return the message of one entry, or none if it belongs to no queue."""
     peek = peek_record(data, at + entry.HEADER_BYTES)
-    runs: dict[QueueKey, QueueRun] = {}
+    batches: dict[QueueKey, QueueBatch] = {}
     if is_queued(peek.sys_flag):
         code = codes.of(peek.properties)
         unit = pack_unit(header.pos + entry.HEADER_BYTES, peek.size, code)
-        run = QueueRun(header.log_index, peek.queue_offset, unit, [code])
-        runs[peek.topic.decode(), peek.queue_id] = run
+        batch = QueueBatch(header.log_index, peek.queue_offset, unit, [code])
+        batches[peek.topic.decode(), peek.queue_id] = batch
     end = header.pos + header.size
-    return QueueRuns(runs, header.log_index, end, header.term, peek.store_timestamp_ms)
+    return QueueBatches(batches, header.log_index, end, header.term, peek.store_timestamp_ms)
 
 
 class NodeLog:
@@ -74,11 +74,11 @@ class NodeLog:
         if snapshot is not None:
             self.metadata.restore(decode_payload(snapshot.payload).metadata)
             first = max(first, snapshot.index + 1)
-        for (topic, _), run in self._parts(first):
+        for (topic, _), batch in self._parts(first):
             if topic == INTERNAL_TOPIC:
-                data, _ = ledger.read_entries(run.log_index, run.log_index, 1)
+                data, _ = ledger.read_entries(batch.log_index, batch.log_index, 1)
                 payload = decode_record(data[entry.HEADER_BYTES :]).body
-                self.metadata.apply(run.log_index, entry.decode(data).term, payload)
+                self.metadata.apply(batch.log_index, entry.decode(data).term, payload)
 
     def parts(self, pos: int = 0, end_pos: int = _NO_END) -> Iterator[QueuePart]:
         """Yield the messages between two log positions, and some around them, in log order."""
@@ -89,17 +89,17 @@ class NodeLog:
         codes, last = TagsCodes(), self._ledger.end_index
         while index <= last:
             data, reached = self._ledger.read_entries(index, last, _READ_BYTES)
-            for runs in read_all_runs(data, index, codes):
-                self.store_ms = max(self.store_ms, runs.store_ms)
-                yield from map(QueuePart._make, runs.runs.items())
-                if runs.end_pos >= end_pos:
+            for batches in read_all_batches(data, index, codes):
+                self.store_ms = max(self.store_ms, batches.store_ms)
+                yield from map(QueuePart._make, batches.by_queue.items())
+                if batches.end_pos >= end_pos:
                     return
             index = reached + 1
 
     def holds(self, part: QueuePart) -> bool:
         """Return whether the topic of these messages exists, and was not deleted since."""
         created = self.metadata.creation_index(part.queue[0])
-        return created is not None and created <= part.run.log_index
+        return created is not None and created <= part.batch.log_index
 
     def record(self, pos: int, size: int) -> bytes:
         """Return the record at a position of the log."""

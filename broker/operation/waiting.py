@@ -17,7 +17,7 @@ from ledgermq.broker.delivery.retries import to_retry
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.queues.consume_queue import Unit, unpack_units
-from ledgermq.broker.queues.queue_runs import QueueKey
+from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state.offset_keys import from_table
 from ledgermq.broker.state.topics import (
     LOG_POSITION_ID,
@@ -61,7 +61,7 @@ class Waiting:
         if pos is None:
             return
         for part in self._log.parts(pos, pos + SCAN_BYTES):
-            for unit in unpack_units(part.run.units):
+            for unit in unpack_units(part.batch.units):
                 if unit.physical_offset < pos:
                     continue
                 copy = self._read(unit)
@@ -72,11 +72,11 @@ class Waiting:
 
     def add(self, part: QueuePart) -> None:
         """Collect the messages of a part of the log, if they belong to an internal topic."""
-        (topic, queue_id), run = part
+        (topic, queue_id), batch = part
         if topic not in _READERS:
             return
-        first = max(self.offsets.get((_READERS[topic], topic, queue_id), 0), run.queue_offset)
-        units = unpack_units(run.units)[first - run.queue_offset :]
+        first = max(self.offsets.get((_READERS[topic], topic, queue_id), 0), batch.queue_offset)
+        units = unpack_units(batch.units)[first - batch.queue_offset :]
         for offset, unit in enumerate(units, first):
             if topic == WHEEL_TOPIC:
                 self._wheel.append(unit)
@@ -119,9 +119,9 @@ class Waiting:
             offsets = wanted.get(part.queue)
             if not offsets or not self._log.holds(part):
                 continue
-            first = part.run.queue_offset
-            for offset in sorted(offsets.keys() & range(first, first + len(part.run.tags_codes))):
-                unit = unpack_units(part.run.units)[offset - first]
+            first = part.batch.queue_offset
+            for offset in sorted(offsets.keys() & range(first, first + len(part.batch.tags_codes))):
+                unit = unpack_units(part.batch.units)[offset - first]
                 yield from self._copies(unit, offsets.pop(offset))
 
     def _copies(self, unit: Unit, pops: list[Invisible]) -> Iterator[OutgoingRecord]:

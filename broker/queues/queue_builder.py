@@ -7,7 +7,7 @@ from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.record import RecordPeek
 
 from .consume_queue import ConsumeQueue
-from .queue_runs import QueueKey, QueueRuns, read_runs
+from .queue_batches import QueueBatches, QueueKey, read_batches
 from .queue_table import ConsumeQueues, QueueRow
 from .tags_codes import TagsCodes, is_queued
 
@@ -50,11 +50,11 @@ class QueueBuilder:
         self._queues.append(queue, header.pos + entry.HEADER_BYTES, peek.size, code)
         return topic, peek.queue_id, code
 
-    def read_runs(self, data: bytes, at: int, log_index: int) -> tuple[QueueRuns, int] | None:
-        """Call `queue_runs.read_runs` with this builder's tags codes."""
-        return read_runs(data, at, log_index, self._codes)
+    def read_batches(self, data: bytes, at: int, log_index: int) -> tuple[QueueBatches, int] | None:
+        """Call `queue_batches.read_batches` with this builder's tags codes."""
+        return read_batches(data, at, log_index, self._codes)
 
-    def add_runs(self, runs: QueueRuns, arrivals: dict[QueueKey, list[int]]) -> None:
+    def add_batches(self, batches: QueueBatches, arrivals: dict[QueueKey, list[int]]) -> None:
         """Add the units of these messages; no change of the metadata may lie between them.
 
         `arrivals` gets the tags codes of the added messages, by queue.
@@ -63,7 +63,7 @@ class QueueBuilder:
             StorageError: a message's queue offset is not the queue's next.
         """
         queues = self._queues
-        for key, (log_index, queue_offset, units, codes) in runs.runs.items():
+        for key, (log_index, queue_offset, units, codes) in batches.by_queue.items():
             queue = queues.by_key.get(key)
             # A queue that ends there has a message of this topic, so the topic is not a later one.
             if queue is None or queue.max_offset != queue_offset or not queue_offset:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
-from ledgermq.broker.queues.queue_runs import QueueKey, QueueRun, read_record_runs
+from ledgermq.broker.queues.queue_batches import QueueBatch, QueueKey, read_record_batches
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.queues.tags_codes import TagsCodes, delivery_ms, is_queued
 from ledgermq.broker.state.metadata import Metadata
@@ -188,7 +188,7 @@ class StandaloneDispatcher(Dispatched):
             self.applied = scan.next_file(start, self._log.segment_bytes)
             return
         data = data[: self._target - start]
-        self._apply_runs(data, arrivals)
+        self._apply_batches(data, arrivals)
         data = data[self.applied - start :]
         pos = self.applied
         for at, size in scan.walk(data, pos):
@@ -197,27 +197,27 @@ class StandaloneDispatcher(Dispatched):
         if self.applied == start:
             raise self._log.damaged(start, "no record begins here")
 
-    def _apply_runs(self, data: bytes, arrivals: Arrivals) -> None:
+    def _apply_batches(self, data: bytes, arrivals: Arrivals) -> None:
         """Apply the first records in compiled code, unless one of them needs a closer look."""
-        found = read_record_runs(data, self.applied, self._codes)
-        if found is None or not all(self._goes_on(*row) for row in found.runs.items()):
+        found = read_record_batches(data, self.applied, self._codes)
+        if found is None or not all(self._goes_on(*row) for row in found.by_queue.items()):
             return
-        for key, run in found.runs.items():
-            self.queues.append_packed(self.queues.get(*key), run.units, len(run.tags_codes))
-            self.units += len(run.tags_codes)
-            arrivals[key] = run.tags_codes
+        for key, batch in found.by_queue.items():
+            self.queues.append_packed(self.queues.get(*key), batch.units, len(batch.tags_codes))
+            self.units += len(batch.tags_codes)
+            arrivals[key] = batch.tags_codes
         self.last_store_ms = max(self.last_store_ms, found.store_ms)
         self.applied = found.end_pos
 
-    def _goes_on(self, key: QueueKey, run: QueueRun) -> bool:
+    def _goes_on(self, key: QueueKey, batch: QueueBatch) -> bool:
         """Whether these are the next messages of their queue, with tags codes in their units."""
         topic, queue_id = key
-        if topic == SCHEDULE_TOPIC or run.log_index < self._deleted(topic):
+        if topic == SCHEDULE_TOPIC or batch.log_index < self._deleted(topic):
             return False
         if self._may_be_foreign and not self._is_valid_queue(topic, queue_id):
             return False
         queue = self.queues.find(topic, queue_id)
-        return run.queue_offset == (queue.max_offset if queue is not None else 0)
+        return batch.queue_offset == (queue.max_offset if queue is not None else 0)
 
     def _place(self, pos: int, peek: RecordPeek, arrivals: Arrivals) -> None:
         self.last_store_ms = max(self.last_store_ms, peek.store_timestamp_ms)

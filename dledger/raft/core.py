@@ -14,11 +14,9 @@ from . import admission, candidate, follower, group_change, leader, replication,
 from .effects import Effect, Role
 from .events import (
     AcceptFailed,
-    Acknowledged,
     Appended,
     BeginMoved,
     CannotServe,
-    Continued,
     DiskMeasured,
     Durable,
     Event,
@@ -58,8 +56,9 @@ class RaftCore:
     """One member. The caller passes events to `step` and carries out the effects in order.
 
     Attributes:
-        run: steady replication by the caller, see `steady`; None after a step, and after the state
-            was read.
+        steady: the steady replication that the caller performs, if any; see `raft.steady`. Only
+            `step` and `end_steady` end it. `commit`, `durable`, `last_index`, `match_of` and
+            `lacks` include its progress; all else describes the state before it started.
     """
 
     def __init__(
@@ -87,8 +86,8 @@ class RaftCore:
             standing: whether this member's log and votes can be relied on.
         """
         log = log if log is not None else LogView()
-        self.run: steady.Run | None = None
-        self._state = RaftState(
+        self.steady: steady.Steady | None = None
+        self._s = RaftState(
             config,
             rng,
             now_ms,
@@ -103,7 +102,7 @@ class RaftCore:
                 f"stored term {term} and commit {commit} do not fit a log that ends at index"
                 f" {log.last_index}, term {log.last_term}"
             )
-        t, state = config.timing, self._state
+        t, state = config.timing, self._s
         quiet_ms = 0
         if term > 0:
             # A leader heard before the restart may still rely on this member for its lease. Do not
@@ -117,57 +116,62 @@ class RaftCore:
     @property
     def role(self) -> Role:
         """The Raft role."""
-        return self._state.role
+        return self._s.role
 
     @property
     def term(self) -> int:
         """The current term."""
-        return self._state.term
+        return self._s.term
 
     @property
     def leader(self) -> NodeId | None:
         """The leader of the current term, if known."""
-        return self._state.leader
+        return self._s.leader
 
     @property
     def commit(self) -> int:
         """The commit index."""
-        return self._state.commit if self.run is None else self.run.commit
+        return (self.steady or self._s).commit
 
     @property
     def durable(self) -> int:
         """Highest index on this member's disk."""
-        return self._s.durable
+        return (self.steady or self._s).durable
+
+    @property
+    def last_index(self) -> int:
+        """Index of the log's last entry."""
+        return (self.steady or self._s.log).last_index
 
     @property
     def log(self) -> LogView:
-        """The terms of the log."""
+        """The terms of the log, without the entries of the current steady replication."""
         return self._s.log
 
     @property
     def self_id(self) -> NodeId:
         """This member's id."""
-        return self._state.config.self_id
+        return self._s.config.self_id
 
     @property
     def group(self) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
         """The voters and the learners."""
-        return self._state.config.voters, self._state.config.learners
+        return self._s.config.voters, self._s.config.learners
 
     @property
     def term_first_index(self) -> int:
         """Leader: index of its no-op."""
-        return self._state.term_first_index
+        return self._s.term_first_index
 
     @property
     def transferring(self) -> bool:
         """Leader: a hand-over is in progress; hold new appends."""
-        return self._state.transfer_target is not None
+        return self._s.transfer_target is not None
 
     @property
     def lease_until_ms(self) -> int:
         """Leader: the time until which no other member can be elected."""
-        return leader.lease_until_ms(self._state)
+        return leader.lease_until_ms(self._s)
 
     @property
     def deadline_ms(self) -> int:
@@ -177,7 +181,7 @@ class RaftCore:
     @property
     def standing(self) -> Standing:
         """Whether this member's votes and acks count in a majority."""
-        return self._state.standing
+        return self._s.standing
 
     def change_obstacle(self, changed_at: int, voters: tuple[NodeId, ...]) -> str:
         """Return why this leader cannot append another list of voters yet; "" if it can.
@@ -190,7 +194,8 @@ class RaftCore:
 
     def lacks(self, peer: NodeId) -> int | None:
         """Leader: return how many entries a member or learner lacks; None: it is not admitted."""
-        return group_change.lacks(self._s, peer)
+        is_admitted = group_change.is_admitted(self._s, peer)
+        return self.last_index - self.match_of(peer) if is_admitted else None
 
     @property
     def joiners(self) -> dict[NodeId, Standing]:
@@ -207,33 +212,13 @@ class RaftCore:
         """Candidate that has all votes and cannot lead: too many stores are empty or damaged."""
         return candidate.needs_operator(self._s)
 
-    def wants_seed(self, seed: InstallSnapshot) -> bool:
+    def wants_snapshot(self, message: InstallSnapshot) -> bool:
         """Return whether the log may be emptied for this snapshot; `SnapshotInstalled` follows.
 
         Raises:
             InvariantError: the snapshot contradicts an entry that is committed here.
         """
-        return follower.wants_seed(self._s, seed)
-
-    def expects_push(self, peer: NodeId, fields: list[Any]) -> bool:
-        """Return whether a push only adds entries of this term to the log.
-
-        Then no decision precedes the write: write the entries, and report them by `Continued`
-        instead of `Received`. Such a message needs no other check: its fields are those that this
-        member knows already.
-
-        Args:
-            peer: the sender.
-            fields: those of a `Push` as they arrived.
-        """
-        return follower.expects_push(self._s, peer, fields)
-
-    def expects_ack(self, peer: NodeId, fields: list[Any]) -> bool:
-        """Return whether a `PushReply` only acknowledges entries that this leader has sent.
-
-        Then report it by `Acknowledged` instead of `Received`; see `expects_push`.
-        """
-        return replication.expects_ack(self._s, peer, fields)
+        return follower.wants_snapshot(self._s, message)
 
     @property
     def disk_percents(self) -> tuple[int, int]:
@@ -242,31 +227,32 @@ class RaftCore:
 
     def match_of(self, peer: NodeId) -> int:
         """Leader: return the highest index that `peer` is known to have on disk."""
-        p = self._s.progress.get(peer)
-        return p.match if p else -1
+        return steady.match_of(self._s, self.steady, peer)
 
     # --- steady replication -------------------------------------------------------------------
 
-    @property
-    def _s(self) -> RaftState:
-        """The state, with the result of the run."""
-        if self.run is not None:
-            run, self.run = self.run, None
-            steady.end(self._state, run)
-        return self._state
+    def steady_state_of_leader(self) -> steady.LeaderSteadyState | None:
+        """Return what a leader starts steady replication from; None: a step must come first."""
+        return steady.state_of_leader(self._s)
 
-    def leader_run(self) -> steady.SteadyState | None:
-        """Return what a leader's run begins with; None: something else must be done first."""
-        return steady.leader_run(self._s)
+    def steady_state_of_follower(self) -> steady.FollowerSteadyState | None:
+        """Return what a follower starts steady replication from; None: a step must come first."""
+        return steady.state_of_follower(self._s)
 
-    def follower_run(self) -> steady.FollowerRun | None:
-        """Return what a follower's run begins with; None: something else must be done first."""
-        return steady.follower_run(self._s)
+    def end_steady(self) -> None:
+        """End steady replication, if any, and add its progress to the state.
+
+        Raises:
+            InvariantError: it has committed other entries than the core would have.
+        """
+        if self.steady is not None:
+            ended, self.steady = self.steady, None
+            steady.end(self._s, ended)
 
     # --- the step -----------------------------------------------------------------------------
 
     def step(self, now_ms: int, event: Event) -> tuple[Effect, ...]:
-        """Process one event; return the effects in order.
+        """End steady replication and process one event; return the effects in order.
 
         Args:
             now_ms: the present time; an earlier one than before is ignored.
@@ -275,6 +261,7 @@ class RaftCore:
         Raises:
             InvariantError: an invariant is broken; stop the node and carry out no effect.
         """
+        self.end_steady()
         s = self._s
         s.now_ms = max(s.now_ms, now_ms)
         _EVENTS[type(event)](s, event)
@@ -348,19 +335,17 @@ _MESSAGES: dict[type, Callable[[RaftState, Any], None]] = {
     Push: follower.on_push,
     TimeoutNow: follower.on_timeout_now,
     Admit: follower.on_admit,
-    InstallSnapshot: follower.on_seed,
+    InstallSnapshot: follower.on_install_snapshot,
     VoteReply: candidate.on_vote_reply,
     HeartbeatReply: leader.on_heartbeat_reply,
     PushReply: replication.on_push_reply,
-    InstallSnapshotReply: replication.on_seed_reply,
+    InstallSnapshotReply: replication.on_snapshot_reply,
 }
 
 _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     Tick: _on_tick,
     Received: _on_received,
     Appended: replication.on_appended,
-    Continued: follower.on_continued,
-    Acknowledged: replication.on_acknowledged,
     Durable: _on_durable,
     AcceptFailed: lambda s, e: follower.on_accept_failed(s, e.first),
     Fetched: replication.on_fetched,
@@ -371,6 +356,6 @@ _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     CannotServe: lambda s, _: transfer.on_cannot_serve(s),
     DiskMeasured: _on_disk_measured,
     BeginMoved: _on_begin_moved,
-    SnapshotInstalled: follower.on_seeded,
+    SnapshotInstalled: follower.on_snapshot_installed,
     GroupChanged: group_change.on_group_changed,
 }

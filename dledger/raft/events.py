@@ -48,29 +48,6 @@ class Durable:
     index: int
 
 
-@dataclass(slots=True)
-class Continued:
-    """Follower: the entries of a push for which `RaftCore.expects_push` is true were written.
-
-    Attributes:
-        count: their number.
-        commit: the leader's commit index in that push.
-        is_durable: they count as durable, so no `Durable` follows.
-    """
-
-    count: int
-    commit: int
-    is_durable: bool
-
-
-@dataclass(slots=True)
-class Acknowledged:
-    """Leader: `peer` has sent an acknowledgement for which `RaftCore.expects_ack` is true."""
-
-    peer: NodeId
-    match: int
-
-
 @dataclass(frozen=True, slots=True)
 class AcceptFailed:
     """Follower: the entries from `first` on could not be written, for example for lack of space.
@@ -153,8 +130,8 @@ class BeginMoved:
 class SnapshotInstalled:
     """Follower: the log was emptied and begins behind `base_index`; the snapshot is on disk.
 
-    Call `RaftCore.wants_seed` immediately before emptying the log, because another leader may have
-    sent entries since the snapshot arrived.
+    Call `RaftCore.wants_snapshot` immediately before emptying the log, because another leader may
+    have sent entries since the snapshot arrived.
     """
 
     session: int
@@ -181,8 +158,6 @@ Event = (
     | Received
     | Appended
     | Durable
-    | Continued
-    | Acknowledged
     | AcceptFailed
     | Fetched
     | LinkUp

@@ -3,14 +3,12 @@
 Source: the Raft paper 5.3; refusals name the conflicting term, as in its last paragraphs.
 """
 
-from typing import Any
-
 from ledgermq.dledger.errors import InvariantError
-from ledgermq.dledger.ids import MAX_INDEX, NONE, NodeId, Standing
+from ledgermq.dledger.ids import NONE, NodeId, Standing
 
 from . import admission, candidate
 from .effects import AcceptEntries, ReceiveSnapshot, Role
-from .events import Continued, SnapshotInstalled
+from .events import SnapshotInstalled
 from .log_view import LogView
 from .messages import Admit, Heartbeat, HeartbeatReply, InstallSnapshot, Push, PushReply, TimeoutNow
 from .state import RaftState
@@ -54,32 +52,6 @@ def on_push(s: RaftState, m: Push) -> None:
     # Acknowledge and commit after the write, which can fail.
     _accept(s, m, first)
     s.verified = m.last_index
-
-
-def expects_push(s: RaftState, peer: NodeId, fields: list[Any]) -> bool:
-    """Return whether a push only adds entries of this term; see `RaftCore.expects_push`."""
-    log = s.log
-    known = [s.leader, s.term, s.push_session, log.last_index, log.last_term]
-    if fields[:5] != known or len(fields) != 7 or peer != s.leader:
-        return False
-    is_open = s.role is Role.FOLLOWER and s.push_session > s.failed_session
-    return is_open and type(fields[6]) is int and NONE <= fields[6] <= MAX_INDEX
-
-
-def on_continued(s: RaftState, e: Continued) -> None:
-    """Count entries that were written at the end of the log; acknowledge them if durable."""
-    if s.leader is None or s.role is not Role.FOLLOWER:
-        raise InvariantError(f"{e.count} entries of no leader")
-    s.leader_heard_ms = s.now_ms
-    s.hinted_until_ms = min(s.hinted_until_ms, s.now_ms)
-    # The timeout drawn with the last heartbeat: a random number for each push would cost too much.
-    s.deadline_ms = s.now_ms + s.timeout_ms
-    s.log.append(s.term, e.count)
-    s.verified = s.log.last_index
-    if e.is_durable:
-        s.durable = s.verified
-        acknowledge(s)
-    _follow_commit(s, e.commit)
 
 
 def _opens(s: RaftState, m: Push | InstallSnapshot) -> bool:
@@ -205,11 +177,11 @@ def on_admit(s: RaftState, m: Admit) -> None:
 # --- snapshots ----------------------------------------------------------------------------------
 
 
-def on_seed(s: RaftState, m: InstallSnapshot) -> None:
+def on_install_snapshot(s: RaftState, m: InstallSnapshot) -> None:
     """Take a part of a snapshot: the leader no longer has the entries that this log lacks."""
     if not _opens(s, m):
         return
-    if wants_seed(s, m):
+    if wants_snapshot(s, m):
         s.emit(ReceiveSnapshot(m))
         return
     # This log has the base entry, so pushes can continue behind it.
@@ -217,7 +189,7 @@ def on_seed(s: RaftState, m: InstallSnapshot) -> None:
     acknowledge(s)
 
 
-def wants_seed(s: RaftState, m: InstallSnapshot) -> bool:
+def wants_snapshot(s: RaftState, m: InstallSnapshot) -> bool:
     """Return whether this snapshot belongs to the session and the log must be emptied for it."""
     current = m.term == s.term and m.session == s.push_session and m.session > s.failed_session
     if not current or m.base_index < s.log.base_index or s.log.holds(m.base_index, m.base_term):
@@ -230,7 +202,7 @@ def wants_seed(s: RaftState, m: InstallSnapshot) -> bool:
     return True
 
 
-def on_seeded(s: RaftState, e: SnapshotInstalled) -> None:
+def on_snapshot_installed(s: RaftState, e: SnapshotInstalled) -> None:
     """Continue with an empty log behind the snapshot's base, which is committed."""
     if e.session != s.push_session or e.base_index <= max(s.verified, s.commit):
         raise InvariantError(

@@ -41,15 +41,13 @@ def _is_up_to_date(s: RaftState, peer: NodeId) -> bool:
     """Return whether a follower is an admitted member and has answered recently."""
     p = s.progress.get(peer)
     recent_ms = s.now_ms - s.config.timing.election_min_ms
-    return lacks(s, peer) is not None and p is not None and p.heard_ms > recent_ms
+    return is_admitted(s, peer) and p is not None and p.heard_ms > recent_ms
 
 
-def lacks(s: RaftState, peer: NodeId) -> int | None:
-    """Return how many entries a follower lacks; None if it is not connected or not admitted."""
+def is_admitted(s: RaftState, peer: NodeId) -> bool:
+    """Return whether a follower is connected and counts as a member."""
     p = s.progress.get(peer)
-    if p is None or not p.linked or p.standing is not Standing.MEMBER:
-        return None
-    return s.log.last_index - p.match
+    return p is not None and p.linked and p.standing is Standing.MEMBER
 
 
 def on_group_changed(s: RaftState, e: GroupChanged) -> None:

@@ -39,8 +39,8 @@ class Progress:
         "next",
         "phase",
         "probe_sent_ms",
-        "seed_base",
         "session",
+        "snapshot_base",
         "standing",
     )
 
@@ -57,7 +57,7 @@ class Progress:
         self.declined_ms = NEVER_MS
         self.phase = Phase.PROBE
         # SNAPSHOT: the lowest base that the snapshot can have.
-        self.seed_base = NONE
+        self.snapshot_base = NONE
         # PROBE and SNAPSHOT: when the last probe or the snapshot was sent; None: not yet.
         self.probe_sent_ms: int | None = None
         self.session = 0

@@ -3,14 +3,12 @@
 Sources: the Raft paper 5.3, 5.4.2, 7; Ongaro's dissertation 10.2 (pipelining).
 """
 
-from typing import Any
-
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 
 from . import admission, transfer
 from .effects import Fetch, Role, SendPush, SendSnapshot
-from .events import Acknowledged, Appended, Fetched
+from .events import Appended, Fetched
 from .messages import InstallSnapshotReply, Push, PushReply
 from .progress import Phase, Progress
 from .quorum import group_value
@@ -54,7 +52,7 @@ def replicate(s: RaftState, peer: NodeId) -> None:
     if not p.linked or p.fetch_token or p.phase is Phase.SNAPSHOT:
         return
     if p.next - 1 < s.log.base_index:
-        _seed(s, peer, p)
+        _start_snapshot(s, peer, p)
         return
     if p.phase is Phase.PROBE:
         if p.probe_sent_ms is None:
@@ -112,11 +110,11 @@ def repeat_probes(s: RaftState) -> None:
 # --- snapshots ----------------------------------------------------------------------------------
 
 
-def _seed(s: RaftState, peer: NodeId, p: Progress) -> None:
+def _start_snapshot(s: RaftState, peer: NodeId, p: Progress) -> None:
     """Send a snapshot instead of removed entries; pushes continue behind its base."""
     p.start_probing()
     p.phase = Phase.SNAPSHOT
-    p.seed_base = s.log.base_index
+    p.snapshot_base = s.log.base_index
     p.next = s.log.base_index + 1
     p.probe_sent_ms = s.now_ms
     s.emit(SendSnapshot(peer, p.session))
@@ -134,12 +132,12 @@ def on_begin_moved(s: RaftState) -> None:
             replicate(s, peer)
 
 
-def on_seed_reply(s: RaftState, m: InstallSnapshotReply) -> None:
+def on_snapshot_reply(s: RaftState, m: InstallSnapshotReply) -> None:
     """Record the reply as a sign of life. The shell sends the next part."""
     record_reply(s, m.sender, m.term)
 
 
-# --- answers ------------------------------------------------------------------------------------
+# --- replies ------------------------------------------------------------------------------------
 
 
 def record_reply(s: RaftState, sender: NodeId, term: int) -> Progress | None:
@@ -168,35 +166,11 @@ def on_push_reply(s: RaftState, m: PushReply) -> None:
     replicate(s, m.sender)
 
 
-def expects_ack(s: RaftState, peer: NodeId, fields: list[Any]) -> bool:
-    """Return whether a reply only acknowledges entries; see `RaftCore.expects_ack`."""
-    p = s.progress.get(peer)
-    if p is None or p.phase is not Phase.REPLICATE or not p.linked or len(fields) != 9:
-        return False
-    match = fields[4]
-    known = [peer, s.term, p.session, True, match, NONE, NONE, NONE, Standing.MEMBER]
-    is_member = p.standing is Standing.MEMBER
-    return fields == known and is_member and type(match) is int and NONE <= match < p.next
-
-
-def on_acknowledged(s: RaftState, e: Acknowledged) -> None:
-    """Count entries that a follower has on disk, and send it more."""
-    p = s.progress[e.peer]
-    p.heard_ms = s.now_ms
-    p.acked(e.match)
-    if e.match > s.commit:
-        evaluate_commit(s)
-    if s.transfer_target is not None:
-        transfer.proceed(s)
-    if p.next <= s.log.last_index:
-        replicate(s, e.peer)
-
-
 def _on_ack(s: RaftState, m: PushReply, p: Progress) -> None:
     if p.phase is not Phase.SNAPSHOT:
         if m.match >= p.next:
             return  # not sent in this session, so not a reply to this leader
-    elif p.seed_base <= m.match <= s.log.last_index:
+    elif p.snapshot_base <= m.match <= s.log.last_index:
         # It has the snapshot, whose base may be before the log's present one.
         p.next = m.match + 1
     else:
@@ -213,8 +187,8 @@ def _on_refusal(s: RaftState, m: PushReply, p: Progress) -> None:
         return
     if p.phase is not Phase.REPLICATE and m.prev_index != p.next - 1:
         return
-    has_seed = m.conflict_term == NONE and m.conflict_index > p.seed_base
-    if p.phase is Phase.SNAPSHOT and not has_seed:
+    has_snapshot = m.conflict_term == NONE and m.conflict_index > p.snapshot_base
+    if p.phase is Phase.SNAPSHOT and not has_snapshot:
         return  # it has not received the whole snapshot yet
     if m.conflict_term == NONE:
         guess = m.conflict_index

@@ -1,8 +1,8 @@
 """Steady replication: a leader sends new entries, and followers append and acknowledge them.
 
 While nothing else happens, the shell may do this by itself, without a step for each message. The
-core begins such a run, and adds its result to the state before the next step, or before the state
-is read. The run counts a majority itself; the core checks its result with its own rule.
+core provides the state to start from, and `RaftCore.end_steady` adds the progress to its own state.
+Steady replication counts the majority itself; the core checks the result with its own rule.
 """
 
 from collections import deque
@@ -18,7 +18,7 @@ from .state import RaftState
 
 
 class FollowerProgress(NamedTuple):
-    """A follower at the begin of a leader's run.
+    """A follower when the leader starts steady replication.
 
     Attributes:
         peer: its id.
@@ -35,8 +35,8 @@ class FollowerProgress(NamedTuple):
     counts: bool
 
 
-class SteadyState(NamedTuple):
-    """What a leader's run begins with."""
+class LeaderSteadyState(NamedTuple):
+    """The state from which a leader starts steady replication."""
 
     term: int
     last_index: int
@@ -48,8 +48,8 @@ class SteadyState(NamedTuple):
     followers: list[FollowerProgress]
 
 
-class FollowerRun(NamedTuple):
-    """What a follower's run begins with."""
+class FollowerSteadyState(NamedTuple):
+    """The state from which a follower starts steady replication."""
 
     leader: NodeId
     term: int
@@ -60,8 +60,8 @@ class FollowerRun(NamedTuple):
     leader_commit: int
 
 
-class Run(Protocol):
-    """A run of either kind: the state that it has changed."""
+class Steady(Protocol):
+    """The progress of steady replication, at a leader or a follower."""
 
     @property
     def last_index(self) -> int:
@@ -76,18 +76,18 @@ class Run(Protocol):
         """Last entry that is committed."""
 
 
-class Leading(Run, Protocol):
-    """A leader's run."""
+class Leading(Steady, Protocol):
+    """A leader's progress."""
 
     def followers(self) -> list[tuple[NodeId, int, int, int]]:
         """Return peer, match, time of the last acknowledgement, and bytes in flight.
 
-        Only of followers that get pushes.
+        Followers without a connection are left out.
         """
 
 
-class Following(Run, Protocol):
-    """A follower's run."""
+class Following(Steady, Protocol):
+    """A follower's progress."""
 
     @property
     def leader_commit(self) -> int:
@@ -98,8 +98,8 @@ class Following(Run, Protocol):
         """Time of the last push; 0: there was none."""
 
 
-def leader_run(s: RaftState) -> SteadyState | None:
-    """Return the begin of a leader's run; None: something else must be done first."""
+def state_of_leader(s: RaftState) -> LeaderSteadyState | None:
+    """Return what a leader starts from; None: a step must come first."""
     is_settled = s.commit >= s.term_first_index and s.log.last_term == s.term
     if s.role is not Role.LEADER or not is_settled or s.transfer_target is not None:
         return None
@@ -120,7 +120,7 @@ def leader_run(s: RaftState) -> SteadyState | None:
         followers.append(FollowerProgress(peer, session, p.match, p.in_flight_bytes, counts))
     if sum(f.counts for f in followers) + 1 < s.config.quorum or held_by_quorum(s) > s.commit:
         return None
-    return SteadyState(
+    return LeaderSteadyState(
         s.term,
         s.log.last_index,
         s.durable,
@@ -132,8 +132,8 @@ def leader_run(s: RaftState) -> SteadyState | None:
     )
 
 
-def follower_run(s: RaftState) -> FollowerRun | None:
-    """Return the begin of a follower's run; None: something else must be done first."""
+def state_of_follower(s: RaftState) -> FollowerSteadyState | None:
+    """Return what a follower starts from; None: a step must come first."""
     log = s.log
     is_open = s.push_session > max(s.failed_session, NONE) and s.standing is Standing.MEMBER
     is_equal = s.verified == log.last_index and log.last_term == s.term
@@ -141,51 +141,63 @@ def follower_run(s: RaftState) -> FollowerRun | None:
         return None
     if min(s.leader_commit, s.verified) > s.commit:
         return None
-    return FollowerRun(
+    return FollowerSteadyState(
         s.leader, s.term, s.push_session, log.last_index, s.durable, s.commit, s.leader_commit
     )
 
 
-def end(s: RaftState, run: Run) -> None:
-    """Add a run to the state; the role is still that of its begin."""
+def match_of(s: RaftState, steady: Steady | None, peer: NodeId) -> int:
+    """Return the highest index that a follower is known to have on disk."""
+    if steady is not None and s.role is Role.LEADER:
+        for follower, match, _, _ in cast(Leading, steady).followers():
+            if follower == peer:
+                return match
+    p = s.progress.get(peer)
+    return p.match if p else NONE
+
+
+def end(s: RaftState, steady: Steady) -> None:
+    """Add the progress to the state; the role has not changed since the start."""
     if s.role is Role.LEADER:
-        _end_leading(s, cast(Leading, run))
+        _end_leading(s, cast(Leading, steady))
     else:
-        _end_following(s, cast(Following, run))
+        _end_following(s, cast(Following, steady))
 
 
-def _end_leading(s: RaftState, run: Leading) -> None:
-    if run.last_index > s.log.last_index:
-        s.log.append(s.term, run.last_index - s.log.last_index)
+def _end_leading(s: RaftState, steady: Leading) -> None:
+    if steady.last_index > s.log.last_index:
+        s.log.append(s.term, steady.last_index - s.log.last_index)
         s.noop_requested = False
-    s.durable = run.durable
-    for peer, match, heard_ms, in_flight_bytes in run.followers():
+    s.durable = steady.durable
+    for peer, match, heard_ms, in_flight_bytes in steady.followers():
         p = s.progress[peer]
         p.heard_ms = max(p.heard_ms, heard_ms)
-        p.match, p.next = match, run.last_index + 1
-        p.in_flight = deque([(run.last_index, in_flight_bytes)] if in_flight_bytes else ())
+        p.match, p.next = match, steady.last_index + 1
+        p.in_flight = deque([(steady.last_index, in_flight_bytes)] if in_flight_bytes else ())
         p.in_flight_bytes = in_flight_bytes
-    _commit(s, run, held_by_quorum(s))
+    _commit(s, steady, held_by_quorum(s))
 
 
-def _end_following(s: RaftState, run: Following) -> None:
-    if run.last_index > s.log.last_index:
-        s.log.append(s.term, run.last_index - s.log.last_index)
-        s.verified = run.last_index
-        s.leader_heard_ms = max(s.leader_heard_ms, run.heard_ms)
-        s.hinted_until_ms = min(s.hinted_until_ms, run.heard_ms)
-        s.deadline_ms = run.heard_ms + s.timeout_ms
-    s.durable = run.durable
-    s.leader_commit = run.leader_commit
-    _commit(s, run, min(s.leader_commit, s.verified))
+def _end_following(s: RaftState, steady: Following) -> None:
+    if steady.last_index > s.log.last_index:
+        s.log.append(s.term, steady.last_index - s.log.last_index)
+        s.verified = steady.last_index
+        s.leader_heard_ms = max(s.leader_heard_ms, steady.heard_ms)
+        s.hinted_until_ms = min(s.hinted_until_ms, steady.heard_ms)
+        s.deadline_ms = steady.heard_ms + s.timeout_ms
+    s.durable = steady.durable
+    s.leader_commit = steady.leader_commit
+    _commit(s, steady, min(s.leader_commit, s.verified))
 
 
-def _commit(s: RaftState, run: Run, index: int) -> None:
-    """Take over the commit index of a run.
+def _commit(s: RaftState, steady: Steady, index: int) -> None:
+    """Take over the commit index of steady replication.
 
     Raises:
         InvariantError: the core's rule has another result.
     """
-    if run.commit != max(s.commit, index):
-        raise InvariantError(f"committed {run.commit} in a run, where the core commits {index}")
-    s.commit = run.commit
+    if steady.commit != max(s.commit, index):
+        raise InvariantError(
+            f"committed {steady.commit} without a step, but the core commits {index}"
+        )
+    s.commit = steady.commit

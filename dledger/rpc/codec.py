@@ -65,8 +65,8 @@ class Kind(IntEnum):
     PUSH_REPLY = 15
     TIMEOUT_NOW = 16
     ADMIT = 17
-    SEED = 18
-    SEED_REPLY = 19
+    INSTALL_SNAPSHOT = 18
+    INSTALL_SNAPSHOT_REPLY = 19
 
 
 class Channel(IntEnum):
@@ -136,8 +136,8 @@ _KIND_OF: dict[type, Kind] = {
     PushReply: Kind.PUSH_REPLY,
     TimeoutNow: Kind.TIMEOUT_NOW,
     Admit: Kind.ADMIT,
-    InstallSnapshot: Kind.SEED,
-    InstallSnapshotReply: Kind.SEED_REPLY,
+    InstallSnapshot: Kind.INSTALL_SNAPSHOT,
+    InstallSnapshotReply: Kind.INSTALL_SNAPSHOT_REPLY,
 }
 _CLASS_OF: dict[Kind, type] = {kind: cls for cls, kind in _KIND_OF.items()}
 _KINDS = {int(kind): kind for kind in Kind}
@@ -311,21 +311,21 @@ def check_push(push: Push, payload: bytes) -> EntryBatch:
     return found
 
 
-def check_seed(seed: InstallSnapshot, payload: bytes) -> None:
+def check_install_snapshot(piece: InstallSnapshot, payload: bytes) -> None:
     """Check that the payload can be a part of the snapshot that the message describes.
 
     Raises:
         FrameError: it cannot.
     """
-    terms_rise = seed.base_term <= seed.snapshot_term <= seed.term
-    if not (0 <= seed.base_index <= seed.snapshot_index and terms_rise):
+    terms_rise = piece.base_term <= piece.snapshot_term <= piece.term
+    if not (0 <= piece.base_index <= piece.snapshot_index and terms_rise):
         raise FrameError(
-            f"seed: a snapshot of {seed.snapshot_index}@{seed.snapshot_term} cannot replace a log"
-            f" up to {seed.base_index}@{seed.base_term} in term {seed.term}"
+            f"a snapshot of {piece.snapshot_index}@{piece.snapshot_term} cannot replace a log"
+            f" up to {piece.base_index}@{piece.base_term} in term {piece.term}"
         )
-    if not 0 <= seed.offset <= seed.offset + len(payload) <= seed.total_bytes:
+    if not 0 <= piece.offset <= piece.offset + len(payload) <= piece.total_bytes:
         raise FrameError(
-            f"seed: {len(payload)} bytes at {seed.offset} of a snapshot of {seed.total_bytes}"
+            f"{len(payload)} bytes at {piece.offset} of a snapshot of {piece.total_bytes}"
         )
 
 

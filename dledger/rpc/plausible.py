@@ -52,7 +52,7 @@ def checked_message(
     if isinstance(message, Push):
         return message, codec.check_push(message, frame.payload)
     if isinstance(message, InstallSnapshot):
-        codec.check_seed(message, frame.payload)
+        codec.check_install_snapshot(message, frame.payload)
     return message, None
 
 

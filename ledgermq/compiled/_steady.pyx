@@ -1,8 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
 """Steady replication: pushes and acknowledgements that need no decision of the Raft core.
 
-`dledger/steady.py` uses it; `dledger/raft/steady.py` says when, and adds the result to the core's
-state. A frame that differs in any way from the expected one is left to `rpc/codec.py` and the core.
+`dledger/steady.py` describes the classes. A frame that differs in any way from the expected one is
+left to `rpc/codec.py` and the core.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -12,7 +12,7 @@ from ._bytes cimport int64_t, load16, load32, load64, store16, store32, store64,
 from ._checksum cimport crc32
 
 cdef enum:
-    FOLLOWERS = 16
+    MAX_FOLLOWERS = 16
     VERSION = 3
     PUSH = 14
     PUSH_REPLY = 15
@@ -22,10 +22,16 @@ cdef enum:
     # Numbers at the end of a head, with the bytes around them.
     MAX_NUMBERS_BYTES = 64
     MAX_PUSHES = 1024
-    # Longer pushes save nothing more.
+    # Holding more than this saves no further CPU time.
     MAX_HELD_BYTES = 256 << 10
 
-MAX_FOLLOWERS = FOLLOWERS
+
+def start_leading(state, list links not None, /):
+    return SteadyLeader(state, links) if len(links) <= MAX_FOLLOWERS else None
+
+
+def start_following(state, push_start, ack_start, /):
+    return SteadyFollower(state, push_start, ack_start)
 
 
 cdef uint8_t *_put(uint8_t *q, int64_t value) noexcept:
@@ -47,7 +53,7 @@ cdef uint8_t *_put(uint8_t *q, int64_t value) noexcept:
 
 
 cdef const uint8_t *_get(const uint8_t *p, const uint8_t *end, int64_t *value) noexcept:
-    """Read a number from 0 on, or NONE; return what follows it, a place behind `end` on failure."""
+    """Read a non-negative number or NONE; return the next byte, or `end + 1` on failure."""
     value[0] = -1
     if p >= end:
         return end + 1
@@ -115,7 +121,7 @@ cdef const uint8_t *_head_of(int kind, bytes frame, bytes start, const uint8_t *
 cdef struct Follower:
     int64_t match
     int64_t heard_ms
-    # Of the bytes pushed in this run; below 0 while earlier ones are in flight.
+    # Counted from the start of steady replication; negative while earlier pushes are in flight.
     int64_t acked_bytes
     # The first push that it has not acknowledged.
     Py_ssize_t push
@@ -133,36 +139,23 @@ cdef struct Push:
 
 
 cdef class SteadyLeader:
-    """A leader and its followers in one term; see `raft.steady.SteadyState` for the arguments.
-
-    A follower is *spare* if the last commit did not need it. Pushes to it can be held, and are then
-    sent as one.
-
-    Attributes:
-        last_index: last entry of the log.
-        durable: last entry on this member's disk.
-        commit: last entry that a quorum has on disk.
-        held: entries of the last pushes, from the first one that some follower was not sent.
-    """
-
     cdef readonly int64_t last_index, durable, commit
     cdef readonly list held
     cdef int64_t _term, _max_push, _max_in_flight
     cdef int _quorum, _count
     cdef Py_ssize_t _pushes
-    cdef Follower _followers[FOLLOWERS]
+    cdef Follower _followers[MAX_FOLLOWERS]
     cdef Push _pushed[MAX_PUSHES]
     cdef dict _numbers
     cdef list _push_starts, _ack_starts, _writers
 
-    def __init__(self, begin, list followers not None):
-        """`followers`: the progress of each, the starts of both heads, and what writes to it."""
+    def __init__(self, state, list followers not None):
         cdef Follower *f
-        if len(followers) > FOLLOWERS:
+        if len(followers) > MAX_FOLLOWERS:
             raise ValueError(f"{len(followers)} followers")
-        self._term, self._quorum = begin.term, begin.quorum
-        self.last_index, self.durable, self.commit = begin.last_index, begin.durable, begin.commit
-        self._max_push, self._max_in_flight = begin.max_push_bytes, begin.max_in_flight_bytes
+        self._term, self._quorum = state.term, state.quorum
+        self.last_index, self.durable, self.commit = state.last_index, state.durable, state.commit
+        self._max_push, self._max_in_flight = state.max_push_bytes, state.max_in_flight_bytes
         self._numbers, self._push_starts, self._ack_starts, self._writers = {}, [], [], []
         self._pushed[0].last_index, self._pushed[0].end_bytes = self.last_index, 0
         self._pushes, self.held = 1, []
@@ -178,10 +171,6 @@ cdef class SteadyLeader:
             self._count += 1
 
     def push(self, bytes data not None, int64_t count, bint is_durable, bint may_hold):
-        """Send `count` entries, written at the log's end; return False if the core must do it.
-
-        With `may_hold`, spare followers get them with the next `release`.
-        """
         cdef int64_t size = PyBytes_GET_SIZE(data), total = self._pushed[self._pushes - 1].end_bytes
         cdef int64_t held_bytes = total - self._pushed[self._pushes - 1 - len(self.held)].end_bytes
         cdef int n
@@ -206,7 +195,6 @@ cdef class SteadyLeader:
         return True
 
     def release(self):
-        """Send the held entries."""
         self._send(True)
 
     cdef int _send(self, bint to_spare) except -1:
@@ -227,7 +215,7 @@ cdef class SteadyLeader:
                 continue
             prev_index = self._pushed[f.sent].last_index
             q = _put(_put(numbers, prev_index), self._term)
-            q[0], q[1] = 0x91, 0x92  # a list of one run: term and count
+            q[0], q[1] = 0x91, 0x92  # a list of one (term, count) pair
             q = _put(_put(_put(q + 2, self._term), self.last_index - prev_index), self.commit)
             parts, f.sent = self.held[len(self.held) - (last - f.sent):], last
             self._writers[n](_frame(PUSH, self._push_starts[n], numbers, q - numbers, parts))
@@ -236,7 +224,6 @@ cdef class SteadyLeader:
         return 0
 
     def acknowledge(self, str peer not None, bytes frame not None, int64_t now_ms):
-        """Count entries that a follower has on disk; return False if the frame says more."""
         cdef object number = self._numbers.get(peer)
         cdef const uint8_t *end
         cdef const uint8_t *p
@@ -266,7 +253,6 @@ cdef class SteadyLeader:
         return True
 
     def sync(self, int64_t index):
-        """Count entries that are on this member's disk."""
         if index > self.durable:
             self.durable = min(index, self.last_index)
             self._evaluate_commit(NULL)
@@ -274,8 +260,8 @@ cdef class SteadyLeader:
     cdef int _evaluate_commit(self, Follower *acker) except -1:
         """Commit what a quorum has on disk; the followers that lack it are spare from now on.
 
-        So is `acker` if it has only just overtaken this member's own sync: otherwise two followers
-        would stay in use wherever the leader's sync, which begins after the pushes, ends last.
+        So is `acker` if it has only just overtaken this member's own fsync: otherwise two followers
+        would stay in use wherever the leader's fsync, which starts after the pushes, ends last.
         """
         cdef bint was_needed = acker != NULL and not acker.is_spare
         cdef int64_t before = self.commit, index
@@ -300,7 +286,6 @@ cdef class SteadyLeader:
         return found
 
     def followers(self):
-        """See `raft.steady.Leading`."""
         cdef int64_t total = self._pushed[self._pushes - 1].end_bytes
         return [
             (
@@ -313,27 +298,16 @@ cdef class SteadyLeader:
 
 
 cdef class SteadyFollower:
-    """A follower of one leader in one session; see `raft.steady.FollowerRun` for the arguments.
-
-    Attributes:
-        last_index: last entry of the log, all of which is equal to the leader's.
-        durable: last entry on this member's disk.
-        commit: last entry that is committed here.
-        leader_commit: the highest commit index that the leader has sent.
-        heard_ms: time of the last push; 0: there was none.
-    """
-
     cdef readonly int64_t last_index, durable, commit, leader_commit, heard_ms
     cdef int64_t _term, _sent_commit
     cdef bytes _push_start, _ack_start
 
-    def __init__(self, begin, bytes push_start not None, bytes ack_start not None):
-        self._term, self.last_index, self.durable = begin.term, begin.last_index, begin.durable
-        self.commit, self.leader_commit = begin.commit, begin.leader_commit
+    def __init__(self, state, bytes push_start not None, bytes ack_start not None):
+        self._term, self.last_index, self.durable = state.term, state.last_index, state.durable
+        self.commit, self.leader_commit = state.commit, state.leader_commit
         self._push_start, self._ack_start = push_start, ack_start
 
     def read(self, bytes frame not None):
-        """Return the entries of a push that continues the log, and their number; else None."""
         cdef const uint8_t *end
         cdef const uint8_t *p = _head_of(PUSH, frame, self._push_start, &end)
         cdef int64_t prev_index, prev_term, term, count
@@ -350,7 +324,6 @@ cdef class SteadyFollower:
         return frame[end - <const uint8_t *>PyBytes_AS_STRING(frame):], count
 
     def append(self, int64_t count, bint is_durable, int64_t now_ms):
-        """Count the entries that `read` has returned: they are in the log's file."""
         self.last_index += count
         self.heard_ms = now_ms
         self.leader_commit = max(self.leader_commit, self._sent_commit)
@@ -359,11 +332,9 @@ cdef class SteadyFollower:
             self.durable = self.last_index
 
     def sync(self, int64_t index):
-        """Count entries that are on this member's disk."""
         self.durable = max(self.durable, min(index, self.last_index))
 
     def acknowledgement(self):
-        """Return the frame that acknowledges the entries on disk."""
         cdef uint8_t numbers[MAX_NUMBERS_BYTES]
         cdef uint8_t *q = _put(numbers, self.durable)
         memcpy(q, b"\xff\xff\xff\x00", 4)

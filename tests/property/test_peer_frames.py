@@ -144,7 +144,7 @@ def test_decodes_a_standing_as_an_enum() -> None:
     assert message.standing is Standing.LOST
 
 
-def seed(**changes: int) -> InstallSnapshot:
+def piece(**changes: int) -> InstallSnapshot:
     known = {
         "term": 5,
         "session": 1,
@@ -163,30 +163,30 @@ def seed(**changes: int) -> InstallSnapshot:
 @pytest.mark.parametrize(
     "message",
     [
-        pytest.param(seed(), id="the last part"),
-        pytest.param(seed(offset=0), id="the first"),
-        pytest.param(seed(snapshot_index=9, snapshot_term=3), id="a snapshot of the base itself"),
+        pytest.param(piece(), id="the last part"),
+        pytest.param(piece(offset=0), id="the first"),
+        pytest.param(piece(snapshot_index=9, snapshot_term=3), id="a snapshot of the base itself"),
     ],
 )
 def test_snapshot_part_round_trip(message: InstallSnapshot) -> None:
-    codec.check_seed(message, bytes(40))
+    codec.check_install_snapshot(message, bytes(40))
 
 
 @pytest.mark.parametrize(
     ("message", "text"),
     [
-        pytest.param(seed(offset=61), "40 bytes at 61 of a snapshot of 100", id="past its end"),
-        pytest.param(seed(offset=-1), "40 bytes at -1", id="before its start"),
-        pytest.param(seed(total_bytes=-1), "of a snapshot of -1", id="a negative size"),
-        pytest.param(seed(base_index=-1), "up to -1@3", id="no base"),
-        pytest.param(seed(snapshot_index=8), "a snapshot of 8@4 cannot", id="before the base"),
-        pytest.param(seed(snapshot_term=2), "a snapshot of 11@2 cannot", id="of an older term"),
-        pytest.param(seed(term=3), "up to 9@3 in term 3", id="of a term to come"),
+        pytest.param(piece(offset=61), "40 bytes at 61 of a snapshot of 100", id="past its end"),
+        pytest.param(piece(offset=-1), "40 bytes at -1", id="before its start"),
+        pytest.param(piece(total_bytes=-1), "of a snapshot of -1", id="a negative size"),
+        pytest.param(piece(base_index=-1), "up to -1@3", id="no base"),
+        pytest.param(piece(snapshot_index=8), "a snapshot of 8@4 cannot", id="before the base"),
+        pytest.param(piece(snapshot_term=2), "a snapshot of 11@2 cannot", id="of an older term"),
+        pytest.param(piece(term=3), "up to 9@3 in term 3", id="of a term to come"),
     ],
 )
 def test_refuses_an_impossible_snapshot_part(message: InstallSnapshot, text: str) -> None:
     with pytest.raises(FrameError, match=text):
-        codec.check_seed(message, bytes(40))
+        codec.check_install_snapshot(message, bytes(40))
 
 
 @pytest.mark.parametrize("version", [0, 1, 2, codec.VERSION + 1, 255])

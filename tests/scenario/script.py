@@ -132,7 +132,7 @@ class Script:
             count, term = map(int, run.split("@"))
             # Equal places of equal terms are equal entries, as Raft would have made them.
             first = store.last_index + 1
-            store.append(_seeded(term, first + i) for i in range(count))
+            store.append(_initial_entry(term, first + i) for i in range(count))
         store.end_sync(store.begin_sync())
         last_term = store.term_at(store.last_index)
         standing = Standing[options.get("standing", "member").upper()]
@@ -356,7 +356,7 @@ def _kinds(args: str) -> tuple[str, tuple[bool, ...]]:
     return args, (False, True)
 
 
-def _seeded(term: int, index: int) -> Entry:
+def _initial_entry(term: int, index: int) -> Entry:
     return Entry(term, -1 - index)
 
 

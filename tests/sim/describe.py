@@ -19,11 +19,9 @@ from ledgermq.dledger.raft.effects import (
 )
 from ledgermq.dledger.raft.events import (
     AcceptFailed,
-    Acknowledged,
     Appended,
     BeginMoved,
     CannotServe,
-    Continued,
     DiskMeasured,
     Durable,
     Event,
@@ -100,9 +98,9 @@ def _joining_text(m: Admit | InstallSnapshot | InstallSnapshotReply) -> str:
         case InstallSnapshot():
             where = f"(term {m.term} s{m.session})"
             base = _at(m.base_index, m.base_term)
-            return f"SEED {m.offset + 1}/{m.total_bytes} behind {base} {where}"
+            return f"SNAPSHOT {m.offset + 1}/{m.total_bytes} behind {base} {where}"
         case InstallSnapshotReply():
-            return f"SEEDED {m.received_bytes} (term {m.term} s{m.session})"
+            return f"SNAPSHOT-ACK {m.received_bytes} (term {m.term} s{m.session})"
 
 
 def _push_reply(m: PushReply) -> str:
@@ -129,8 +127,6 @@ def describe(name: NodeId, thing: "Event | Effect | Lost") -> str | None:
             return f"{thing.message.sender} -> {name} {message_text(thing.message)}"
         case Lost():
             return f"{thing.message.sender} -> {name} {message_text(thing.message)}: lost"
-        case Acknowledged():
-            return f"{thing.peer} -> {name} ACK {thing.match}"
         case Tick():
             return f"{name}: stalled" if thing.stalled else None
     text = _event(thing) or _effect(thing)
@@ -141,8 +137,6 @@ def _event(thing: "Event | Effect") -> str | None:
     match thing:
         case Appended():
             return f"append {thing.count}"
-        case Continued():
-            return f"write {thing.count} more, commit {thing.commit}"
         case Durable():
             return f"durable {thing.index}"
         case AcceptFailed():

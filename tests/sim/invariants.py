@@ -107,16 +107,16 @@ class Invariants:
         self._hard_state.pop(node.name, None)
         self._checked.pop(node.name, None)
 
-    def on_seeded(self, node: "SimNode", seed: InstallSnapshot, state: int) -> None:
+    def on_snapshot_installed(self, node: "SimNode", piece: InstallSnapshot, state: int) -> None:
         """Check a snapshot before it replaces the log of a member."""
-        for index, chain in ((seed.base_index, seed.base_chain), (seed.snapshot_index, state)):
+        for index, chain in ((piece.base_index, piece.base_chain), (piece.snapshot_index, state)):
             require(
                 index < len(self.committed) and self.committed[index] == chain,
-                "seeds_are_committed",
+                "snapshots_are_committed",
                 f"{node.name} gets a snapshot of {index}, which is not what was committed",
             )
-        self._commit[node.name, node.life] = seed.base_index
-        self._checked[node.name] = seed.base_index
+        self._commit[node.name, node.life] = piece.base_index
+        self._checked[node.name] = piece.base_index
 
     def on_admitted(self, node: "SimNode") -> None:
         """Check that a re-admitted member has all entries committed before it lost its store."""

@@ -35,8 +35,8 @@ class Conditions:
     break_ms: Span = (0, 0)
     # Share of control messages that are lost.
     loss: float = 0.0
-    # Members use `Continued` and `Acknowledged`, and push new entries without a fetch.
-    short_steps: bool = False
+    # Leaders push new entries without a fetch.
+    pushes_without_fetch: bool = False
 
 
 @dataclass(slots=True)

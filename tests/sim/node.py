@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import fields, replace
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -26,11 +26,9 @@ from ledgermq.dledger.raft.effects import (
 )
 from ledgermq.dledger.raft.events import (
     AcceptFailed,
-    Acknowledged,
     Appended,
     BeginMoved,
     CannotServe,
-    Continued,
     Durable,
     Event,
     Fetched,
@@ -41,7 +39,7 @@ from ledgermq.dledger.raft.events import (
     TransferRequested,
 )
 from ledgermq.dledger.raft.log_view import LogView
-from ledgermq.dledger.raft.messages import InstallSnapshot, InstallSnapshotReply, Push, PushReply
+from ledgermq.dledger.raft.messages import InstallSnapshot, InstallSnapshotReply, Push
 
 from .store import ENTRY_SIZE_BYTES, Entry, Group, Store, Sync, log_runs, runs_of
 
@@ -51,7 +49,7 @@ if TYPE_CHECKING:
 STALL_MS = 300
 RETRY_MS = 1000
 # Number of parts in which a snapshot is sent.
-SEED_PARTS = 3
+SNAPSHOT_PARTS = 3
 
 
 class SimNode:
@@ -89,8 +87,8 @@ class SimNode:
         # Whether entries are read without a delay.
         self._in_memory = False
         # Received parts of a snapshot.
-        self._seed_parts: dict[int, Entry] = {}
-        self._seed: InstallSnapshot | None = None
+        self._snapshot_parts: dict[int, Entry] = {}
+        self._first_piece: InstallSnapshot | None = None
 
     # --- process --------------------------------------------------------------------------------
 
@@ -131,7 +129,7 @@ class SimNode:
         self._owed.clear()
         self._backlog.clear()
         self._fetched.clear()
-        self._seed = None
+        self._first_piece = None
         self.store.crash(kept)
         self._follow_lists()
 
@@ -186,7 +184,7 @@ class SimNode:
         entries = tuple(self._cluster.new_entry(core.term) for _ in range(count))
         self.store.append(entries)
         token = 0
-        if self._cluster.conditions.short_steps:
+        if self._cluster.conditions.pushes_without_fetch:
             token = -1 - self.store.last_index
             self._fetched[token] = entries
         self.handle(Appended(count, token, count * ENTRY_SIZE_BYTES))
@@ -255,27 +253,9 @@ class SimNode:
         while self._queue and not self._persisting and self.core is not None:
             event, entries = self._queue.popleft()
             self._cluster.record(self.name, event)
-            if isinstance(event, Received) and self._cluster.conditions.short_steps:
-                event = self._shortened(event, entries)
             self._owed.extend(self.core.step(self._cluster.now_ms, event))
             self._carry_out(event, entries)
         self._busy = self._persisting
-
-    def _shortened(self, event: Received, entries: tuple[Entry, ...]) -> Event:
-        """Return the event that replaces an expected message, after writing its entries."""
-        core, m = self.core, event.message
-        assert core is not None
-        values = [getattr(m, field.name) for field in fields(m)]
-        if isinstance(m, PushReply) and core.expects_ack(m.sender, values):
-            return Acknowledged(m.sender, m.match)
-        is_plain = isinstance(m, Push) and m.runs == ((core.term, len(entries)),)
-        if not is_plain or self.disk_full or any(entry.group for entry in entries):
-            return event
-        if not core.expects_push(m.sender, values):
-            return event
-        self.store.append(entries)
-        self._sync()
-        return Continued(len(entries), m.commit, is_durable=False)
 
     def _carry_out(self, event: Event, entries: tuple[Entry, ...]) -> None:
         persist_ms = self._cluster.conditions.persist_ms
@@ -326,7 +306,7 @@ class SimNode:
             case RoleChanged():
                 cluster.invariants.on_role(self, effect)
             case SendSnapshot() | ReceiveSnapshot():
-                self._run_seed(effect, entries)
+                self._run_snapshot(effect, entries)
             case _:
                 self._transfer(effect)
 
@@ -386,13 +366,15 @@ class SimNode:
 
     # --- snapshots ------------------------------------------------------------------------------
 
-    def _run_seed(self, effect: SendSnapshot | ReceiveSnapshot, entries: tuple[Entry, ...]) -> None:
+    def _run_snapshot(
+        self, effect: SendSnapshot | ReceiveSnapshot, entries: tuple[Entry, ...]
+    ) -> None:
         if isinstance(effect, SendSnapshot):
-            self._send_seed(effect)
+            self._send_snapshot(effect)
         else:
-            self._take_seed(effect.message, entries)
+            self._take_snapshot(effect.message, entries)
 
-    def _send_seed(self, effect: SendSnapshot) -> None:
+    def _send_snapshot(self, effect: SendSnapshot) -> None:
         """Send a snapshot; it consists of the digest of the log, sent as an entry."""
         core, store, network = self.core, self.store, self._cluster.network
         assert core is not None
@@ -401,18 +383,23 @@ class SimNode:
         groups = [group for at, group in self.lists if at <= index]
         body = (Entry(store.term_at(index), store.chain_at(index), groups[-1]),)
         base = (store.base_index, store.base_term, 0, store.base_chain)
-        for part in range(SEED_PARTS):
-            place = (index, body[0].term, SEED_PARTS, part)
+        for part in range(SNAPSHOT_PARTS):
+            place = (index, body[0].term, SNAPSHOT_PARTS, part)
             message = InstallSnapshot(self.name, core.term, effect.session, *base, *place)
             network.push(self.name, effect.peer, message, body, self._cluster.now_ms)
 
-    def _take_seed(self, m: InstallSnapshot, body: tuple[Entry, ...]) -> None:
+    def _take_snapshot(self, m: InstallSnapshot, body: tuple[Entry, ...]) -> None:
         key = (m.term, m.session, m.base_index, m.snapshot_index)
-        seed = self._seed
-        if seed is None or key != (seed.term, seed.session, seed.base_index, seed.snapshot_index):
-            self._seed, self._seed_parts = m, {}
-        self._seed_parts[m.offset] = body[0]
-        received = len(self._seed_parts)
+        piece = self._first_piece
+        if piece is None or key != (
+            piece.term,
+            piece.session,
+            piece.base_index,
+            piece.snapshot_index,
+        ):
+            self._first_piece, self._snapshot_parts = m, {}
+        self._snapshot_parts[m.offset] = body[0]
+        received = len(self._snapshot_parts)
         reply = InstallSnapshotReply(self.name, m.term, m.session, received)
         self._cluster.network.send(self.name, m.sender, reply, self._cluster.now_ms)
         if received == m.total_bytes:
@@ -424,8 +411,8 @@ class SimNode:
         if not self.running or self.disk_held:
             self._later((1, 1), lambda: self._install(m, state))
             return
-        if self.core.wants_seed(m):
-            self._cluster.invariants.on_seeded(self, m, state.value)
+        if self.core.wants_snapshot(m):
+            self._cluster.invariants.on_snapshot_installed(self, m, state.value)
             self.store.reset(m.base_index, m.base_term, m.base_chain)
             assert state.group is not None
             self.lists = [(m.snapshot_index, state.group)]

@@ -38,7 +38,7 @@ def make_cluster(seed: int) -> Cluster:
         make_store=lambda _: SimStore(standing),
     )
     cluster.snapshot_chance = rng.choice((0.0, 0.05))
-    cluster.conditions.short_steps = seed % 2 == 0
+    cluster.conditions.pushes_without_fetch = seed % 2 == 0
     return cluster
 
 

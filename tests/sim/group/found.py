@@ -40,7 +40,7 @@ FOUND = [
     Found(0x74AA, "entries refused by a full disk returned after a power loss, next to others"),
     Found(0x53AC, "simulation: a stop had to write offsets during a hand-over that could not end"),
     Found(0x703D, "simulation: a leader was expected while a node of the majority was repaired"),
-    Found(0x97B, "a node re-seeded while it closed kept a snapshot without queues"),
+    Found(0x97B, "a node that installed a snapshot while it closed kept it without queues"),
     Found(0x1F8D, "a cut after a damaged entry accepted the damaged content as valid"),
     Found(0x1FAA, "a leader's snapshot and the node's own were written at once, and it stopped"),
     Found(0x2183, "after a rebuild of the queues a power loss brought their old folder back"),

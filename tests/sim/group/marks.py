@@ -12,7 +12,7 @@ class Mark(Enum):
     TAIL_TRUNCATED = "an uncommitted tail truncated"
     CRASH_BEFORE_SYNC = "a crash between pwrite and fdatasync"
     SYNC_AFTER_CUT = "an fsync that ends after a cut"
-    SEED_UNDER_WRITES = "re-seeding under writes"
+    SNAPSHOT_UNDER_WRITES = "a snapshot transfer under writes"
     TOPIC_ACROSS_FAILOVER = "a topic deleted and re-created across a failover"
     AMNESIAC_ADMITTED = "an amnesiac node admitted again"
     TRANSFER_RACES_ELECTION = "a transfer racing an election"

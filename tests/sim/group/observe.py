@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from .group import Group
 
-# An acknowledgement up to this long before a re-seeding counts as a write during it.
+# An acknowledgement up to this long before a snapshot transfer counts as a write during it.
 _NEAR_US = 2_000_000
 
 
@@ -73,7 +73,7 @@ class Observer:
             elif kind is fx.RoleChanged:
                 self._see_role(name, core, effect)  # type: ignore[arg-type]
         if type(event) is ev.SnapshotInstalled and group.world.now_us - self.last_ack_us < _NEAR_US:
-            group.marks[Mark.SEED_UNDER_WRITES] += 1
+            group.marks[Mark.SNAPSHOT_UNDER_WRITES] += 1
 
     def _see_standing(self, name: NodeId, standing: Standing) -> None:
         before = self._standing.get(name, Standing.MEMBER)

@@ -96,7 +96,7 @@ class Rules:
                     "committed_stays", f"{w.name} empties its log at {base}, it holds {index}"
                 )
         if base - 1 > self.truth.end:
-            raise ViolationError("seed_is_committed", f"{w.name} begins at {base}")
+            raise ViolationError("snapshot_is_committed", f"{w.name} begins at {base}")
         w.emptying = base
 
     def emptied(self, w: Witness) -> None:

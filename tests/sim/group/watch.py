@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 # Events by which a core counts entries as durable.
-_COUNTING = ev.Durable, ev.Appended, ev.Continued
+_COUNTING = ev.Durable, ev.Appended
 
 
 class StepListener(Protocol):
@@ -158,7 +158,8 @@ class Watch:
         real = core.step
 
         def step(now_ms: int, event: ev.Event) -> tuple[fx.Effect, ...]:
-            rules.durable(w, core.durable)  # a run may have counted more
+            core.end_steady()  # the listener reads the state
+            rules.durable(w, core.durable)
             listener.before_step(w.name, core, event)
             effects = real(now_ms, event)
             if type(event) in _COUNTING:
@@ -201,13 +202,13 @@ class Watch:
         real_writer, real_commit = peers.writer, steady._on_commit
 
         def sent(peer: NodeId, frame: bytes) -> None:
-            if core.run is not None:  # held entries may be sent after the end of their run
-                rules.durable(w, core.run.durable)
+            if core.steady is not None:  # held entries may be sent after it has ended
+                rules.durable(w, core.durable)
             rules.sent(w, peer, codec.message_of(codec.decode(frame[4:])))
 
         def on_commit(index: int, may_apply: bool) -> None:
-            assert core.run is not None
-            rules.durable(w, core.run.durable)
+            assert core.steady is not None
+            rules.durable(w, core.durable)
             rules.committed(w, index, core)
             real_commit(index, may_apply)
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.effects import Commit, Send, SendPush
-from ledgermq.dledger.raft.events import Appended, Continued, Durable, Received, Tick
+from ledgermq.dledger.raft.events import Appended, Durable, Received, Tick
 from ledgermq.dledger.raft.messages import Heartbeat, Push, PushReply
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel
@@ -88,7 +88,9 @@ class Node:
             self.taken += 1
         elif isinstance(message, Push) and payload:
             self.payloads.append(payload)
-            self.step(Continued(message.runs[0][1], message.commit, not self.is_synced))
+            self.step(Received(message))
+            if not self.is_synced:
+                self.step(Durable(message.last_index))
         else:
             self.step(Received(message))
 
@@ -103,6 +105,7 @@ def pair(make: Any, **more: Any) -> tuple[Node, Node]:
 
 
 def state(node: Node) -> list[Any]:
+    node.core.core.end_steady()
     s = node.core.core._s
     followers = [(p.match, p.next, p.heard_ms, p.phase) for p in s.progress.values()]
     log = s.log.last_index, s.verified, s.durable, s.commit, s.deadline_ms, s.leader_heard_ms
@@ -121,7 +124,7 @@ def test_a_leader(events, is_synced):
     nodes = pair(lambda: synced()[0], is_synced=is_synced)
     sessions = synced()[1]
     for kind, *more in events:
-        end = nodes[1].core.core._s.log.last_index
+        end = nodes[1].core.core.last_index
         for node in nodes:
             node.core.now_ms += HOLD_MS  # nothing is held
             if kind == "put":
@@ -160,7 +163,7 @@ def acknowledge(node: Node, peer: NodeId, match: int) -> None:
 def test_held_entries_change_only_when_followers_get_them(events, is_synced):
     holds, plain = nodes = pair(lambda: synced()[0], is_synced=is_synced)
     for kind, *more in events:
-        end = plain.core.core._s.log.last_index
+        end = plain.core.core.last_index
         match = max(pushed_to(holds, more[0])[0] - more[1], 0) if kind == "ack" else 0
         for node in nodes:
             node.core.now_ms += 1
@@ -210,7 +213,7 @@ def test_which_followers_get_a_push_at_once(events, last_sent):
     actions = {
         "put": lambda: node.put(b"entry", 1),
         "long": lambda: node.put(bytes(300_000), 1),
-        "sync": lambda: node.sync(node.core.core.run.last_index),
+        "sync": lambda: node.sync(node.core.core.last_index),
         "n1": lambda: acknowledge(node, N1, pushed_to(node, N1)[0]),
         "n2": lambda: acknowledge(node, N2, pushed_to(node, N2)[0]),
         "timer": node.fire_timer,
@@ -235,7 +238,7 @@ def follower() -> Member:
 def test_a_follower(counts, is_synced):
     nodes = pair(follower, is_synced=is_synced)
     for count in counts:
-        end = nodes[1].core.core._s.log.last_index
+        end = nodes[1].core.core.last_index
         for node in nodes:
             node.core.now_ms += 1
             if count == "heartbeat":
@@ -256,13 +259,30 @@ def test_ordinary_messages_need_no_step():
     leads = Node(synced()[0], is_steady=True)
     follows = Node(follower(), is_steady=True)
     sessions, term = synced()[1], leads.core.core.term
-    for n in range(1, 1100):  # more than a run has room for
+    for n in range(1, 1100):  # more than one steady state has room for
         leads.put(b"entry", 1)
         leads.receive(PushReply(N1, term, sessions[N1], True, n))
         follows.receive(push(((1, 1),), (n - 1, 1), session=3, commit=n - 1), b"entry")
     assert leads.core.core.commit == 1099
     assert leads.taken >= 2 * 1099 - 4
     assert follows.taken == 1099
+
+
+def test_reading_the_core_does_not_end_steady_replication():
+    node = Node(synced()[0], is_steady=True)
+    core = node.core.core
+    node.put(b"entry", 3)
+    acknowledge(node, N1, 2)
+    steady = core.steady
+    assert steady is not None
+    for name in dir(core):
+        getattr(core, name)
+    progress = core.last_index, core.durable, core.commit, core.match_of(N1), core.lacks(N1)
+    assert progress == (3, 3, 2, 2, 1)
+    assert core.steady is steady
+    core.end_steady()
+    assert core.steady is None
+    assert (core.log.last_index, core.durable, core.commit, core.match_of(N1)) == progress[:4]
 
 
 @pytest.mark.parametrize(("members", "taken"), [(17, 1), (18, 0)])

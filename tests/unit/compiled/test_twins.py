@@ -14,13 +14,14 @@ from ledgermq.broker.group.record_check import usual_entry_records
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index import index_builder, record_keys
 from ledgermq.broker.log import record_builder
-from ledgermq.broker.queues import queue_runs
+from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.pulls import group_for_reading
 from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.broker.standalone.record_check import usual_records
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import PAIRS, Pair
+from ledgermq.dledger import steady  # noqa: F401 - selects its twins
 from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.remoting import checksum, clock, splitter
 from ledgermq.remoting.errors import LedgerMQError
@@ -65,8 +66,9 @@ def test_every_twin_is_built() -> None:
     assert names == {
         "EntryBatch", "chain_entries", "crc32", "encode", "encode_record", "encode_records",
         "encode_run", "group_for_reading", "lease_ms", "may_have_internal", "mono_ms",
-        "read_entry_keys", "read_keys", "read_runs", "split_frames", "unpack_units",
-        "usual_entry_records", "usual_records", "read_record_keys", "read_record_runs",
+        "read_entry_keys", "read_keys", "read_batches", "split_frames", "unpack_units",
+        "usual_entry_records", "usual_records", "read_record_keys", "read_record_batches",
+        "start_following", "start_leading",
     }  # fmt: skip
 
 
@@ -297,7 +299,7 @@ def chunks(draw: st.DrawFn) -> tuple[bytes, list[tuple[int, int, int]]]:
 
 @fuzzing(600)
 @given(chunks(), FLIPS, CUT, st.integers(0, 2))
-def test_read_runs_returns_the_same(
+def test_read_batches_returns_the_same(
     chunk: tuple[bytes, list[tuple[int, int, int]]],
     flips: list[tuple[int, int]],
     cut: int,
@@ -306,8 +308,8 @@ def test_read_runs_returns_the_same(
     data, places = chunk
     data = spoiled(data, flips, cut)
     at = places[skipped][1] - entry.HEADER_BYTES if skipped < len(places) else 0
-    same(queue_runs.read_runs, data, at, skipped, TagsCodes())
-    same(queue_runs.read_runs, data, at, skipped + 1, TagsCodes())
+    same(queue_batches.read_batches, data, at, skipped, TagsCodes())
+    same(queue_batches.read_batches, data, at, skipped + 1, TagsCodes())
 
 
 @fuzzing(600)

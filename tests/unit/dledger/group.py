@@ -33,7 +33,7 @@ class Member:
     commits: list[int] = field(default_factory=list)
     stops: list[Exception] = field(default_factory=list)
     failed: list[Exception] = field(default_factory=list)
-    seeded: list[Snapshot] = field(default_factory=list)
+    installed: list[Snapshot] = field(default_factory=list)
     before_hand_over: Callable[[], object] = lambda: None
 
     @property
@@ -67,7 +67,7 @@ class Member:
             on_hand_over=self._hand_over,
             on_transfer_ended=lambda _: None,
             make_noop=lambda _term, _index: (len(NOOP), lambda _offset: NOOP),
-            on_seeded=self.seeded.append,
+            on_snapshot_installed=self.installed.append,
             on_stop=self.stops.append,
         )
         self.server = LogServer(self.config, callbacks, self.host)

@@ -1,4 +1,4 @@
-"""Logs that do not begin at 0: retention, re-seeding, and crashes in the middle of both."""
+"""Logs that do not begin at 0: retention, snapshot transfer, and crashes in the middle of both."""
 
 import os
 import threading

@@ -298,4 +298,4 @@ async def test_a_list_of_members_counts_before_its_entry(tmp_path: Path) -> None
         await group.committed(end := alone.put(b"x"))
         members = {NodeId("n0"): Member("127.0.0.1", 1), NodeId("n1"): Member("127.0.0.1", 2)}
         alone.log.change_members(members, lambda: alone.put(b"the new list"))
-        assert (alone.log.core.log.last_index, alone.log.core.commit) == (end + 1, end)
+        assert (alone.log.core.last_index, alone.log.core.commit) == (end + 1, end)

@@ -58,7 +58,7 @@ async def test_follower_with_full_disk_recovers(
         disk.fail("pwrite", errno.ENOSPC, path=f"/{full.id}/data/")
         end = leader.put(b"a" * 1000, b"b")
         await group.committed(end, [m for m in group if m is not full])
-        assert full.log.ledger.end_index == held == full.log.core.log.last_index
+        assert full.log.ledger.end_index == held == full.log.core.last_index
         assert await full.all_entries(held) == (await leader.all_entries(end))[: held + 1]
         disk.repair()
         await group.agree(end)

@@ -20,7 +20,7 @@ from ledgermq.dledger.raft import events as ev
 from ledgermq.dledger.raft.effects import ReceiveSnapshot
 from ledgermq.dledger.raft.messages import Heartbeat, InstallSnapshot, VoteReply
 from ledgermq.dledger.rpc import codec
-from ledgermq.dledger.seeding import SnapshotReceiver
+from ledgermq.dledger.snapshot_transfer import SnapshotReceiver
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
 from ledgermq.remoting.errors import FrameError
@@ -117,7 +117,7 @@ class Core:
         self.events.append(event)
         return ()
 
-    def wants_seed(self, _: InstallSnapshot) -> bool:
+    def wants_snapshot(self, _: InstallSnapshot) -> bool:
         return True
 
 
@@ -185,42 +185,42 @@ async def test_begin_moves_only_over_committed_entries_in_a_snapshot(
             assert len(entries(log.ledger)) == len(BODIES)
 
 
-# --- re-seeding -----------------------------------------------------------------------------------
+# --- snapshot transfer ----------------------------------------------------------------------------
 
 
-def seed(offset: int, *, total: int = 6, session: int = 1, sender: NodeId = N1) -> InstallSnapshot:
+def piece(offset: int, *, total: int = 6, session: int = 1, sender: NodeId = N1) -> InstallSnapshot:
     return InstallSnapshot(sender, 5, session, 99, 4, 8 * SEGMENT_BYTES, 77, 120, 5, total, offset)
 
 
 def test_pieces_of_two_snapshots_are_not_mixed() -> None:
     receiver = SnapshotReceiver()
-    assert receiver.take(seed(0), b"abc") == 3
+    assert receiver.take(piece(0), b"abc") == 3
     # The connection broke, and the leader has another snapshot of the same index by now.
-    assert receiver.take(seed(0, session=2), b"xyz") == 3
-    assert receiver.whole(seed(0, session=2)) is None
-    assert receiver.take(seed(3, session=2), b"uvw") == 6
-    assert receiver.whole(seed(3, session=2)) == Snapshot(120, 5, b"xyzuvw", complete=False)
+    assert receiver.take(piece(0, session=2), b"xyz") == 3
+    assert receiver.whole(piece(0, session=2)) is None
+    assert receiver.take(piece(3, session=2), b"uvw") == 6
+    assert receiver.whole(piece(3, session=2)) == Snapshot(120, 5, b"xyzuvw", complete=False)
 
 
 def test_last_piece_does_not_complete_another_snapshot() -> None:
     receiver = SnapshotReceiver()
-    receiver.take(seed(0), b"abc")
-    assert receiver.take(seed(3, sender=N2), b"uvw") == 0
-    assert receiver.whole(seed(3, sender=N2)) is None
+    receiver.take(piece(0), b"abc")
+    assert receiver.take(piece(3, sender=N2), b"uvw") == 0
+    assert receiver.whole(piece(3, sender=N2)) is None
 
 
 def test_repeated_or_early_piece_is_ignored() -> None:
     receiver = SnapshotReceiver()
-    assert receiver.take(seed(3), b"def") == 0
-    assert receiver.take(seed(0), b"abc") == 3
-    assert receiver.take(seed(0), b"abc") == 3
-    assert receiver.take(seed(3), b"def") == 6
-    whole = receiver.whole(seed(3))
+    assert receiver.take(piece(3), b"def") == 0
+    assert receiver.take(piece(0), b"abc") == 3
+    assert receiver.take(piece(0), b"abc") == 3
+    assert receiver.take(piece(3), b"def") == 6
+    whole = receiver.whole(piece(3))
     assert whole is not None
     assert whole.payload == b"abcdef"
 
 
-async def test_crash_during_seeding_leaves_log_or_snapshot(tmp_path: Path) -> None:
+async def test_crash_during_snapshot_install_leaves_log_or_snapshot(tmp_path: Path) -> None:
     """An emptied log always has a snapshot of the state before it."""
     cut, calls, ends = True, 0, set()
     while cut:
@@ -244,28 +244,28 @@ async def test_crash_during_seeding_leaves_log_or_snapshot(tmp_path: Path) -> No
     assert ends == {0, 100}
 
 
-def take_seed(log: Any) -> None:
+def take_snapshot(log: Any) -> None:
     """Receive a snapshot of one piece."""
     log._payload = b"abcdef"
-    log._take_seed(ReceiveSnapshot(seed(0)))
+    log._take_snapshot(ReceiveSnapshot(piece(0)))
 
 
 async def interrupted(folder: Path, calls: int) -> bool:
-    """Re-seed on a disk that dies after so many changes; return whether it did."""
+    """Install a snapshot on a disk that dies after so many changes; return whether it did."""
     core, disk = Core(), FaultyDisk()
     async with member_of(folder, core, disk) as member:
         disk.die_after(calls)
         try:
-            take_seed(member.log)
+            take_snapshot(member.log)
         except PowerCut:
-            assert (core.events, member.seeded) == ([], [])
+            assert (core.events, member.installed) == ([], [])
             return True
         assert core.events == [ev.SnapshotInstalled(1, 99, 4)]
-        assert member.seeded == [Snapshot(120, 5, b"abcdef", complete=False)]
+        assert member.installed == [Snapshot(120, 5, b"abcdef", complete=False)]
         return False
 
 
-async def test_seed_waits_for_running_save_of_snapshot(tmp_path: Path) -> None:
+async def test_snapshot_waits_for_running_save_of_snapshot(tmp_path: Path) -> None:
     """Two writers would remove each other's temporary files."""
     may_save, order = threading.Event(), list[int]()
 
@@ -281,6 +281,6 @@ async def test_seed_waits_for_running_save_of_snapshot(tmp_path: Path) -> None:
         saving = asyncio.ensure_future(log.save_snapshot(Snapshot(7, 1, b"", complete=True)))
         await asyncio.sleep(0)
         threading.Timer(0.05, may_save.set).start()
-        take_seed(log)
+        take_snapshot(log)
         assert order == [7, 120]
         await saving

@@ -45,14 +45,14 @@ def test_runs_stay_strictly_increasing_after_move_base(index: int) -> None:
     assert firsts[:1] == ([index + 1] if index < 14 else [])
 
 
-def seed(base: tuple[int, int]) -> InstallSnapshot:
+def piece(base: tuple[int, int]) -> InstallSnapshot:
     return InstallSnapshot(N1, 5, 1, *base, 4000, 77, base[0] + 2, 5, 300, 0)
 
 
 def test_a_snapshot_may_not_contradict_the_last_committed_entry() -> None:
     with pytest.raises(InvariantError, match="says that entry 12 is of term 3; it is committed"):
-        member(base=BASE, log=LOG, commit=12).receive(seed((12, 3)))
-    assert member(base=BASE, log=LOG, commit=11).receive(seed((12, 3)))
+        member(base=BASE, log=LOG, commit=12).receive(piece((12, 3)))
+    assert member(base=BASE, log=LOG, commit=11).receive(piece((12, 3)))
 
 
 # --- the leader -----------------------------------------------------------------------------------

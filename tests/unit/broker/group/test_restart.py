@@ -216,7 +216,7 @@ async def test_without_a_snapshot_that_reaches_the_begin_a_node_waits(
 
 
 @pytest.mark.parametrize("had", ["nothing", "another history"])
-async def test_node_reseeded_by_leader(tmp_path: Path, had: str) -> None:
+async def test_node_installs_snapshot_of_leader(tmp_path: Path, had: str) -> None:
     leader = Replica(tmp_path / "leader", FakeLog(tmp_path / "leader/dledger"))
     put_topic(leader.log, "T")
     fill(leader.log, 100)
@@ -243,7 +243,7 @@ async def test_node_reseeded_by_leader(tmp_path: Path, had: str) -> None:
     log.data, log.places, log.chains = leader.log.data, leader.log.places, leader.log.chains
     log.begin = leader.log.begin
     log.snapshots.save(replace(snapshot, complete=False))
-    follower.dispatcher.reseed(replace(snapshot, complete=False))
+    follower.dispatcher.install_snapshot(replace(snapshot, complete=False))
     assert not follower.dispatcher.serving
     assert follower.reader.max_offset("T", 0) == 0
     assert follower.metadata.topics.keys() == {"T"}
@@ -264,7 +264,7 @@ async def test_node_reseeded_by_leader(tmp_path: Path, had: str) -> None:
     await leader.crash()
 
 
-async def test_kill_during_reseed(replica: Replica) -> None:
+async def test_kill_during_install_snapshot(replica: Replica) -> None:
     move_begin(replica.log, 2)
     await replica.follow()
     await replica.snapshot()
@@ -273,13 +273,13 @@ async def test_kill_during_reseed(replica: Replica) -> None:
     assert snapshot is not None
     theirs = replace(snapshot, complete=False)
     replica.log.snapshots.save(theirs)
-    replica.dispatcher.reseed(theirs)
+    replica.dispatcher.install_snapshot(theirs)
     await replica.crash()
     await replica.start()
     assert replica.units() == units
 
 
-async def test_round_begun_before_reseed_is_abandoned(
+async def test_round_begun_before_install_snapshot_is_abandoned(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A snapshot is on its way to the disk while the log is replaced."""
@@ -303,7 +303,7 @@ async def test_round_begun_before_reseed_is_abandoned(
     begun = asyncio.create_task(replica.dispatcher._keeper._round())
     await saving.wait()
     replica.dispatcher._target = theirs.index
-    replica.dispatcher.reseed(theirs)
+    replica.dispatcher.install_snapshot(theirs)
     go_on.set()
     await begun
     await replica.follow(theirs.index)
@@ -313,7 +313,7 @@ async def test_round_begun_before_reseed_is_abandoned(
     assert len(await replica.messages("T", 0)) == 30
 
 
-async def test_snapshot_begun_before_reseed_is_dropped(
+async def test_snapshot_begun_before_install_snapshot_is_dropped(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await replica.snapshot()
@@ -332,7 +332,7 @@ async def test_snapshot_begun_before_reseed_is_dropped(
         begun = asyncio.create_task(replica.dispatcher._keeper._round())
         replica.dispatcher._keeper._saved_at_s = -1e9
         await syncing.wait()
-        replica.dispatcher.reseed(replace(theirs, complete=False))
+        replica.dispatcher.install_snapshot(replace(theirs, complete=False))
         go_on.set()
         await begun
     assert replica.log.saves == saves
@@ -340,7 +340,7 @@ async def test_snapshot_begun_before_reseed_is_dropped(
     assert len(await replica.messages("T", 0)) == 32
 
 
-async def test_trim_begun_before_reseed_saves_no_snapshot(
+async def test_trim_begun_before_install_snapshot_saves_no_snapshot(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the next start takes the leader's progress with queues that are not made yet."""
@@ -361,7 +361,7 @@ async def test_trim_begun_before_reseed_saves_no_snapshot(
     monkeypatch.setattr(dispatcher.queues, "trim", slow)
     begun = asyncio.create_task(dispatcher._keeper._round())
     await trimming.wait()
-    dispatcher.reseed(replace(theirs, complete=False))
+    dispatcher.install_snapshot(replace(theirs, complete=False))
     go_on.set()
     await begun
     assert replica.log.saves == saves
@@ -369,7 +369,7 @@ async def test_trim_begun_before_reseed_saves_no_snapshot(
 
 
 @pytest.mark.parametrize("when", ["before the last save", "in the last save"])
-async def test_reseed_during_close(
+async def test_install_snapshot_during_close(
     replica: Replica, monkeypatch: pytest.MonkeyPatch, when: str
 ) -> None:
     """The queues were removed and the progress is the leader's: no snapshot may combine the two."""
@@ -393,7 +393,7 @@ async def test_reseed_during_close(
         monkeypatch.setattr(queues, "sync", slow)
     closing = asyncio.create_task(replica.stop())
     await waiting.wait()
-    dispatcher.reseed(replace(theirs, complete=False))
+    dispatcher.install_snapshot(replace(theirs, complete=False))
     go_on.set()
     await closing
     monkeypatch.undo()

@@ -268,13 +268,13 @@ async def test_missing_file_is_rebuilt(
     assert "is missing" in caplog.text
 
 
-async def test_reseed_clears_the_index(start: Open) -> None:
+async def test_reset_clears_the_index(start: Open) -> None:
     feed = ListFeed([record("k") for _ in range(50)])
     view = await start(feed)
     view.applied_to(feed.end)
     assert len(await found(view, "k")) == 50
     feed.begin_pos = 400
-    await view.reseed(400)
+    await view.reset(400)
     assert await found(view, "k") == []
     view.applied_to(feed.end)
     assert await found(view, "k") == [100 + 10 * n for n in range(49, 29, -1)]

@@ -118,7 +118,7 @@ async def test_records_up_to_reached_position_are_visible(world: World) -> None:
 
 
 @pytest.mark.compiled
-async def test_compiled_runs_have_the_outcome_of_single_records(
+async def test_compiled_batches_have_the_outcome_of_single_records(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outcomes = []
@@ -134,7 +134,7 @@ async def test_compiled_runs_have_the_outcome_of_single_records(
             units = {row[:2]: world.queues.get(*row[:2]).read(0, 9) for row in world.rows()}
             found = world.dispatcher
             outcomes.append((world.told, units, found.last_store_ms, found.units, found.applied))
-        monkeypatch.setattr(module, "read_record_runs", lambda *_: None)
+        monkeypatch.setattr(module, "read_record_batches", lambda *_: None)
     assert outcomes[0] == outcomes[1]
 
 

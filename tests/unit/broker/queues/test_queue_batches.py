@@ -1,9 +1,9 @@
-"""`read_runs`: messages grouped by queue, up to an entry that needs a closer look."""
+"""`read_batches`: messages grouped by queue, up to an entry that needs a closer look."""
 
 import pytest
 
 from ledgermq.broker.queues.consume_queue import pack_unit
-from ledgermq.broker.queues.queue_runs import QueueRun, read_runs
+from ledgermq.broker.queues.queue_batches import QueueBatch, read_batches
 from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
@@ -41,24 +41,29 @@ def chunk(records: list[bytes], indexes: list[int] | None = None) -> bytes:
     return data
 
 
-def test_read_runs_groups_messages_by_queue() -> None:
+def test_read_batches_groups_messages_by_queue() -> None:
     records = [
         record("T", 0, 4, ms=9), record("U", 0, 0, ms=30), record("T", 0, 5, ms=10),
         record("T", 1, 8, ms=11), record("U", 0, 1, ms=12),
     ]  # fmt: skip
     data = chunk(records)
-    found = read_runs(data, 0, 7, TagsCodes())
+    found = read_batches(data, 0, 7, TagsCodes())
     assert found is not None
-    runs, end = found
+    batches, end = found
     assert end == len(data)
-    assert (runs.log_index, runs.term, runs.store_ms, runs.end_pos) == (11, 5, 30, 1000 + len(data))
+    assert (batches.log_index, batches.term, batches.store_ms, batches.end_pos) == (
+        11,
+        5,
+        30,
+        1000 + len(data),
+    )
     codes = [java_hash("tag0"), java_hash("tag1")]
     at = [1000 + 48 + sum(48 + len(r) for r in records[:n]) for n in range(5)]
     unit = [pack_unit(at[n], len(records[n]), codes[n == 3]) for n in range(5)]
-    assert runs.runs == {
-        ("T", 0): QueueRun(7, 4, unit[0] + unit[2], [codes[0]] * 2),
-        ("U", 0): QueueRun(8, 0, unit[1] + unit[4], [codes[0]] * 2),
-        ("T", 1): QueueRun(10, 8, unit[3], [codes[1]]),
+    assert batches.by_queue == {
+        ("T", 0): QueueBatch(7, 4, unit[0] + unit[2], [codes[0]] * 2),
+        ("U", 0): QueueBatch(8, 0, unit[1] + unit[4], [codes[0]] * 2),
+        ("T", 1): QueueBatch(10, 8, unit[3], [codes[1]]),
     }
 
 
@@ -77,37 +82,37 @@ def test_read_runs_groups_messages_by_queue() -> None:
         pytest.param(b"no record", id="no record"),
     ],
 )
-def test_read_runs_ends_before_an_entry_that_needs_a_closer_look(third: bytes) -> None:
+def test_read_batches_ends_before_an_entry_that_needs_a_closer_look(third: bytes) -> None:
     before = [record("T", 0, 0), record("T", 0, 1)]
     data = chunk([*before, third, record("T", 0, 2)])
-    found = read_runs(data, 0, 7, TagsCodes())
+    found = read_batches(data, 0, 7, TagsCodes())
     assert found is not None
-    runs, end = found
+    batches, end = found
     assert end == len(chunk(before))
-    assert (runs.log_index, runs.term) == (8, 3)
-    assert len(runs.runs["T", 0].tags_codes) == 2
+    assert (batches.log_index, batches.term) == (8, 3)
+    assert len(batches.by_queue["T", 0].tags_codes) == 2
 
 
 @pytest.mark.parametrize("indexes", [[7, 8, 10], [7, 8, 8]])
-def test_read_runs_ends_before_a_wrong_index(indexes: list[int]) -> None:
+def test_read_batches_ends_before_a_wrong_index(indexes: list[int]) -> None:
     records = [record("T", 0, n) for n in range(3)]
-    found = read_runs(chunk(records, indexes), 0, 7, TagsCodes())
+    found = read_batches(chunk(records, indexes), 0, 7, TagsCodes())
     assert found is not None
     assert found[0].log_index == 8
 
 
-def test_read_runs_returns_none_if_the_first_entry_is_not_a_message() -> None:
+def test_read_batches_returns_none_if_the_first_entry_is_not_a_message() -> None:
     data = chunk([record(INTERNAL_TOPIC, 0, 0), record("T", 0, 0)])
-    assert read_runs(data, 0, 7, TagsCodes()) is None
-    assert read_runs(data, len(data), 9, TagsCodes()) is None
-    assert read_runs(data, entry.decode(data).size, 7, TagsCodes()) is None
-    found = read_runs(data, entry.decode(data).size, 8, TagsCodes())
+    assert read_batches(data, 0, 7, TagsCodes()) is None
+    assert read_batches(data, len(data), 9, TagsCodes()) is None
+    assert read_batches(data, entry.decode(data).size, 7, TagsCodes()) is None
+    found = read_batches(data, entry.decode(data).size, 8, TagsCodes())
     assert found is not None
     assert found[1] == len(data)
 
 
-def test_read_runs_ends_before_an_incomplete_entry() -> None:
+def test_read_batches_ends_before_an_incomplete_entry() -> None:
     data = chunk([record("T", 0, 0), record("T", 0, 1)])
-    found = read_runs(data[:-1], 0, 7, TagsCodes())
+    found = read_batches(data[:-1], 0, 7, TagsCodes())
     assert found is not None
     assert found[0].log_index == 7

@@ -6,12 +6,12 @@ from pathlib import Path
 
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.messages import InstallSnapshotReply, Message
-from ledgermq.dledger.seeding import PIECE_BYTES
+from ledgermq.dledger.snapshot_transfer import PIECE_BYTES
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
 from tests.unit.dledger.group import Group
 
 
-async def test_lost_seed_reply_only_needs_a_new_session(
+async def test_lost_snapshot_reply_only_needs_a_new_session(
     tmp_path: Path,
 ) -> None:
     group = Group(tmp_path, 3)
@@ -41,7 +41,7 @@ async def test_lost_seed_reply_only_needs_a_new_session(
     peers.send = lose_the_second  # type: ignore[method-assign]
     await away.log.start()
     await group.committed(index)
-    assert away.seeded[0].payload == payload
+    assert away.installed[0].payload == payload
     assert replies > 3
     await asyncio.gather(*(m.close() for m in group))
 

@@ -16,7 +16,7 @@ _INTERNAL = INTERNAL_TOPIC.encode()
 QueueKey = tuple[str, int]
 
 
-class QueueRun(NamedTuple):
+class QueueBatch(NamedTuple):
     """Messages with consecutive offsets in one queue.
 
     Attributes:
@@ -32,18 +32,18 @@ class QueueRun(NamedTuple):
     tags_codes: list[int]
 
 
-class QueueRuns(NamedTuple):
+class QueueBatches(NamedTuple):
     """The messages of consecutive entries, by queue; none is of the internal topic.
 
     Attributes:
-        runs: the messages of each queue.
+        by_queue: the messages of each queue.
         log_index: index of the last entry.
         end_pos: byte of the log after the last entry.
         term: term of the last entry.
         store_ms: latest store time, ms since 1970.
     """
 
-    runs: dict[QueueKey, QueueRun]
+    by_queue: dict[QueueKey, QueueBatch]
     log_index: int
     end_pos: int
     term: int
@@ -61,10 +61,10 @@ class _Message(NamedTuple):
     unit: bytes
 
 
-@twin_in("_queue_runs", QueueRun=QueueRun, QueueRuns=QueueRuns)
-def read_runs(
+@twin_in("_queue_batches", QueueBatch=QueueBatch, QueueBatches=QueueBatches)
+def read_batches(
     data: bytes, at: int, log_index: int, codes: TagsCodes
-) -> tuple[QueueRuns, int] | None:
+) -> tuple[QueueBatches, int] | None:
     """Return the messages of the entries from byte `at` on, and the byte after them.
 
     They end before an entry that needs a closer look: its index or queue offset is not the next
@@ -83,32 +83,32 @@ def read_runs(
             message = _decode_message(data, here, header, codes)
             if message is None or header.log_index != next_index:
                 break
-            run = by_queue.setdefault(message.queue, [])
-            if run and message.queue_offset != run[0].queue_offset + len(run):
+            batch = by_queue.setdefault(message.queue, [])
+            if batch and message.queue_offset != batch[0].queue_offset + len(batch):
                 break
-            run.append(message)
+            batch.append(message)
             next_index, end = next_index + 1, here + header.size
             end_pos, term = header.pos + header.size, header.term
     except (entry.EntryError, RecordError, UnicodeDecodeError):
         pass
     if not by_queue:
         return None
-    runs = {
-        queue: QueueRun(
-            run[0].log_index,
-            run[0].queue_offset,
-            b"".join([message.unit for message in run]),
-            [message.tags_code for message in run],
+    batches = {
+        queue: QueueBatch(
+            batch[0].log_index,
+            batch[0].queue_offset,
+            b"".join([message.unit for message in batch]),
+            [message.tags_code for message in batch],
         )
-        for queue, run in by_queue.items()
+        for queue, batch in by_queue.items()
     }
-    store_ms = max([message.store_ms for run in by_queue.values() for message in run])
-    return QueueRuns(runs, next_index - 1, end_pos, term, store_ms), end
+    store_ms = max([message.store_ms for batch in by_queue.values() for message in batch])
+    return QueueBatches(batches, next_index - 1, end_pos, term, store_ms), end
 
 
-@twin_in("_queue_runs")
-def read_record_runs(data: bytes, pos: int, codes: TagsCodes) -> QueueRuns | None:  # noqa: ARG001
-    """Like `read_runs`, for a log without entries; `data` starts at byte `pos` of the log.
+@twin_in("_queue_batches")
+def read_record_batches(data: bytes, pos: int, codes: TagsCodes) -> QueueBatches | None:  # noqa: ARG001
+    """Like `read_batches`, for a log without entries; `data` starts at byte `pos` of the log.
 
     Physical offsets take the place of log indexes. With None, the caller dispatches the records one
     at a time. Pure Python always returns None, because that is as fast there.

@@ -15,7 +15,7 @@ from .store.snapshots import Snapshot
 
 PIECE_BYTES = 512 << 10
 # More than any group's metadata. A follower refuses a leader that announces more.
-MAX_SEED_BYTES = 512 << 20
+MAX_SNAPSHOT_BYTES = 512 << 20
 
 
 @dataclass(slots=True)
@@ -63,12 +63,12 @@ class SnapshotReceiver:
         """Add a piece; return how many bytes have been received.
 
         Raises:
-            FrameError: the leader announces more than `MAX_SEED_BYTES`.
+            FrameError: the leader announces more than `MAX_SNAPSHOT_BYTES`.
         """
-        if message.total_bytes > MAX_SEED_BYTES:
+        if message.total_bytes > MAX_SNAPSHOT_BYTES:
             raise FrameError(
                 f"leader {message.sender} sends a snapshot of {message.total_bytes} bytes; this"
-                f" node accepts {MAX_SEED_BYTES}"
+                f" node accepts {MAX_SNAPSHOT_BYTES}"
             )
         key = (message.sender, message.term, message.session, message.snapshot_index)
         if key != self._key:

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `broker/queues/queue_runs.py`, and of `may_have_internal` in `member_changes.py`."""
+"""Twins of `broker/queues/queue_batches.py`, and of `may_have_internal` in `member_changes.py`."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
@@ -20,7 +20,7 @@ cdef enum:
     RECENT = 256
 
 # Set by `twin_in`.
-QueueRun = QueueRuns = None
+QueueBatch = QueueBatches = None
 
 # Makes a named tuple without a call of Python code.
 cdef object _new_tuple = tuple.__new__
@@ -135,8 +135,8 @@ cdef class _Found:
         self.recent[slot] = <uint32_t>number
         return number
 
-    cdef dict runs(self):
-        """Return a `QueueRun` for each queue that has new messages."""
+    cdef dict by_queue(self):
+        """Return a `QueueBatch` for each queue that has new messages."""
         cdef Py_ssize_t n
         cdef Queue *queue
         cdef Unit *unit
@@ -148,7 +148,7 @@ cdef class _Found:
             if queue.count:
                 units = PyBytes_FromStringAndSize(NULL, queue.count * UNIT_BYTES)
                 codes = [0] * queue.count
-                made[key] = _new_tuple(QueueRun, (queue.log_index, queue.first, units, codes))
+                made[key] = _new_tuple(QueueBatch, (queue.log_index, queue.first, units, codes))
                 # `made` keeps them alive.
                 queue.next_unit, queue.codes = <uint8_t *>PyBytes_AS_STRING(units), <PyObject *>codes
                 queue.count = 0
@@ -164,7 +164,7 @@ cdef class _Found:
         return made
 
 
-def read_runs(bytes data not None, Py_ssize_t at, int64_t log_index, codes):
+def read_batches(bytes data not None, Py_ssize_t at, int64_t log_index, codes):
     cdef Py_ssize_t end = PyBytes_GET_SIZE(data)
     cdef const uint8_t *start = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef const uint8_t *p
@@ -184,10 +184,10 @@ def read_runs(bytes data not None, Py_ssize_t at, int64_t log_index, codes):
         at += entry_size(p)
     if not found.count:
         return None
-    return _new_tuple(QueueRuns, (found.runs(), index - 1, end_pos, term, found.store_ms)), at
+    return _new_tuple(QueueBatches, (found.by_queue(), index - 1, end_pos, term, found.store_ms)), at
 
 
-def read_record_runs(bytes data not None, int64_t pos, codes):
+def read_record_batches(bytes data not None, int64_t pos, codes):
     cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(data)
     cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef Record record
@@ -205,7 +205,7 @@ def read_record_runs(bytes data not None, int64_t pos, codes):
         at += size
     if not found.count:
         return None
-    return QueueRuns(found.runs(), last, pos + at, 0, found.store_ms)
+    return QueueBatches(found.by_queue(), last, pos + at, 0, found.store_ms)
 
 
 def may_have_internal(bytes entries not None):

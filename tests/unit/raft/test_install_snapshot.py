@@ -39,7 +39,7 @@ BASE = (9, 3)  # 0..9 were removed; the last of them was of term 3
 LOG = ((3, 2), (5, 3))  # 10..11 of term 3, 12..14 of term 5
 
 
-def seed(base=(9, 3), *, term=5, session=1, sender=N1, offset=0):
+def piece(base=(9, 3), *, term=5, session=1, sender=N1, offset=0):
     return InstallSnapshot(sender, term, session, *base, 4000, 77, base[0] + 2, 5, 300, offset)
 
 
@@ -203,7 +203,7 @@ def test_an_ack_from_before_the_snapshot_does_not_end_it():
     assert (m.effects, m.core.match_of(N1)) == ((), -1)
 
 
-def test_seed_reply_is_a_sign_of_life():
+def test_snapshot_reply_is_a_sign_of_life():
     m, session = lagging()
     m.tick(900)
     m.receive(InstallSnapshotReply(N1, 6, session, 100))
@@ -321,24 +321,24 @@ def test_a_session_opened_behind_an_empty_log_probes_at_its_base():
 
 def test_parts_of_a_snapshot_are_stored_without_reply():
     m = member(log=((1, 3),))
-    m.receive(seed())
-    assert m.all(ReceiveSnapshot) == [ReceiveSnapshot(seed())]
+    m.receive(piece())
+    assert m.all(ReceiveSnapshot) == [ReceiveSnapshot(piece())]
     assert not m.sent(PushReply)
-    m.receive(seed(offset=100))
-    assert m.effects == (ReceiveSnapshot(seed(offset=100)),)
+    m.receive(piece(offset=100))
+    assert m.effects == (ReceiveSnapshot(piece(offset=100)),)
 
 
 def test_snapshot_replaces_the_log():
     m = member(log=((1, 3),), standing=Standing.EMPTY)
-    m.receive(seed())
-    assert m.core.wants_seed(seed())
+    m.receive(piece())
+    assert m.core.wants_snapshot(piece())
     m.step(SnapshotInstalled(1, 9, 3))
     assert m.sent(PushReply) == [PushReply(N0, 5, 1, True, 9, standing=Standing.EMPTY)]
     assert not m.all(Commit), "what the snapshot stands for is applied already"
     log = m.core.log
     assert (log.base_index, log.base_term, log.last_index) == (9, 3, 9)
     assert (m.core.durable, m.core.commit) == (9, 9)
-    assert not m.core.wants_seed(seed())
+    assert not m.core.wants_snapshot(piece())
     m.receive(push(((3, 1), (5, 2)), (9, 3), term=5, commit=11))
     assert m.all(AcceptEntries) == [AcceptEntries(None, 10)]
     m.step(Durable(12))
@@ -357,7 +357,7 @@ def test_snapshot_replaces_the_log():
 )
 def test_follower_with_the_base_refuses_the_snapshot(base, log):
     m = member(base=BASE, log=log)
-    m.receive(seed(base, term=6))
+    m.receive(piece(base, term=6))
     assert not m.all(ReceiveSnapshot)
     assert m.sent(PushReply) == [PushReply(N0, 6, 1, True, base[0])]
 
@@ -365,7 +365,7 @@ def test_follower_with_the_base_refuses_the_snapshot(base, log):
 def test_a_base_that_is_written_but_not_durable_is_acknowledged_later():
     m = member()
     m.receive(push(((3, 10),), term=5))
-    m.receive(seed())
+    m.receive(piece())
     assert [r.match for r in m.sent(PushReply)] == [-1]
     m.step(Durable(9))
     assert [r.match for r in m.sent(PushReply)] == [9]
@@ -373,14 +373,14 @@ def test_a_base_that_is_written_but_not_durable_is_acknowledged_later():
 
 def test_old_leader_gets_the_new_term():
     m = member(term=6)
-    m.receive(seed())
+    m.receive(piece())
     assert m.sent(PushReply) == [PushReply(N0, 6, 1, False, -1)]
     assert m.core.leader is None
 
 
 def test_a_snapshot_is_a_sign_of_the_leader():
     m = member()
-    m.receive(seed())
+    m.receive(piece())
     assert m.effects[0] == PersistHardState(5, None)
     assert m.core.leader == N1
     m.receive(vote(N2, 9, (99, 9), pre=True))
@@ -389,8 +389,8 @@ def test_a_snapshot_is_a_sign_of_the_leader():
 
 def test_parts_of_an_old_session_are_ignored():
     m = member()
-    m.receive(seed(session=4))
-    m.receive(seed(session=3))
+    m.receive(piece(session=4))
+    m.receive(piece(session=3))
     assert m.effects == ()
 
 
@@ -412,19 +412,19 @@ def test_parts_of_an_old_session_are_ignored():
 )
 def test_outdated_snapshot_is_not_installed(happens):
     m = member()
-    m.receive(seed())
+    m.receive(piece())
     happens(m)
-    assert not m.core.wants_seed(seed())
+    assert not m.core.wants_snapshot(piece())
 
 
 def test_snapshot_is_installed_although_the_leader_is_silent():
     # It would never be sent again in this session.
     m = member()
-    m.receive(seed())
+    m.receive(piece())
     m.step(PeerDied(N1))
     m.deadline()
     assert m.core.role is Role.CANDIDATE
-    assert m.core.wants_seed(seed())
+    assert m.core.wants_snapshot(piece())
     m.step(SnapshotInstalled(1, 9, 3))
     assert (m.core.commit, m.sent(PushReply)) == (9, [])
 
@@ -439,12 +439,12 @@ def test_snapshot_is_installed_although_the_leader_is_silent():
 )
 def test_a_base_that_contradicts_a_committed_entry_stops_the_node(m):
     with pytest.raises(InvariantError, match="says that entry 9 is of term 3; it is committed"):
-        m.receive(seed())
+        m.receive(piece())
 
 
 def test_base_may_contradict_an_uncommitted_entry():
     m = member(log=((1, 12),), commit=8)
-    m.receive(seed())
+    m.receive(piece())
     assert m.all(ReceiveSnapshot)
     m.step(SnapshotInstalled(1, 9, 3))
     assert (m.core.log.last_index, m.core.durable) == (9, 9)
@@ -458,9 +458,9 @@ def test_base_may_contradict_an_uncommitted_entry():
         pytest.param(SnapshotInstalled(1, 2, 1), id="up to what is committed"),
     ],
 )
-def test_unexpected_seeded_event_stops_the_node(event):
+def test_unexpected_installed_event_stops_the_node(event):
     m = member(log=((1, 5),), commit=2)
     m.receive(push((), (4, 1), term=5))
-    m.receive(seed())
+    m.receive(piece())
     with pytest.raises(InvariantError, match="the log was emptied up to"):
         m.step(event)
