@@ -1,5 +1,6 @@
 """Checks that the random runs can fail: each test breaks one rule of the core."""
 
+from random import Random
 from typing import Any
 
 import pytest
@@ -12,7 +13,9 @@ from ledgermq.dledger.raft.progress import Progress
 from ledgermq.dledger.raft.quorum import Grant, quorum_value
 from ledgermq.dledger.raft.state import RaftState
 
+from .harness import Cluster
 from .invariants import ViolationError
+from .network import Conditions
 from .test_random import run_seed
 
 SEEDS = 400
@@ -133,10 +136,29 @@ def test_runs_detect_pre_votes_counted_as_votes(
     assert first_violation() in {"one_leader_per_term", "leader_completeness", "liveness"}
 
 
-def test_runs_detect_a_vote_right_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    # Rare: two members must restart while the leader is cut off and its lease is still valid.
+def restart_both_followers_of_an_isolated_leader() -> None:
+    """The followers forget that they have heard the leader, whose lease is still valid."""
+    cluster = Cluster(3, Random(1), Conditions(break_ms=(5000, 5000)))
+    cluster.start_all()
+    assert cluster.run_until(lambda: cluster.ready_leader() is not None, 10_000)
+    cluster.run(1000)
+    leader = cluster.ready_leader()
+    assert leader is not None
+    for name in sorted(cluster.nodes.keys() - {leader.name}):
+        cluster.network.cut(leader.name, name)
+        cluster.network.cut(name, leader.name)
+        cluster.nodes[name].crash(0)  # behind the cut, the leader notices nothing
+        cluster.start(name)
+    assert cluster.run_until(lambda: cluster.ready_leader() not in (None, leader), 10_000)
+
+
+def test_invariants_detect_a_vote_right_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    # Fewer than one in a thousand random runs get into this situation.
+    restart_both_followers_of_an_isolated_leader()
     monkeypatch.setattr(core, "LEASE_SHARE", 0)
-    assert first_violation(range(185, 195)) == "lease_is_exclusive"
+    with pytest.raises(ViolationError) as caught:
+        restart_both_followers_of_an_isolated_leader()
+    assert caught.value.name == "lease_is_exclusive"
 
 
 def test_runs_detect_a_vote_while_the_leader_sends_heartbeats(
