@@ -11,9 +11,11 @@ import os
 import shutil
 import struct
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.flush import flush_folder, flush_to_disk
 
 _RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 0)
@@ -22,6 +24,9 @@ _RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 # systems use flock.
 _SET_LOCK: int | None = getattr(fcntl, "F_OFD_SETLK", None) if sys.platform == "linux" else None
 _NO_NOWAIT = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+
+# Ranges of a log: each starts with its position and its size in bytes.
+Ranges = Sequence[tuple[int, ...]]
 
 
 class Disk(Protocol):
@@ -50,6 +55,11 @@ class Disk(Protocol):
 
         Fewer bytes do not mean the end of the file: the cache may have only the first pages.
         """
+
+    def gather_cached(
+        self, fds: Mapping[int, int], segment_bytes: int, ranges: Ranges, head_bytes: int, /
+    ) -> tuple[bytes, bytes] | None:
+        """Read many ranges from the page cache; see the function `gather_cached`."""
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> int:
         """Write at `offset`; return how many bytes were written."""
@@ -109,6 +119,39 @@ def _lock_first_byte(fd: int, *, shared: bool) -> bool:
     return True
 
 
+def gather_cached(
+    disk: Disk, fds: Mapping[int, int], segment_bytes: int, ranges: Ranges, head_bytes: int, /
+) -> tuple[bytes, bytes] | None:
+    """Return the `head_bytes` before each range, concatenated, and the ranges, concatenated.
+
+    None: a range is not in the page cache, is in no file, or cannot be read.
+
+    Args:
+        disk: has the files.
+        fds: the descriptor of each file, by the position of its first byte.
+        segment_bytes: size of each file.
+        ranges: what to read.
+        head_bytes: size of the header before each range.
+    """
+    heads: list[bytes] = []
+    parts: list[bytes] = []
+    for place in ranges:
+        start, size = place[0] - head_bytes, place[1] + head_bytes
+        offset = start % segment_bytes
+        fd = fds.get(start - offset)
+        if fd is None or not head_bytes < size <= segment_bytes - offset:
+            return None
+        try:
+            data = disk.pread_cached(fd, size, offset)
+        except OSError:
+            return None
+        if data is None or len(data) != size:
+            return None
+        heads.append(data[:head_bytes])
+        parts.append(data[head_bytes:])
+    return b"".join(heads), b"".join(parts)
+
+
 class OsDisk:
     """The disk of this machine."""
 
@@ -118,6 +161,7 @@ class OsDisk:
     pwrite = staticmethod(os.pwrite)
     truncate = staticmethod(os.ftruncate)
     rename = staticmethod(os.replace)
+    gather_cached = twin_in("_gather")(gather_cached)
 
     def __init__(self) -> None:
         # False once a file system has rejected the flag.

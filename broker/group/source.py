@@ -1,6 +1,6 @@
 """Reads records from a group's log, where each follows the header of its entry."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
@@ -18,8 +18,6 @@ from .record_check import GroupCheck
 
 class GroupSource(RecordSource):
     """The entries that are dispatched."""
-
-    head_bytes = entry.HEADER_BYTES
 
     def __init__(
         self,
@@ -46,8 +44,8 @@ class GroupSource(RecordSource):
         return self._log.ledger.end_pos
 
     @override
-    def read_nowait(self, pos: int, size: int) -> bytes | None:
-        return self._log.ledger.data.read_nowait(pos, size)
+    def gather_nowait(self, units: Sequence[Unit]) -> tuple[bytes, bytes] | None:
+        return self._log.ledger.data.gather_nowait(units, entry.HEADER_BYTES)
 
     @override
     async def read_at(self, pos: int, size: int) -> bytes:

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, Protocol
 
 from ledgermq.broker.queues.consume_queue import ConsumeQueue, Unit
@@ -43,20 +43,18 @@ class RecordSource(Protocol):
     """The log that records are read from.
 
     Attributes:
-        head_bytes: size of the header before each record, which is read with it for its check.
         segment_bytes: size of the log's files.
         end_pos: byte after the last record.
     """
 
-    head_bytes: int
     segment_bytes: int
 
     @property
     def end_pos(self) -> int:
         """Byte after the last record."""
 
-    def read_nowait(self, pos: int, size: int) -> bytes | None:
-        """Bytes of the log if they are in memory, else None."""
+    def gather_nowait(self, units: Sequence[Unit]) -> tuple[bytes, bytes] | None:
+        """The headers before the records, and the records, if all are in memory; else None."""
 
     async def read_at(self, pos: int, size: int) -> bytes:
         """Bytes of the log; a thread reads what is not in memory."""
@@ -68,7 +66,7 @@ class RecordSource(Protocol):
         """Whether the unit points to its message. Slow: the log is read from a known position.
 
         Raises:
-            PeerError: the log itself is damaged there; the answer to the client.
+            PeerError: the log itself is damaged there; the error for the client.
         """
 
     async def read_record(self, physical_offset: int) -> bytes | None:
@@ -81,7 +79,7 @@ class Dispatched(Protocol):
     Attributes:
         metadata: topics and their settings.
         queues: of all topics; whole only while `serving`.
-        serving: whether reads may be answered.
+        serving: whether reads may be served.
     """
 
     metadata: Metadata
@@ -124,9 +122,12 @@ class MessageReader:
             return False
         if self.is_recent(0):
             return True  # the whole log is
-        units = self._guard(lambda: queue.read_nowait(0, 1))
-        if units is None and not queue.can_ask_cache:
-            units = self._guard(lambda: queue.read(0, 1))
+        try:
+            units = queue.read_nowait(0, 1)
+            if units is None and not queue.can_ask_cache:
+                units = queue.read(0, 1)
+        except StorageError as e:
+            raise self._give_up(str(e)) from e
         # If not even the unit is in memory, the message is old.
         return any(self.is_recent(u.physical_offset) for u in units or ())
 
@@ -162,8 +163,8 @@ class MessageReader:
             topic: of the queue.
             queue_id: 0-based.
             offset: queue offset wanted.
-            max_count: most messages.
-            max_bytes: most bytes of records.
+            max_count: maximum number of messages.
+            max_bytes: maximum size of records.
             codes: tags codes that match, None for all.
 
         Returns:
@@ -173,7 +174,10 @@ class MessageReader:
         beyond = out_of_range(queue, offset)
         if beyond is not None:
             return beyond
-        units = self._guard(lambda: queue.read_nowait(offset, units_to_scan(max_count, codes)))
+        try:
+            units = queue.read_nowait(offset, units_to_scan(max_count, codes))
+        except StorageError as e:
+            raise self._give_up(str(e)) from e
         if units is None:
             return None
         return select_matches(queue, offset, units, max_count, max_bytes, codes)
@@ -205,14 +209,8 @@ class MessageReader:
         except StorageError as e:
             raise self._give_up(str(e)) from e
 
-    def _guard(self, read: Callable[[], list[Unit] | None]) -> list[Unit] | None:
-        try:
-            return read()
-        except StorageError as e:
-            raise self._give_up(str(e)) from e
-
     def _give_up(self, what: str) -> PeerError:
-        """Stop the node because its queues are damaged; returns the answer to the client."""
+        """Stop the node because its queues are damaged; return the error for the client."""
         self._dispatched.give_up_queues(what)
         return PeerError(ResponseCode.SYSTEM_ERROR, f"this broker stops: {what}")
 
@@ -220,21 +218,12 @@ class MessageReader:
 
     def read_nowait(self, topic: str, queue_id: int, found: PullResult) -> bytes | None:
         """The records found, concatenated; None when one is not in memory or fails its check."""
-        source = self._source
-        check = source.check(topic, queue_id)
-        parts: list[bytes] = []
-        at = 0
-        for run in group_for_reading(found.units, source.segment_bytes):
-            start, size = bytes_to_read(run, source.segment_bytes, source.head_bytes)
-            data = source.read_nowait(start, size)
-            if data is None:
-                return None
-            records = check.records(data, start, run, found.offsets[at : at + len(run)])
-            if records is None:
-                return None
-            parts += records
-            at += len(run)
-        return b"".join(parts)
+        gathered = self._source.gather_nowait(found.units)
+        if gathered is None:
+            return None
+        heads, records = gathered
+        check = self._source.check(topic, queue_id)
+        return records if check.passes(heads, records, found.units, found.offsets) else None
 
     async def read(self, topic: str, queue_id: int, found: PullResult) -> bytes | None:
         """The records found, concatenated; a thread reads what is not in memory.
@@ -250,30 +239,30 @@ class MessageReader:
         check = source.check(topic, queue_id)
         parts: list[bytes] = []
         at = 0
-        for run in group_for_reading(found.units, source.segment_bytes):
-            offsets = found.offsets[at : at + len(run)]
-            start, size = bytes_to_read(run, source.segment_bytes, source.head_bytes)
+        for adjacent in group_for_reading(found.units, source.segment_bytes):
+            offsets = found.offsets[at : at + len(adjacent)]
+            start, size = bytes_to_read(adjacent, source.segment_bytes, check.head_bytes)
             data = await source.read_at(start, size)
-            records = check.records(data, start, run, offsets)
+            records = check.records(data, start, adjacent, offsets)
             if records is None:
                 if self._is_removed(queue, offsets[0]):
                     return None
-                raise await self._find_damage(check, queue, run, offsets)
+                raise await self._find_damage(check, queue, adjacent, offsets)
             parts += records
-            at += len(run)
+            at += len(adjacent)
         return b"".join(parts)
 
     def _is_removed(self, queue: ConsumeQueue, offset: int) -> bool:
         return queue.dropped or offset < queue.min_offset or not self._dispatched.serving
 
     async def _find_damage(
-        self, check: RecordCheck, queue: ConsumeQueue, run: list[Unit], offsets: Sequence[int]
+        self, check: RecordCheck, queue: ConsumeQueue, adjacent: list[Unit], offsets: Sequence[int]
     ) -> PeerError:
-        """Find out whether the queue or the log is damaged; returns the answer to the client.
+        """Find out whether the queue or the log is damaged; return the error for the client.
 
         The log can be checked without the queue.
         """
-        for unit, offset in zip(run, offsets, strict=True):
+        for unit, offset in zip(adjacent, offsets, strict=True):
             try:
                 is_right = await self._source.verify_unit(unit, offset, check)
             except PeerError as e:

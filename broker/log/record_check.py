@@ -6,52 +6,67 @@ check reaches a client.
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from typing import ClassVar
 
 from ledgermq.broker.queues.consume_queue import Unit
-from ledgermq.remoting.message.record import MAX_TOPIC_V1_BYTES, RecordPeek
-
-# The topic as it is in a record, behind its length, and the queue id.
-StoredQueue = tuple[bytes, int]
+from ledgermq.remoting.message.record import RecordPeek
 
 
 class RecordCheck(ABC):
-    """Checks the records of one queue."""
+    """Checks the records of one queue.
 
-    def __init__(self, topic: str, queue_id: int) -> None:
+    Attributes:
+        head_bytes: size of the header that the log has before each record.
+    """
+
+    head_bytes: ClassVar[int]
+
+    def __init__(self, topic: str, queue_id: int, limit: int) -> None:
+        """Records after `limit` are not visible yet; each subclass states its unit."""
         self._topic = topic.encode()
         self._queue_id = queue_id
-        length = len(self._topic)
-        prefix = length.to_bytes(1 if length <= MAX_TOPIC_V1_BYTES else 2)
-        self._queue: StoredQueue = prefix + self._topic, queue_id
+        self._limit = limit
+
+    def passes(
+        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
+    ) -> bool:
+        """Return whether these are the intact records that `units` point to.
+
+        Args:
+            heads: the header before each record, concatenated.
+            records: concatenated.
+            units: places of the records.
+            offsets: queue offsets of the records.
+        """
+        count, at = self._count_usual(heads, records, units, offsets)
+        while count < len(units):
+            unit, head_at = units[count], count * self.head_bytes
+            head, record = heads[head_at : head_at + self.head_bytes], records[at : at + unit.size]
+            if len(record) != unit.size or not self._is_intact(head, record, unit, offsets[count]):
+                return False
+            count, at = count + 1, at + unit.size
+        return True
 
     def records(
         self, data: bytes, start: int, units: Sequence[Unit], offsets: Sequence[int]
     ) -> list[bytes] | None:
-        """The records that `units` point to; None when one is not what it should be.
-
-        Args:
-            data: bytes of the log.
-            start: physical offset of the first of them.
-            units: places of the records.
-            offsets: queue offsets of the records.
-        """
-        found = self._usual(data, start, units, offsets)
-        for unit, offset in zip(units[len(found) :], offsets[len(found) :], strict=True):
-            at = unit.physical_offset - start
-            if at < 0 or not self._is_right(data, at, unit, offset):
-                return None
-            found.append(data[at : at + unit.size])
-        return found
+        """Cut the records out of `data`, the log from byte `start` on; None unless they pass."""
+        places = [(unit.physical_offset - start, unit.size) for unit in units]
+        if not all(self.head_bytes <= at <= len(data) - size for at, size in places):
+            return None
+        heads = b"".join([data[at - self.head_bytes : at] for at, _ in places])
+        found = [data[at : at + size] for at, size in places]
+        return found if self.passes(heads, b"".join(found), units, offsets) else None
 
     @abstractmethod
-    def _usual(
-        self, data: bytes, start: int, units: Sequence[Unit], offsets: Sequence[int]
-    ) -> list[bytes]:
-        """Check records quickly; return those before the first that is wrong or of a rare kind."""
+    def _count_usual(
+        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
+    ) -> tuple[int, int]:
+        """Check quickly up to the first damaged or rare record; return the count and the bytes."""
 
     @abstractmethod
-    def _is_right(self, data: bytes, at: int, unit: Unit, offset: int) -> bool:
-        """Check the record at byte `at` slowly, whatever its kind."""
+    def _is_intact(self, head: bytes, record: bytes, unit: Unit, offset: int) -> bool:
+        """Check one record slowly, whatever its kind."""
 
     def _matches(self, peek: RecordPeek, unit: Unit, offset: int) -> bool:
         """Whether a record has the place that its unit and its queue give it."""

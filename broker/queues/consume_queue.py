@@ -104,9 +104,10 @@ class ConsumeQueue:
 
     def read_nowait(self, offset: int, count: int) -> list[Unit] | None:
         """Return what `read` returns if all of it is in memory, else None."""
+        if offset >= self._flushed and offset >= self.min_offset and not self.dropped:
+            start = (offset - self._flushed) * UNIT_BYTES
+            return unpack_units(bytes(self._tail[start : start + max(count, 0) * UNIT_BYTES]))
         stored, tail = self._span(offset, count)
-        if not stored:
-            return unpack_units(tail)
         parts: list[bytes] = []
         for path, size, position in self._pieces(stored):
             data = self._files.read_cached(path, size, position)

@@ -1,11 +1,11 @@
 """Compute the result of a pull from the bounds and units of a queue; no I/O."""
 
+from bisect import bisect_right
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import accumulate
 from operator import itemgetter
-
-from ledgermq.compiled import twin_in
 
 from .consume_queue import ConsumeQueue, Unit
 
@@ -51,15 +51,15 @@ class PullResult:
 def out_of_range(queue: ConsumeQueue, offset: int) -> PullResult | None:
     """Return the result of a pull outside the queue's bounds, or None if `offset` is inside."""
     low, high = queue.min_offset, queue.max_offset
-    status = _range_status(offset, low, high)
-    if status is None:
+    if low <= offset < high:
         return None
-    following = {
-        PullStatus.NO_MESSAGE_IN_QUEUE: 0,
-        PullStatus.OFFSET_TOO_SMALL: low,
-        PullStatus.OFFSET_OVERFLOW_BADLY: high,
-    }.get(status, offset)
-    return PullResult(status, [], following, low, high)
+    if high == 0:
+        return PullResult(PullStatus.NO_MESSAGE_IN_QUEUE, [], 0, low, high)
+    if offset == high:
+        return PullResult(PullStatus.OFFSET_OVERFLOW_ONE, [], high, low, high)
+    if offset < low:
+        return PullResult(PullStatus.OFFSET_TOO_SMALL, [], low, low, high)
+    return PullResult(PullStatus.OFFSET_OVERFLOW_BADLY, [], high, low, high)
 
 
 def units_to_scan(max_count: int, codes: Collection[int] | None) -> int:
@@ -87,10 +87,12 @@ def select_matches(
 
     `units` begin at queue offset `offset`.
     """
-    low, high, following = queue.min_offset, queue.max_offset, offset + len(units)
-    if codes is None and 0 < len(units) <= max_count and bytes_of(units) <= max_bytes:
-        offsets = list(range(offset, following))
-        return PullResult(PullStatus.FOUND, units, following, low, high, offsets)
+    low, high = queue.min_offset, queue.max_offset
+    if codes is None and units:
+        offsets = list(range(offset, offset + len(units)))
+        result = PullResult(PullStatus.FOUND, units, offset + len(units), low, high, offsets)
+        shorten(result, max_count, max_bytes)
+        return result
     found: list[Unit] = []
     offsets = []
     size, following = 0, offset
@@ -104,6 +106,17 @@ def select_matches(
         following += 1
     status = PullStatus.FOUND if found else PullStatus.NO_MATCHED_MESSAGE
     return PullResult(status, found, following, low, high, offsets)
+
+
+def shorten(found: PullResult, max_count: int, max_bytes: int) -> None:
+    """Remove the messages beyond these limits from a result, but never the first one."""
+    units = found.units
+    if len(units) <= max_count and sum(map(_size_of, units)) <= max_bytes:
+        return
+    count = max(min(bisect_right(list(accumulate(map(_size_of, units))), max_bytes), max_count), 1)
+    if count < len(units):
+        found.next_offset = found.offsets[count]
+        found.units, found.offsets = units[:count], found.offsets[:count]
 
 
 def bytes_of(units: list[Unit]) -> int:
@@ -143,37 +156,26 @@ def keep_matches(
     return b"".join(kept)
 
 
-def _range_status(offset: int, low: int, high: int) -> PullStatus | None:
-    if high == 0:
-        return PullStatus.NO_MESSAGE_IN_QUEUE
-    if offset < low:
-        return PullStatus.OFFSET_TOO_SMALL
-    if offset == high:
-        return PullStatus.OFFSET_OVERFLOW_ONE
-    return PullStatus.OFFSET_OVERFLOW_BADLY if offset > high else None
-
-
-def bytes_to_read(run: list[Unit], segment_bytes: int, head_bytes: int) -> tuple[int, int]:
+def bytes_to_read(units: list[Unit], segment_bytes: int, head_bytes: int) -> tuple[int, int]:
     """Return (first byte, length) of these records and the `head_bytes` before the first.
 
     The length is 0 if the units cannot be valid.
     """
-    start, last = run[0].physical_offset - head_bytes, run[-1]
+    start, last = units[0].physical_offset - head_bytes, units[-1]
     size = last.physical_offset + last.size - start
     return max(start, 0), size if start >= 0 and 0 < size <= segment_bytes else 0
 
 
-@twin_in("_pulls")
 def group_for_reading(units: list[Unit], segment_bytes: int) -> list[list[Unit]]:
     """Group records to be read together: in the same file, with small gaps between them."""
-    runs: list[list[Unit]] = []
+    groups: list[list[Unit]] = []
     for unit in units:
-        if runs:
-            last = runs[-1][-1]
+        if groups:
+            last = groups[-1][-1]
             gap = unit.physical_offset - last.physical_offset - last.size
             same = last.physical_offset // segment_bytes == unit.physical_offset // segment_bytes
             if same and last.physical_offset >= 0 and 0 <= gap <= _MAX_GAP_BYTES:
-                runs[-1].append(unit)
+                groups[-1].append(unit)
                 continue
-        runs.append([unit])
-    return runs
+        groups.append([unit])
+    return groups

@@ -9,17 +9,15 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
-from sortedcontainers import SortedKeyList
-
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.remoting.clock import mono_ms
 
 MAX_HELD = 100_000
-_SWEEP_S = 0.1
+_SWEEP_MS = 100
 # Pulls of closed connections are removed once in this many sweeps.
 _CLOSED_EVERY = 10
-# Pulls that are run again in one turn of the event loop.
-_MAX_RUN = 256
+# Pulls that are run again in one loop iteration.
+_MAX_WOKEN = 256
 _Queue = tuple[str, int]
 
 
@@ -51,42 +49,42 @@ class LongPolling:
 
     def __init__(self) -> None:
         self.held: dict[_Queue, dict[HeldPull, None]] = {}
-        self._deadlines: SortedKeyList[tuple[HeldPull, _Queue]] = SortedKeyList(
-            key=lambda entry: entry[0].deadline_ms
-        )
-        # Released pulls that are run in the next turns, and whether their time is over.
+        # The same pulls with their queues, by their deadline in units of `_SWEEP_MS`.
+        self._by_deadline: dict[int, dict[HeldPull, _Queue]] = {}
+        self._count = 0
+        # Released pulls that are run in the next loop iterations, and whether their time is over.
         self._released: deque[tuple[HeldPull, bool]] = deque()
-        self._next_turn: asyncio.Handle | None = None
+        self._next_iteration: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sweeps = 0
 
     def __len__(self) -> int:
-        return len(self._deadlines)
+        return self._count
 
     def hold(self, topic: str, queue_id: int, pull: HeldPull) -> bool:
         """Hold a pull; False: too many are held."""
-        if len(self._deadlines) >= MAX_HELD:
+        if self._count >= MAX_HELD:
             return False
         key = (topic, queue_id)
         self.held.setdefault(key, {})[pull] = None
-        self._deadlines.add((pull, key))
+        self._by_deadline.setdefault(pull.deadline_ms // _SWEEP_MS, {})[pull] = key
+        self._count += 1
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+            self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)
         return True
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run the pulls that accept one of the new messages; None: run all."""
         if arrivals is None:
-            self._release(list(self._deadlines), time_is_over=False)
+            self._release(self._all(), time_is_over=False)
             return
-        for key, codes in arrivals.items() if self.held else ():
-            if key in self.held:
-                wanted = [
-                    (pull, key)
-                    for pull in self.held[key]
-                    if pull.codes is None or any(code in pull.codes for code in codes)
-                ]
-                self._release(wanted, time_is_over=False)
+        wanted = [
+            (pull, key)
+            for key, codes in arrivals.items()
+            for pull in self.held.get(key, ())
+            if pull.codes is None or any(code in pull.codes for code in codes)
+        ]
+        self._release(wanted, time_is_over=False)
 
     def count(self, topic: str, queue_id: int) -> int:
         """Number of pulls that are held for the queue."""
@@ -94,7 +92,7 @@ class LongPolling:
 
     def pulls(self) -> list[tuple[str, str, int]]:
         """Return consumer group, topic and queue id of each held pull of an open connection."""
-        return [(pull.group, *queue) for pull, queue in self._deadlines if not pull.is_closed()]
+        return [(pull.group, *queue) for pull, queue in self._all() if not pull.is_closed()]
 
     def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> bool:
         """Run the pull that waits longest and accepts a message; False: there is none.
@@ -114,13 +112,16 @@ class LongPolling:
 
     def wake_all(self) -> None:
         """Run every waiting pull again: the node stops, or its role changed."""
-        self._release(list(self._deadlines), time_is_over=True)
+        self._release(self._all(), time_is_over=True)
         while self._released:
             self._run_released()
 
+    def _all(self) -> list[tuple[HeldPull, _Queue]]:
+        return [(pull, key) for key, pulls in self.held.items() for pull in pulls]
+
     def _release(self, pulls: Iterable[tuple[HeldPull, _Queue]], *, time_is_over: bool) -> None:
-        """Take pulls out and run them; of many, the rest in the next turns of the event loop."""
-        runs = 0
+        """Take pulls out and run them; of many, the rest in the next loop iterations."""
+        woken = 0
         for pull, key in pulls:
             held = self.held.get(key, {})
             if pull not in held:
@@ -128,37 +129,45 @@ class LongPolling:
             del held[pull]
             if not held:
                 del self.held[key]
-            self._deadlines.remove((pull, key))
-            if runs < _MAX_RUN:
-                runs += 1
+            del self._by_deadline[pull.deadline_ms // _SWEEP_MS][pull]
+            self._count -= 1
+            if woken < _MAX_WOKEN:
+                woken += 1
                 _run(pull, time_is_over)
             else:
                 self._released.append((pull, time_is_over))
-        self._plan_turn()
+        self._schedule_released()
 
-    def _plan_turn(self) -> None:
-        if self._released and self._next_turn is None:
-            self._next_turn = asyncio.get_running_loop().call_soon(self._run_released)
+    def _schedule_released(self) -> None:
+        if self._released and self._next_iteration is None:
+            self._next_iteration = asyncio.get_running_loop().call_soon(self._run_released)
 
     def _run_released(self) -> None:
-        self._next_turn = None
-        for _ in range(min(len(self._released), _MAX_RUN)):
+        self._next_iteration = None
+        for _ in range(min(len(self._released), _MAX_WOKEN)):
             _run(*self._released.popleft())
-        self._plan_turn()
+        self._schedule_released()
 
     def _sweep(self) -> None:
         self._timer = None
-        late = list(self._deadlines.irange_key(max_key=mono_ms()))
+        now_ms = mono_ms()
+        self._by_deadline = {tick: pulls for tick, pulls in self._by_deadline.items() if pulls}
+        late = [
+            (pull, key)
+            for tick in sorted(tick for tick in self._by_deadline if tick * _SWEEP_MS <= now_ms)
+            for pull, key in self._by_deadline[tick].items()
+            if pull.deadline_ms <= now_ms
+        ]
         self._release(late, time_is_over=True)
         self._sweeps += 1
         if self._sweeps % _CLOSED_EVERY == 0:
-            closed = [entry for entry in self._deadlines if entry[0].is_closed()]
+            closed = [entry for entry in self._all() if entry[0].is_closed()]
             self._release(closed, time_is_over=True)
-        if self._deadlines and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+        if self._count and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)
 
     def close(self) -> None:
-        """Answer all held pulls and stop."""
+        """Respond to all held pulls and stop."""
         self.wake_all()
         if self._timer is not None:
             self._timer.cancel()

@@ -3,17 +3,11 @@
 import struct
 from collections.abc import Sequence
 
-from ledgermq.broker.log.record_check import RecordCheck, StoredQueue
+from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.message.record import (
-    MAGIC_V1,
-    MAGIC_V2,
-    MAX_TOPIC_V1_BYTES,
-    RecordError,
-    peek_record,
-)
+from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
 from ledgermq.remoting.message.types import SysFlag
 from ledgermq.remoting.override import override
 
@@ -26,66 +20,63 @@ _HOSTS_V6 = SysFlag.BORN_HOST_V6 | SysFlag.STORE_HOST_V6
 
 
 @twin_in("_pulls")
-def usual_records(
-    data: bytes,
-    start: int,
+def count_usual_records(
+    records: bytes,
     units: Sequence[Unit],
     offsets: Sequence[int],
-    queue: StoredQueue,
-    magic: int,
-) -> list[bytes]:
-    """Return the first records that are valid and have IPv4 hosts."""
-    found: list[bytes] = []
+    queue: tuple[bytes, int],
+    end_pos: int,
+) -> tuple[int, int]:
+    """Count the first intact records with IPv4 hosts and a short topic.
+
+    Also return their size in bytes. `queue` is topic and queue id.
+    """
+    count = at = 0
     topic, queue_id = queue
     for (physical_offset, size, _), offset in zip(units, offsets, strict=True):
-        at = physical_offset - start
-        if at < 0 or not _BODY_AT <= size <= len(data) - at:
+        if not _BODY_AT <= size <= len(records) - at:
             break
+        record = records[at : at + size]
         its_size, its_magic, crc, its_queue_id, its_offset, its_physical, flag, body_size = (
-            _HEAD.unpack_from(data, at)
+            _HEAD.unpack_from(record)
         )
-        record = data[at : at + size]
-        topic_at = _BODY_AT + body_size
+        body_end = _BODY_AT + body_size
         if not (
             its_size == size
-            and its_magic == magic
+            and its_magic == MAGIC_V1
             and its_offset == offset
             and its_physical == physical_offset
+            and physical_offset <= end_pos - size
             and its_queue_id == queue_id
-            and crc32(memoryview(record)[_BODY_AT:topic_at]) & _CRC_MASK == crc
-            and record.startswith(topic, topic_at)
+            and crc32(memoryview(record)[_BODY_AT:body_end]) & _CRC_MASK == crc
+            and record.startswith(topic, body_end + 1)
+            and record[body_end] == len(topic)
             and not flag & _HOSTS_V6
         ):
             break
-        found.append(record)
-    return found
+        count, at = count + 1, at + size
+    return count, at
 
 
 class StandaloneCheck(RecordCheck):
-    """Checks magic, position, queue, queue offset, and the CRC of the body."""
+    """Checks magic, position, queue, queue offset, and the CRC of the body.
 
-    def __init__(self, topic: str, queue_id: int, end_pos: int) -> None:
-        """`end_pos`: byte after the last record that consumers may read."""
-        super().__init__(topic, queue_id)
-        self._magic = MAGIC_V1 if len(self._topic) <= MAX_TOPIC_V1_BYTES else MAGIC_V2
-        self._end_pos = end_pos
+    Its limit is the byte after the last visible record.
+    """
 
-    @override
-    def _usual(
-        self, data: bytes, start: int, units: Sequence[Unit], offsets: Sequence[int]
-    ) -> list[bytes]:
-        shown = data[: max(self._end_pos - start, 0)]
-        return usual_records(shown, start, units, offsets, self._queue, self._magic)
+    head_bytes = 0
 
     @override
-    def _is_right(self, data: bytes, at: int, unit: Unit, offset: int) -> bool:
-        record = data[at : at + unit.size]
+    def _count_usual(
+        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
+    ) -> tuple[int, int]:
+        queue = self._topic, self._queue_id
+        return count_usual_records(records, units, offsets, queue, self._limit)
+
+    @override
+    def _is_intact(self, head: bytes, record: bytes, unit: Unit, offset: int) -> bool:
         try:
             peek = peek_record(record, check_crc=True)
         except RecordError:
             return False
-        return (
-            unit.size == len(record)
-            and self._matches(peek, unit, offset)
-            and unit.physical_offset + unit.size <= self._end_pos
-        )
+        return self._matches(peek, unit, offset) and unit.physical_offset + unit.size <= self._limit

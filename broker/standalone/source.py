@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from concurrent.futures import Executor
 
 from ledgermq.broker.log.reader import RecordSource
@@ -29,8 +30,6 @@ class StandaloneSource(RecordSource):
     A damaged record is refused, and the broker continues: no other node could repair it.
     """
 
-    head_bytes = 0
-
     def __init__(
         self,
         commit_log: CommitLog,
@@ -54,8 +53,8 @@ class StandaloneSource(RecordSource):
         return self._log.end_pos
 
     @override
-    def read_nowait(self, pos: int, size: int) -> bytes | None:
-        return self._log.read_nowait(pos, size)
+    def gather_nowait(self, units: Sequence[Unit]) -> tuple[bytes, bytes] | None:
+        return self._log.segments.gather_nowait(units, 0)
 
     @override
     async def read_at(self, pos: int, size: int) -> bytes:

@@ -11,7 +11,7 @@ from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from ledgermq.dledger.disk import Disk, OsDisk, ensure_folder
+from ledgermq.dledger.disk import Disk, OsDisk, Ranges, ensure_folder
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError, storage_error
 
 _NAME_DIGITS = 20
@@ -320,6 +320,10 @@ class Segments:
         except OSError as e:
             raise storage_error(e, self.path_of(pos), f"read at {pos}") from e
         return data if data is not None and len(data) == size else None
+
+    def gather_nowait(self, ranges: Ranges, head_bytes: int) -> tuple[bytes, bytes] | None:
+        """Return the headers before these ranges, and the ranges; see `disk.gather_cached`."""
+        return self.disk.gather_cached(self._fds, self.segment_bytes, ranges, head_bytes)
 
     def close(self) -> None:
         """Close the files."""

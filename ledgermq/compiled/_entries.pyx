@@ -8,7 +8,7 @@ from libc.string cimport memcpy
 from ._bytes cimport int64_t, load32, uint8_t, uint32_t
 from ._entry cimport (
     ENTRY_CHAIN_AT, ENTRY_HEADER_BYTES, INDEX_UNIT_BYTES, entry_index, entry_pos, entry_size,
-    entry_term, has_intact_body, is_whole_entry, next_chain, store_entry_header, store_index_unit,
+    entry_term, is_whole_entry, matches_body_crc, next_chain, store_entry_header, store_index_unit,
 )
 
 # Set by `twin_in`.
@@ -113,7 +113,9 @@ cdef class EntryBatch:
             if entry_index(p) != index + count or entry_pos(p) != pos or room < 0:
                 break
             value = next_chain(chain, p, p + ENTRY_HEADER_BYTES)
-            if value != load32(p + ENTRY_CHAIN_AT) or not has_intact_body(p):
+            if value != load32(p + ENTRY_CHAIN_AT):
+                break
+            if not matches_body_crc(p, p + ENTRY_HEADER_BYTES):
                 break
             count += 1
             pos, chain = pos + entry_size(p), value

@@ -44,10 +44,10 @@ cdef inline bint is_whole_entry(const uint8_t *entry, int64_t available) noexcep
     )
 
 
-cdef inline bint has_intact_body(const uint8_t *entry) noexcept nogil:
-    """Whether the body of a whole entry matches its checksum."""
-    cdef int64_t body_bytes = entry_size(entry) - ENTRY_HEADER_BYTES
-    return crc32(0, entry + ENTRY_HEADER_BYTES, body_bytes) == load32(entry + ENTRY_BODY_CRC_AT)
+cdef inline bint matches_body_crc(const uint8_t *header, const uint8_t *body) noexcept nogil:
+    """Whether the complete body of an entry matches the checksum in its header."""
+    cdef int64_t body_bytes = entry_size(header) - ENTRY_HEADER_BYTES
+    return crc32(0, body, body_bytes) == load32(header + ENTRY_BODY_CRC_AT)
 
 
 cdef inline uint32_t next_chain(

@@ -1,8 +1,7 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of the loops of a pull: from the units of a queue to checked records.
+"""Twins of the loops of a pull: decoding the units of a queue, and checking their records.
 
-They are in `consume_queue.py` and `pulls.py` of `broker/queues/`, and in `record_check.py` of both
-engines.
+They are in `broker/queues/consume_queue.py`, and in `record_check.py` of both engines.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -11,16 +10,17 @@ from libc.string cimport memcmp
 from ._bytes cimport int32_t, int64_t, load32, load64, uint8_t, uint32_t
 from ._checksum cimport crc32
 from ._entry cimport (
-    ENTRY_HEADER_BYTES, entry_index, entry_pos, entry_size, has_intact_body, is_whole_entry,
+    ENTRY_HEADER_BYTES, entry_index, entry_pos, entry_size, is_whole_entry, matches_body_crc,
 )
+from ._record cimport PHYSICAL_OFFSET_AT
 
 cdef enum:
     UNIT_BYTES = 20
-    MAX_GAP_BYTES = 64 << 10
-    # Of a record with IPv4 hosts.
+    # Offset of the body in a record with IPv4 hosts.
     BODY_AT = 88
     HOSTS_V6 = 0x30
 
+cdef uint32_t MAGIC_V1 = 0xDAA320A7
 # Makes a named tuple without a call of Python code.
 cdef object _new_tuple = tuple.__new__
 # Set by `twin_in`.
@@ -32,7 +32,7 @@ def unpack_units(bytes data not None):
     cdef const uint8_t *end = p + PyBytes_GET_SIZE(data)
     cdef list units = []
     if (end - p) % UNIT_BYTES:
-        raise ValueError(f"{end - p} bytes are no whole units")
+        raise ValueError(f"{end - p} bytes are not a whole number of units")
     while p < end:
         fields = <int64_t>load64(p), <int32_t>load32(p + 8), <int64_t>load64(p + 12)
         units.append(_new_tuple(Unit, fields))
@@ -40,92 +40,77 @@ def unpack_units(bytes data not None):
     return units
 
 
-def group_for_reading(list units not None, int64_t segment_bytes):
-    cdef list runs = [], run = None
-    cdef int64_t offset, size, last_offset = -1, last_size = 0
-    if segment_bytes < 1:
-        raise ValueError(f"files of {segment_bytes} bytes")
-    for unit in units:
-        offset, size = unit[0], unit[1]
-        if not (
-            offset >= 0
-            and last_offset >= 0
-            and offset // segment_bytes == last_offset // segment_bytes
-            and 0 <= offset - last_offset - last_size <= MAX_GAP_BYTES
-        ):
-            run = []
-            runs.append(run)
-        run.append(unit)
-        last_offset, last_size = offset, size
-    return runs
-
-
 cdef const uint8_t *_find(
-    bytes data, int64_t start, unit, int64_t offset, tuple queue, int64_t head_bytes
+    bytes records, int64_t at, unit, int64_t offset, tuple queue
 ) except? NULL:
-    """Return where the record of a unit is in `data`, with `head_bytes` before it.
+    """Return the record at byte `at` if it is the one of `unit`, `queue` and queue offset `offset`.
 
-    NULL: it is not there in full, has IPv6 hosts, or is not that message of that queue.
+    NULL also if it is incomplete, or has IPv6 hosts or a long topic.
     """
     cdef bytes topic
     cdef int32_t queue_id
-    cdef int64_t physical_offset = unit[0], size = unit[1], at, body_bytes
-    cdef const uint8_t *p
+    cdef int64_t physical_offset = unit[0], size = unit[1], body_end
+    cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(records) + at
     topic, queue_id = queue
-    if topic is None or not 0 <= start <= physical_offset:
+    if topic is None or not BODY_AT <= size <= len(records) - at:
         return NULL
-    at = physical_offset - start
-    if at < head_bytes or size < BODY_AT or size > PyBytes_GET_SIZE(data) - at:
-        return NULL
-    p = <const uint8_t *>PyBytes_AS_STRING(data) + at
-    body_bytes = load32(p + BODY_AT - 4)
+    body_end = BODY_AT + <int64_t>load32(p + BODY_AT - 4)
     if (
         load32(p) != size
+        or load32(p + 4) != MAGIC_V1
         or <int32_t>load32(p + 12) != queue_id
         or <int64_t>load64(p + 20) != offset
-        or <int64_t>load64(p + 28) != physical_offset
+        or <int64_t>load64(p + PHYSICAL_OFFSET_AT) != physical_offset
         or load32(p + 36) & HOSTS_V6
-        or BODY_AT + body_bytes + PyBytes_GET_SIZE(topic) > size
-        or memcmp(p + BODY_AT + body_bytes, PyBytes_AS_STRING(topic), PyBytes_GET_SIZE(topic))
+        or body_end + 1 + len(topic) > size
+        or p[body_end] != len(topic)
+        or memcmp(p + body_end + 1, PyBytes_AS_STRING(topic), len(topic))
     ):
         return NULL
     return p
 
 
-def usual_entry_records(
-    bytes data not None, int64_t start, units, offsets, tuple queue not None, int64_t last_index
+def count_usual_entries(
+    bytes heads not None,
+    bytes records not None,
+    units,
+    offsets,
+    tuple queue not None,
+    int64_t last_index,
 ):
-    cdef list found = []
+    cdef const uint8_t *head = <const uint8_t *>PyBytes_AS_STRING(heads)
     cdef const uint8_t *p
-    cdef const uint8_t *head
-    cdef int64_t size
-    for unit, offset in zip(units, offsets):
-        p = _find(data, start, unit, offset, queue, ENTRY_HEADER_BYTES)
+    cdef int64_t count = 0, at = 0, size
+    while count < len(units) and (count + 1) * ENTRY_HEADER_BYTES <= len(heads):
+        p = _find(records, at, units[count], offsets[count], queue)
         if p == NULL:
             break
-        head, size = p - ENTRY_HEADER_BYTES, load32(p)
+        size = load32(p)
         if (
             not is_whole_entry(head, ENTRY_HEADER_BYTES + size)
             or entry_size(head) != ENTRY_HEADER_BYTES + size
             or entry_index(head) > last_index
-            or entry_pos(head) != <int64_t>load64(p + 28) - ENTRY_HEADER_BYTES
-            or not has_intact_body(head)
+            or entry_pos(head) != <int64_t>load64(p + PHYSICAL_OFFSET_AT) - ENTRY_HEADER_BYTES
+            or not matches_body_crc(head, p)
         ):
             break
-        found.append(p[:size])
-    return found
+        head += ENTRY_HEADER_BYTES
+        count += 1
+        at += size
+    return count, at
 
 
-def usual_records(
-    bytes data not None, int64_t start, units, offsets, tuple queue not None, uint32_t magic
+def count_usual_records(
+    bytes records not None, units, offsets, tuple queue not None, int64_t end_pos
 ):
-    cdef list found = []
     cdef const uint8_t *p
-    for unit, offset in zip(units, offsets):
-        p = _find(data, start, unit, offset, queue, 0)
-        if p == NULL or load32(p + 4) != magic:
+    cdef int64_t count = 0, at = 0
+    while count < len(units):
+        p = _find(records, at, units[count], offsets[count], queue)
+        if p == NULL or <int64_t>load64(p + PHYSICAL_OFFSET_AT) > end_pos - <int64_t>load32(p):
             break
         if load32(p + 8) != crc32(0, p + BODY_AT, load32(p + BODY_AT - 4)) & 0x7FFFFFFF:
             break
-        found.append(p[:load32(p)])
-    return found
+        count += 1
+        at += load32(p)
+    return count, at

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ledgermq.dledger.disk import OsDisk
+from ledgermq.dledger.disk import OsDisk, gather_cached
 
 # Calls that change what is on the disk.
 CHANGES = ("pwrite", "truncate", "fdatasync", "rename", "remove", "sync_folder")
@@ -208,6 +208,8 @@ class FaultyDisk(OsDisk):
         if bad is not None and bad <= offset:
             raise _os_error(errno.EIO)
         return os.pread(fd, size if bad is None else bad - offset, offset)
+
+    gather_cached = gather_cached
 
     def pread_cached(self, fd: int, size: int, offset: int) -> bytes | None:
         # Not `super()`: file systems in memory do not support cached reads.

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ledgermq.dledger.disk import gather_cached
+
 from .inode import Inode
 from .names import Folder, Node, error
 
@@ -24,6 +26,7 @@ class ProcessDisk:
     """
 
     can_ask_cache = True
+    gather_cached = gather_cached
 
     def __init__(self, process: "Process", disk: "SimDisk") -> None:
         self._process = process

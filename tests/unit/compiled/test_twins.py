@@ -1,8 +1,12 @@
 """Each twin returns the same as its pure function, for valid and for damaged input."""
 
+import os
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
 from random import Random
+from tempfile import TemporaryFile
 from typing import Any
 
 import pytest
@@ -10,18 +14,18 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ledgermq.broker.group import member_changes
-from ledgermq.broker.group.record_check import usual_entry_records
+from ledgermq.broker.group.record_check import count_usual_entries
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index import index_builder, record_keys
 from ledgermq.broker.log import record_builder
 from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
-from ledgermq.broker.queues.pulls import group_for_reading
 from ledgermq.broker.queues.tags_codes import TagsCodes
-from ledgermq.broker.standalone.record_check import usual_records
+from ledgermq.broker.standalone.record_check import count_usual_records
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import PAIRS, Pair
 from ledgermq.dledger import steady  # noqa: F401 - selects its twins
+from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.remoting import checksum, clock, splitter
 from ledgermq.remoting.errors import LedgerMQError
@@ -64,11 +68,11 @@ def same(chosen: object, *args: Any, **kwargs: Any) -> Any:
 def test_every_twin_is_built() -> None:
     names = {getattr(pair.twin, "__name__", "") for pair in PAIRS}
     assert names == {
-        "EntryBatch", "chain_entries", "crc32", "encode", "encode_record", "encode_records",
-        "encode_run", "group_for_reading", "lease_ms", "may_have_internal", "mono_ms",
-        "read_entry_keys", "read_keys", "read_batches", "split_frames", "unpack_units",
-        "usual_entry_records", "usual_records", "read_record_keys", "read_record_batches",
-        "start_following", "start_leading",
+        "EntryBatch", "chain_entries", "count_usual_entries", "count_usual_records", "crc32",
+        "encode", "encode_record", "encode_records", "encode_run", "gather_cached", "lease_ms",
+        "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
+        "read_record_batches", "read_record_keys", "split_frames", "start_following",
+        "start_leading", "unpack_units",
     }  # fmt: skip
 
 
@@ -338,34 +342,72 @@ def test_split_frames_returns_the_same(frames, flips, cut, max_bytes) -> None:
 
 @fuzzing(200)
 @given(st.lists(st.tuples(I64 | st.integers(-9, 200_000), I32 | st.integers(0, 9), I64)))
-def test_units_are_read_and_grouped_alike(rows: list[tuple[int, int, int]]) -> None:
+def test_units_are_read_alike(rows: list[tuple[int, int, int]]) -> None:
     units = same(unpack_units, b"".join(pack_unit(*row) for row in rows))
     assert units == [Unit(*row) for row in rows]
     assert {type(unit) for unit in units} <= {Unit}
-    same(group_for_reading, units, 100_000)
-    same(group_for_reading, sorted(units), 100_000)
 
 
 @fuzzing(400)
 @given(st.lists(fields(), min_size=1, max_size=4), FLIPS, CUT, st.data())
 def test_checks_of_pulled_records_return_the_same(many, flips, cut, choices) -> None:
-    start, data, units = 4096, b"", []
+    start, pos, heads, records, units = 4096, 4096, b"", b"", []
     for n, values in enumerate(many):
-        pos = start + len(data)
         place = {"queue_offset": n, "physical_offset": pos + entry.HEADER_BYTES}
         record = message_record.encode_record(**values | place | {"topic": b"T", "queue_id": 3})
-        data += entry.encode(n, 1, pos, record, 0)[0] + record
+        heads, records = heads + entry.encode(n, 1, pos, record, 0)[0], records + record
         units.append(Unit(pos + entry.HEADER_BYTES, len(record), 0))
-    offsets, queue = range(len(units)), (b"\1T", 3)
-    usual = [len(v["born_host"] + v["store_host"]) == 16 for v in many]
+        pos += entry.HEADER_BYTES + len(record)
+    offsets, queue = range(len(units)), (b"T", 3)
+    usual = [*(len(v["born_host"] + v["store_host"]) == 16 for v in many), False].index(False)
+    expected = usual, sum(unit.size for unit in units[:usual])
     wrong = Unit(choices.draw(I64 | st.integers(start - 9, start + 999)), choices.draw(I32), 0)
-    for check, limit in ((usual_entry_records, 3), (usual_records, message_record.MAGIC_V1)):
-        assert len(same(check, data, start, units, offsets, queue, limit)) == [*usual, 0].index(0)
-        same(check, spoiled(data, flips, cut), start, units, offsets, queue, limit)
+    for check, limit, too_low in (
+        (partial(same, count_usual_entries, heads), 3, -1),
+        (partial(same, count_usual_records), pos, start),
+    ):
+        assert check(records, units, offsets, queue, limit) == expected
+        check(spoiled(records, flips, cut), units, offsets, queue, limit)
         for other in (wrong, units[0]._replace(size=wrong.size)):
-            same(check, data, start, [other], [0], queue, limit)
-        assert not same(check, data, start, units, offsets, (b"\1U", 3), limit)
-        assert not same(check, data, start, units, offsets, queue, limit - 4)
+            check(records, [other], [0], queue, limit)
+        assert check(records, units, offsets, (b"U", 3), limit) == (0, 0)
+        assert check(records, units, offsets, queue, too_low) == (0, 0)
+    same(count_usual_entries, spoiled(heads, flips, cut), records, units, offsets, queue, 3)
+
+
+SEGMENT_BYTES = 20_000
+RANGE = st.tuples(st.integers(-99, 4 * SEGMENT_BYTES), st.integers(-9, 3000))
+
+
+@pytest.fixture(scope="module")
+def segments() -> Iterator[dict[int, int]]:
+    """Descriptors of the first, second and fourth file of a log; the last one is short."""
+    sizes = {0: SEGMENT_BYTES, SEGMENT_BYTES: SEGMENT_BYTES, 3 * SEGMENT_BYTES: 9000}
+    with ExitStack() as files:
+        fds = {}
+        for base, size in sizes.items():
+            # Not in TMPDIR, which may be a tmpfs.
+            fds[base] = files.enter_context(TemporaryFile(dir="/var/tmp")).fileno()
+            os.write(fds[base], Random(base).randbytes(size))
+        if OsDisk().pread_cached(fds[0], 1, 0) is None:
+            pytest.skip("this file system does not report what is in the page cache")
+        yield fds
+
+
+@fuzzing(200)
+@given(st.lists(RANGE, max_size=6), st.sampled_from([0, 48]))
+def test_gather_cached_returns_the_same(segments, ranges, head_bytes) -> None:
+    for order in (ranges, sorted(ranges)):
+        same(OsDisk.gather_cached, OsDisk(), segments, SEGMENT_BYTES, order, head_bytes)
+
+
+@pytest.mark.parametrize(("step", "size"), [(100, 52), (100, 7), (5000, 900)])
+def test_gather_cached_reads_many_ranges_of_several_files(segments, step, size) -> None:
+    ranges = [(pos, size) for pos in range(48, 2 * SEGMENT_BYTES, step)]
+    log = b"".join(Random(base).randbytes(SEGMENT_BYTES) for base in (0, SEGMENT_BYTES))
+    heads, data = same(OsDisk.gather_cached, OsDisk(), segments, SEGMENT_BYTES, ranges, 48)
+    assert heads == b"".join(log[pos - 48 : pos] for pos, _ in ranges)
+    assert data == b"".join(log[pos : pos + size] for pos, _ in ranges)
 
 
 @fuzzing(200)

@@ -13,6 +13,7 @@ from ledgermq.broker.group.dispatch import DispatchCallbacks, Dispatcher
 from ledgermq.broker.group.source import GroupSource
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.broker.state.metadata import LogBegin, Metadata, Op, TopicDelete, TopicPut, encode_op
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
@@ -125,9 +126,13 @@ class FakeLog:
         end = min(pos + size, pos - pos % SEGMENT_BYTES + SEGMENT_BYTES)
         return bytes(self.data[pos:end]) if pos >= self.begin.pos else b""
 
-    def read_nowait(self, pos: int, size: int) -> bytes | None:
-        found = self.read(pos, size)
-        return found if self.in_cache and len(found) == size else None
+    def gather_nowait(self, units: list[Unit], head_bytes: int) -> tuple[bytes, bytes] | None:
+        """As `Segments.gather_nowait`."""
+        found = [self.read(pos - head_bytes, head_bytes + size) for pos, size, _ in units]
+        sizes = [head_bytes + unit.size for unit in units]
+        if not self.in_cache or list(map(len, found)) != sizes:
+            return None
+        return b"".join(d[:head_bytes] for d in found), b"".join(d[head_bytes:] for d in found)
 
     async def read_at(self, pos: int, size: int) -> bytes:
         await asyncio.sleep(0)

@@ -153,6 +153,7 @@ async def test_pages_that_are_not_in_memory_are_read_in_a_thread(
     await group.send("T", b"cold")
     app = await group.leader()
     monkeypatch.setattr(app.log.ledger.data, "read_nowait", lambda *_: None)
+    monkeypatch.setattr(app.log.ledger.data, "gather_nowait", lambda *_: None)
     assert app.reader.read_nowait("T", 0, found(units(app))) is None
     body = await app.reader.read("T", 0, found(units(app))) or b""
     assert [m.body for m in decode_records(body)] == [b"cold"]

@@ -14,7 +14,7 @@ FAR_MS = 1 << 60
 
 
 def waiting(polling: LongPolling) -> int:
-    return len(polling._deadlines)
+    return len(polling)
 
 
 class Pulls:

@@ -13,7 +13,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group.rebuild import Rebuild
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
-from ledgermq.dledger.disk import OsDisk
+from ledgermq.dledger.disk import OsDisk, gather_cached
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.stats import ConsumeStats
@@ -357,7 +357,7 @@ def waiting(offset: int, **more: Any) -> RemotingCommand:
 
 
 async def held(app: BrokerApp, count: int = 1) -> None:
-    await until(lambda: len(app.requests.polling._deadlines) == count, what=f"{count} held pulls")
+    await until(lambda: len(app.requests.polling) == count, what=f"{count} held pulls")
 
 
 async def test_arrival_answers_a_held_pull(tmp_path: Path) -> None:
@@ -368,7 +368,7 @@ async def test_arrival_answers_a_held_pull(tmp_path: Path) -> None:
         await send(group, b"new")
         reply = await asking
         assert [m.body for m in decode_records(reply.body)] == [b"new"]
-        assert len(app.requests.polling._deadlines) == 0
+        assert len(app.requests.polling) == 0
 
 
 async def test_end_of_the_queue_rebuild_answers_held_pulls(
@@ -399,7 +399,7 @@ async def test_only_a_matching_tag_answers_a_held_pull(tmp_path: Path) -> None:
         await held(app)
         await send(group, b"other", "Other")
         assert not asking.done()
-        assert len(app.requests.polling._deadlines) == 1
+        assert len(app.requests.polling) == 1
         await send(group, b"wanted", "Wanted")
         reply = await asking
         assert [m.body for m in decode_records(reply.body)] == [b"wanted"]
@@ -631,6 +631,7 @@ async def test_of_large_answers_one_is_read_in_a_turn_of_the_event_loop(
 ) -> None:
     # A tmpfs does not tell what is in memory, and threads would read.
     monkeypatch.setattr(OsDisk, "pread_cached", staticmethod(os.pread))
+    monkeypatch.setattr(OsDisk, "gather_cached", gather_cached)
     async with Brokers(tmp_path, max_transfer_bytes_in_memory=10 << 20) as group:
         await group.create_topic("T", 1)
         for _ in range(3):

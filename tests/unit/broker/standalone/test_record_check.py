@@ -17,7 +17,7 @@ def made(**fields: Any) -> bytes:
 
 
 def found(data: bytes, unit: Unit | None = None, offset: int = 11, **check: Any) -> Any:
-    values: dict[str, Any] = {"topic": "T", "queue_id": 3, "end_pos": 1 << 40, **check}
+    values: dict[str, Any] = {"topic": "T", "queue_id": 3, "limit": 1 << 40, **check}
     unit = unit or Unit(POS, len(made()), 0)
     return StandaloneCheck(**values).records(data, POS, [unit], [offset])
 
@@ -35,8 +35,8 @@ def test_intact_record_passes(hosts: dict[str, Any]) -> None:
     unit = Unit(POS, len(data), 0)
     assert found(data, unit) == [data]
     assert found(data + b"more", unit) == [data]
-    assert found(data, unit, end_pos=POS + len(data)) == [data]
-    assert found(data, unit, end_pos=POS + len(data) - 1) is None
+    assert found(data, unit, limit=POS + len(data)) == [data]
+    assert found(data, unit, limit=POS + len(data) - 1) is None
     assert found(data, unit, queue_id=4) is None
     assert found(data, unit, topic="U") is None
     assert found(data, unit, topic="TT") is None
