@@ -44,7 +44,7 @@ usage: test.sh [PART]
   schema     generate the descriptor set and the type stubs of mqproxy's messaging.proto
   mutants    wrong changes of the source, one at a time: a test must notice each; --help
   mutation   every small change of the Raft core that mutmut knows; --help
-  bench      speed beside the Java original, NATS and others; docs/performance.md; --help
+  bench      speed beside the Java original, NATS and Kafka; docs/performance.md; --help
 
 A part that lacks a JDK, Maven, Node.js, Go, Chromium, Redis or a C compiler is left out, and the last
 line says so. With CI=true nothing is left out: what is missing is installed when we are root, and a test
@@ -356,7 +356,7 @@ mutation)
     exit
     ;;
 bench)
-    ours bench "$@"
+    place_compiled && ours bench "$@"
     exit
     ;;
 esac

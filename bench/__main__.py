@@ -1,17 +1,19 @@
-"""Measures ledgermq beside Java RocketMQ, NATS JetStream and a bare asyncio echo.
+"""Measures ledgermq beside Java RocketMQ, NATS JetStream, Kafka and a bare asyncio echo.
 
     python -m bench list
     python -m bench run --rows lean-128 --rows 'consume-*' --out build/bench
+    python -m bench run --rows path --starts 1
+    python -m bench run --rows 'nats-*' --baseline ../older-checkout
     python -m bench costs --rows nats-1k-64x1-cpu --only ours
     python -m bench table build/bench/result.json
-    python -m bench smoke
 
-Exit status of run and smoke: 0: all bars hold; 1: one was missed; 3: none was missed, but a row
-could not be measured. Ctrl-C ends a run; the result file has the measurements so far.
+Exit status of run: 0: all bars hold; 1: one was missed; 3: none was missed, but a row could not be
+measured. Ctrl-C ends a run; the result file has the measurements so far.
 """
 
 import json
 import sys
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,11 +22,12 @@ import click
 
 from . import bars, plots, report, rows, runner
 from .commands import Commands
-from .programs import LoadError, last_cpu
+from .peers import PeerError
+from .programs import ROOT, LoadError, last_cpu
 from .progress import Progress
 from .progress import shown as time_shown
 from .shapes import Group
-from .sides import SIDES
+from .sides import SIDES, baseline_sides, our_sides
 
 QUICK_PAIRS, QUICK_SECONDS = 2, 2.0
 
@@ -42,6 +45,18 @@ def main() -> None:
 @click.option("--pairs", type=click.IntRange(1), help="Rounds of each group.  [default: 5]")
 @click.option("--seconds", type=float, help="Measured seconds of each load.  [default: 5]")
 @click.option(
+    "--starts", type=click.IntRange(1),
+    help="Start each side this often, for all its groups and rounds; 1 warms up each JVM once.",
+)  # fmt: skip
+@click.option(
+    "--max-warm-up", type=click.FloatRange(0.1), metavar="SECONDS",
+    help="Shorten the warm-up of JVMs; the value jit_cpu shows whether they still compile.",
+)  # fmt: skip
+@click.option(
+    "--baseline", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Another compiled checkout of ledgermq, whose servers take turns with those of this one.",
+)  # fmt: skip
+@click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path),
     help="Folder of the results.  [default: build/bench/DATE]",
 )  # fmt: skip
@@ -52,15 +67,20 @@ def run_command(
     patterns: tuple[str, ...],
     pairs: int | None,
     seconds: float | None,
+    starts: int | None,
+    max_warm_up: float | None,
+    baseline: Path | None,
     out: Path | None,
     quick: bool,
 ) -> None:
     """Measure; write result.json, table.md and a chart per group."""
     groups = _chosen(patterns)
-    options = runner.Options(
-        pairs or (QUICK_PAIRS if quick else 5), seconds or (QUICK_SECONDS if quick else 5.0), quick
-    )
-    run = _measure(groups, options, out)
+    if baseline:
+        groups = [rows.with_baseline(group, our_sides(ROOT)) for group in groups]
+    pairs = pairs or (QUICK_PAIRS if quick else 5)
+    seconds = seconds or (QUICK_SECONDS if quick else 5.0)
+    options = runner.Options(pairs, seconds, quick, starts, max_warm_up)
+    run = _measure(groups, options, out, baseline)
     write_pages(run.file)
     click.echo((run.file.parent / "table.md").read_text("utf-8"))
     sys.exit(bars.exit_code(run.lines()))
@@ -75,7 +95,7 @@ def run_command(
 @click.option("--pairs", default=1, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=2.0, show_default=True, help="of each load")
 def costs_command(patterns: tuple[str, ...], only: str | None, pairs: int, seconds: float) -> None:
-    """Measure the processor time for a message, by process; for work on the speed.
+    """Measure the CPU time per message, by process; for work on the speed.
 
     The brokers run the sources as they are, with the compiled functions.
     """
@@ -100,8 +120,8 @@ def list_command(patterns: tuple[str, ...]) -> None:
     options = runner.Options(5, 5.0)
     nowhere = Commands(Path("load"))
     for group in groups:
-        run = runner.Run([group], options, nowhere, Path(runner.RESULT_FILE))
-        took = time_shown(sum(map(run.expected_s, run.starts())))
+        run = runner.Run([group], SIDES, options, nowhere, Path(runner.RESULT_FILE))
+        took = time_shown(run.expected_s())
         click.echo(f"{group.name}: {', '.join(SIDES[s].title for s in group.sides)}; {took}")
         for row in group.rows:
             bar = report.bar({"bar": row.bar, "aim": row.aim, "at_most": row.at_most})
@@ -122,19 +142,11 @@ def table_command(
     click.echo(report.markdown(json.loads(file.read_text("utf-8"))))
 
 
-@main.command("smoke")
-@click.option("--record", is_flag=True, help="Store the measured ratios as the new reference.")
-@click.option("--pairs", default=5, show_default=True, type=click.IntRange(1))
-@click.option("--seconds", default=1.5, show_default=True, help="of each load")
-def smoke_command(
-    record: bool,
-    pairs: int,
-    seconds: float,
-) -> None:
-    """Compare ledgermq with a bare echo and with bench/smoke.json; for CI, one or two minutes."""
-    from . import smoke  # noqa: PLC0415 - it needs the tests' cluster
-
-    sys.exit(smoke.run(_commands([], quick=True), pairs=pairs, seconds=seconds, record=record))
+@main.command("prepare")
+@click.option("--rows", "patterns", multiple=True, metavar="NAME", help="As for `run`.")
+def prepare_command(patterns: tuple[str, ...]) -> None:
+    """Download and build what the rows need, so that `run` needs no network."""
+    _prepare(_chosen(patterns), [ROOT], quick=False)
 
 
 @main.command("scale")
@@ -174,13 +186,16 @@ def _chosen(patterns: tuple[str, ...]) -> list[Group]:
         raise click.UsageError(str(e)) from None
 
 
-def _measure(groups: list[Group], options: runner.Options, out: Path | None) -> runner.Run:
+def _measure(
+    groups: list[Group], options: runner.Options, out: Path | None, baseline: Path | None = None
+) -> runner.Run:
     """Run all groups, or those until Ctrl-C; the results are in `out`, or build/bench/DATE."""
     out = out or Path("build") / "bench" / datetime.now(UTC).strftime("%Y-%m-%d-%H%M")
     out.mkdir(parents=True, exist_ok=True)
-    commands = _commands(groups, quick=options.quick)
-    run = runner.Run(groups, options, commands, out / runner.RESULT_FILE)
-    progress = Progress(sum(map(run.expected_s, run.starts())))
+    commands = _prepare(groups, [ROOT, baseline] if baseline else [ROOT], quick=options.quick)
+    sides = SIDES | baseline_sides(baseline) if baseline else SIDES
+    run = runner.Run(groups, sides, options, commands, out / runner.RESULT_FILE)
+    progress = Progress(run.expected_s())
     progress.say(f"{sum(len(g.rows) for g in groups)} rows; results in {out}")
     try:
         run.go(progress)
@@ -190,26 +205,39 @@ def _measure(groups: list[Group], options: runner.Options, out: Path | None) -> 
     return run
 
 
-def _commands(groups: list[Group], *, quick: bool) -> Commands:
-    """Build the programs that the groups need, and always the load generator."""
+def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Commands:
+    """Download and build what the groups need, and copy the packages of the checkouts."""
     # `list` and `table` build nothing, and work without the tests' requirements.
-    from tests.interop import proxy  # noqa: PLC0415
-    from tests.interop.jvm import JavaMissingError  # noqa: PLC0415
+    from tests.interop import jvm, proxy  # noqa: PLC0415
     from tests.support import go  # noqa: PLC0415
 
-    from . import java_load, tools  # noqa: PLC0415
+    from . import java_load, outages, tools  # noqa: PLC0415
+    from .peers import java, kafka, ours  # noqa: PLC0415
 
+    fetches: dict[str, Callable[[], object]] = {
+        rows.JAVA: java.fetch,
+        rows.JAVA_ALONE: java.fetch,
+        rows.JAVA_5_ALONE: lambda: java.fetch(java.VERSION_5),
+        rows.JAVA_PROXY: proxy.class_path,
+        rows.KAFKA: kafka.class_path,
+        rows.NATS: tools.build_nats,
+        rows.NATS_SYNC: tools.build_nats,
+    }
     sides = {side for group in groups for side in group.sides}
-    java = any(load.client == "java" for group in groups for load in group.loads)
+    loads = [load for group in groups for load in group.loads]
     try:
-        if java or sides & {rows.JAVA, rows.JAVA_ALONE}:
+        for checkout in checkouts:
+            ours.require_compiled(checkout)
+            ours.installed(checkout)
+        for side in sides & fetches.keys():
+            fetches[side]()
+        if any(load.client == "java" for load in loads):
             java_load.class_path()
-        if rows.JAVA_PROXY in sides:
-            proxy.class_path()
-        if sides & {rows.NATS, rows.NATS_SYNC}:
-            tools.build_nats()
-        return Commands(tools.build_load(), last_cpu(), quick)
-    except (JavaMissingError, go.GoMissingError, LoadError) as e:
+        if any(load.kind == "outages" for load in loads):
+            outages.fetch()
+        kafka_clients = tools.install_kafka_clients() if rows.KAFKA in sides else None
+        return Commands(tools.build_load(), last_cpu(), quick, kafka_clients)
+    except (jvm.JavaMissingError, go.GoMissingError, LoadError, PeerError) as e:
         raise click.ClickException(str(e)) from None
 
 

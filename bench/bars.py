@@ -101,6 +101,7 @@ def as_json(found: Line) -> dict[str, Any]:
         "bar": row.bar,
         "aim": row.aim,
         "at_most": row.at_most,
+        "detailed": row.detailed,
         "holds": found.holds,
         "errors": found.errors,
     }

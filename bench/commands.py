@@ -9,8 +9,15 @@ from .shapes import Client, Load
 from .sides import Side
 
 # Unmeasured time before each load. A JVM client is a new process, which first compiles its code.
-WARM_UP_S: dict[Client, float] = {"lean": 1.0, "java": 5.0, "python": 1.0}
+WARM_UP_S: dict[Client, float] = {"lean": 1.0, "java": 5.0, "python": 1.0, "blocking": 1.0}
 _QUICK_SHARE = 0.4
+# The Python client by protocol and kind of client.
+_LIBRARIES = {
+    ("remoting", "python"): "ledgermq",
+    ("remoting", "blocking"): "ledgermq.sync",
+    ("kafka", "python"): "aiokafka",
+    ("kafka", "blocking"): "confluent-kafka",
+}
 
 
 @dataclass(frozen=True)
@@ -21,11 +28,13 @@ class Commands:
         lean: path of the load generator.
         cpu: processor to which the generator is pinned; None: any.
         quick: shorter warm-ups, with unreliable figures.
+        kafka_clients: folder with the Python clients of Kafka.
     """
 
     lean: Path
     cpu: int | None = None
     quick: bool = False
+    kafka_clients: Path | None = None
 
     def warm_up_s(self, load: Load) -> float:
         """Return the seconds that a load runs before it is measured."""
@@ -40,7 +49,7 @@ class Commands:
             connections=load.connections, in_flight=load.in_flight, size=load.size, batch=load.batch
         )
         if load.client == "python":
-            target = ["send", *flags(name_server=peer.name_server, topic=topic)]
+            target = flags(name_server=peer.name_server, topic=topic)
             tls = ["--tls"] if load.tls else []
             return python("bench.python_load", *target, *shape, *timing, *tls)
         more = flags(queues=load.queues, topics=load.topics, rate=load.rate)
@@ -57,22 +66,30 @@ class Commands:
     def consume(self, peer: Any, load: Load, topic: str) -> list[str]:
         """Read the first `load.count` messages."""
         what = flags(name_server=peer.name_server, topic=topic, count=load.count)
-        match load.client:
-            case "java":
-                return python("bench.java_load", "consume", *what)
-            case "python":
-                return python("bench.python_load", "consume", *what)
-            case "lean":
-                more = flags(connections=load.connections, queues=load.queues)
-                return [str(self.lean), "pull", *what, *more]
+        if load.client == "java":
+            return python("bench.java_load", "consume", *what)
+        more = flags(connections=load.connections, queues=load.queues)
+        return [str(self.lean), "pull", *what, *more]
 
-    def follow(self, peer: Any, load: Load, topic: str, seconds: float) -> list[str]:
-        """Read new messages until a sender that starts at the same time has finished."""
-        what = flags(name_server=peer.name_server, topic=topic, queues=load.queues)
-        how = flags(follow=True, seconds=seconds + self.warm_up_s(load))
-        # More than one reader per queue would be idle.
-        connections = flags(connections=min(load.connections, load.queues))
-        return [str(self.lean), "pull", *what, *connections, *how]
+    def flow(self, side: Side, peer: Any, load: Load, topic: str, seconds: float) -> list[str]:
+        """Send for `seconds`, or `load.count` messages, while `load.groups` groups consume."""
+        shape = flags(in_flight=load.in_flight, size=load.size, rate=load.rate, count=load.count)
+        how = flags(queues=load.queues, groups=load.groups, variant=load.variant)
+        timing = flags(seconds=float(seconds), warm_up=float(self.warm_up_s(load)))
+        entry = flags(address=peer.follower_address()) if load.at_follower else []
+        return [str(self.lean), "flow", *_system(side, peer, topic), *shape, *how, *timing, *entry]
+
+    def backlog(self, side: Side, peer: Any, topic: str, count: int) -> list[str]:
+        """Read the `count` messages that a flow has sent."""
+        return [str(self.lean), "backlog", *_system(side, peer, topic), *flags(count=count)]
+
+    def python_client(self, verb: str, side: Side, peer: Any, load: Load, topic: str) -> list[str]:
+        """Return the start of a command of `python_clients.py`, with the side's own library."""
+        library = _LIBRARIES[side.protocol, load.client]
+        argv = python("bench.python_clients", verb, *flags(library=library, topic=topic))
+        if side.protocol == "kafka":
+            return ["env", f"PYTHONPATH={self.kafka_clients}", *argv, *flags(servers=peer.servers)]
+        return [*argv, *flags(servers=peer.name_server)]
 
     def outage(self, peer: Any, load: Load, topic: str, seconds: float) -> list[str]:
         """Send while the leader changes."""
@@ -88,12 +105,18 @@ class Commands:
         return python(side.module, *shape, *timing)
 
 
+def _system(side: Side, peer: Any, topic: str) -> list[str]:
+    if side.protocol == "remoting":
+        return flags(name_server=peer.name_server, topic=topic)
+    return flags(system=side.protocol, servers=peer.servers, topic=topic)
+
+
 def _target(side: Side, peer: Any, topic: str) -> list[str]:
     match side.protocol:
         case "grpc":
             return ["grpc-send", *flags(address=peer.proxy_address, topic=topic)]
         case "nats":
-            return ["nats-send", *flags(servers=peer.servers, subject=topic)]
+            return ["nats-send", *flags(servers=peer.servers, topic=topic)]
         case "echo":
             return ["echo", *flags(address=peer.address, topic=topic)]
         case _:

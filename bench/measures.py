@@ -2,30 +2,22 @@
 
 Values by name: `per_s`, `p50_us` ... of the load program; `leader_cpu_us`, `follower_cpu_us`,
 `proxy_cpu_us` and `all_cpu_us` per message; `proxy_mb`, a proxy's memory after the load;
-`others_cpu`, the number of processors that other programs used; `pull_per_s` and `lag_p99_ms` of a
-reader during the load; `gap_ms`, `start_s`, `recovery_s`, `pss_mb`; those of `outages.py`.
+`load_cpu_us` of the load program; `jit_cpu` and `others_cpu`, the cores that JIT compilers and
+other programs used; `pull_per_s` of a reader during the load; `gap_ms`, `start_s`, `recovery_s`,
+`pss_mb`; those of `outages.py`.
 """
 
 import os
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
-from . import proc
-from .commands import Commands
+from . import flows, proc
 from .programs import LoadError, Program
 from .programs import run as run_program
 from .rows import LAGGED
 from .shapes import Load
-from .sides import Side
-
-Values = dict[str, float]
-
-# Name of the process of a proxy for gRPC clients.
-PROXY = "proxy"
+from .started import PROXY, Bench, Found, numbers
 
 # From the start of a load to the kill of the leader; by then all connections are sending.
 BEFORE_KILL_S = 3.0
@@ -40,52 +32,6 @@ CONSUME_TIMEOUT_S = 120.0
 _MEMORY_AT = 0.8
 
 
-@dataclass
-class Bench:
-    """One start of one side.
-
-    Attributes:
-        side: the started side.
-        peer: the context that `side.open` returned, entered.
-        folder: where the side writes.
-        seconds: how long a send load is measured.
-        commands: the command lines of the load programs.
-        made: number of messages that loads have sent, by existing topic.
-    """
-
-    side: Side
-    peer: Any
-    folder: Path
-    seconds: float
-    commands: Commands
-    made: dict[str, int] = field(default_factory=dict)
-
-    def ready_topic(self, topic: str, load: Load) -> None:
-        """Create the topic of the load; the generator creates NATS streams and multiple topics."""
-        if (
-            self.side.protocol in {"remoting", "grpc"}
-            and load.topics == 1
-            and topic not in self.made
-        ):
-            self.peer.create_topic(topic, load.queues)
-            self.made[topic] = 0
-
-
-@dataclass
-class Found:
-    """Result of a load.
-
-    Attributes:
-        values: by name, see the module.
-        errors: number by error text.
-        raw: output of the programs.
-    """
-
-    values: Values
-    errors: dict[str, int] = field(default_factory=dict)
-    raw: dict[str, Any] = field(default_factory=dict)
-
-
 def measure(bench: Bench, load: Load) -> Found:
     """Run one load.
 
@@ -94,20 +40,6 @@ def measure(bench: Bench, load: Load) -> Found:
         PeerError: the side does not answer.
     """
     return _KINDS[load.kind](bench, load)
-
-
-def warm_up(bench: Bench) -> None:
-    """Send before the first measurement: from many connections, then many in flight."""
-    if bench.side.protocol == "none":
-        return
-    for shape, share in (((64, 1), 0.6), ((8, 64), 0.4)):
-        load = Load("warm-up", client=bench.side.client, connections=shape[0], in_flight=shape[1])
-        bench.ready_topic("warm-up", load)
-        seconds = bench.side.warm_up_s * share
-        with _program(
-            bench, bench.commands.send(bench.side, bench.peer, load, "warm-up", seconds)
-        ) as p:
-            p.result(seconds)
 
 
 # --- sends ------------------------------------------------------------------------------------
@@ -119,19 +51,27 @@ def _send(bench: Bench, load: Load) -> Found:
         _open_queues(bench, load)
     argv = bench.commands.send(bench.side, bench.peer, load, load.name, bench.seconds)
     warm_up_s = bench.commands.warm_up_s(load)
-    with _usage(bench) as used, _program(bench, argv, load) as program:
+    with proc.usage(bench.peer.processes) as used, _program(bench, argv, load) as program:
         raw = program.result(bench.seconds + warm_up_s)
-    values = _numbers(raw)
+    found = Found(numbers(raw), raw.get("errors") or {}, {"load": raw})
     # The servers' use includes the warm-up; its messages are estimated if they were not reported.
     sent = raw.get("all_messages") or raw["messages"] * (1 + warm_up_s / bench.seconds)
-    if sent and raw["messages"]:
-        values |= cpu_per_message(used.cpu_s, _leader(bench, load.name), sent)
-        values["load_cpu_us"] = raw["cpu_s"] * 1e6 / sent
-        others_s = used.machine_cpu_s - sum(used.cpu_s.values()) - raw["cpu_s"]
-        values["others_cpu"] = others_s / used.seconds
+    if raw["messages"]:
+        found.add_usage(used, _leader(bench, load.name), sent, raw["cpu_s"])
     if PROXY in bench.peer.processes:
-        values["proxy_mb"] = proc.memory(bench.peer.processes[PROXY]).without_files / 1e6
-    return Found(values, raw.get("errors") or {}, {"load": raw, "cpu_s": used.cpu_s})
+        found.values["proxy_mb"] = proc.memory(bench.peer.processes[PROXY]).without_files / 1e6
+        _check_stored(bench, load, sent)
+    return found
+
+
+def _check_stored(bench: Bench, load: Load, sent: int) -> None:
+    """Fail unless the brokers have all messages that a proxy has acknowledged."""
+    bench.made[load.name] += sent
+    count = bench.made[load.name]
+    argv = bench.commands.consume(bench.peer, Load("check", count=count), load.name)
+    stored = run_program(argv, CONSUME_TIMEOUT_S)["messages"]
+    if stored < count:
+        raise LoadError(f"the proxy acknowledged {count} messages, but the brokers have {stored}")
 
 
 def _open_queues(bench: Bench, load: Load) -> None:
@@ -142,24 +82,6 @@ def _open_queues(bench: Bench, load: Load) -> None:
     argv = bench.commands.send(bench.side, bench.peer, load, load.name, OPEN_S)
     run_program(argv, OPEN_S)
     time.sleep(CALM_S)
-
-
-def cpu_per_message(cpu_s: dict[str, float], leader: str, messages: float) -> Values:
-    """Return microseconds of the leader, an average follower, a proxy, and all servers together."""
-    per_message = {name: s * 1e6 / messages for name, s in cpu_s.items()}
-    values = {"all_cpu_us": sum(per_message.values())}
-    if PROXY in per_message:
-        values["proxy_cpu_us"] = per_message.pop(PROXY)
-    followers = [us for name, us in per_message.items() if name != leader and name[:7] != "namesrv"]
-    if leader in per_message:
-        values["leader_cpu_us"] = per_message[leader]
-    if followers:
-        values["follower_cpu_us"] = sum(followers) / len(followers)
-    return values
-
-
-def _usage(bench: Bench) -> AbstractContextManager[proc.Usage]:
-    return proc.usage(bench.peer.processes)
 
 
 def _leader(bench: Bench, topic: str) -> str:
@@ -181,16 +103,14 @@ def _consume(bench: Bench, load: Load) -> Found:
     if load.cold:
         drop_cache(bench.folder)
     argv = bench.commands.consume(bench.peer, load, _FILLED)
-    with _usage(bench) as used, _program(bench, argv, load) as program:
+    with proc.usage(bench.peer.processes) as used, _program(bench, argv, load) as program:
         raw = program.result(CONSUME_TIMEOUT_S)
-    values = _numbers(raw)
+    found = Found(numbers(raw), raw.get("errors") or {}, {"load": raw})
     if raw["messages"]:
-        values |= cpu_per_message(used.cpu_s, _leader(bench, _FILLED), raw["messages"])
-    missing = load.count - raw["messages"]
-    errors = dict(raw.get("errors") or {})
-    if missing > 0:
-        errors["not read"] = missing
-    return Found(values, errors, {"load": raw})
+        found.add_usage(used, _leader(bench, _FILLED), raw["messages"], raw["cpu_s"])
+    if (missing := load.count - raw["messages"]) > 0:
+        found.errors["not read"] = missing
+    return found
 
 
 def _fill(bench: Bench, topic: str, count: int, size: int = 128) -> None:
@@ -218,27 +138,6 @@ def drop_cache(folder: Path) -> None:
             os.close(descriptor)
 
 
-def _send_and_read(bench: Bench, load: Load) -> Found:
-    """Send, and read the same topic at the same time."""
-    bench.ready_topic(load.name, load)
-    sending = bench.commands.send(bench.side, bench.peer, load, load.name, bench.seconds)
-    following = bench.commands.follow(bench.peer, load, load.name, bench.seconds)
-    with _program(bench, following) as reader, _program(bench, sending) as sender:
-        sent = sender.result(bench.seconds + bench.commands.warm_up_s(load))
-        read = reader.result(bench.seconds)
-    return _both(sent, read)
-
-
-def _both(sent: dict[str, Any], read: dict[str, Any]) -> Found:
-    """Combine the results of a sender and a reader."""
-    values = _numbers(sent) | {"pull_per_s": float(read["per_s"])}
-    lag = read.get("lag") or {}
-    values |= {f"lag_{name}": float(value) for name, value in lag.items()}
-    errors = {f"send: {k}": n for k, n in (sent.get("errors") or {}).items()}
-    errors |= {f"pull: {k}": n for k, n in (read.get("errors") or {}).items()}
-    return Found(values, errors, {"load": sent, "reader": read})
-
-
 def _lagging(bench: Bench, load: Load) -> Found:
     """Send at a fixed rate while other clients read old messages."""
     bench.ready_topic(load.name, load)
@@ -250,11 +149,12 @@ def _lagging(bench: Bench, load: Load) -> Found:
     with _program(bench, sending) as sender, _program(bench, reading) as reader:
         sent = sender.result(bench.seconds + bench.commands.warm_up_s(load))
         read = reader.result(CONSUME_TIMEOUT_S)
-    found = _both(sent, read)
-    missing = LAGGING_READERS.count - read["messages"]
-    if missing > 0:
-        found.errors["pull: not read"] = missing
-    return found
+    errors = {f"send: {k}": n for k, n in (sent.get("errors") or {}).items()}
+    errors |= {f"pull: {k}": n for k, n in (read.get("errors") or {}).items()}
+    if (missing := LAGGING_READERS.count - read["messages"]) > 0:
+        errors["pull: not read"] = missing
+    values = numbers(sent) | {"pull_per_s": float(read["per_s"])}
+    return Found(values, errors, {"load": sent, "reader": read})
 
 
 # --- starts, failures and memory --------------------------------------------------------------
@@ -326,7 +226,7 @@ def _grow(bench: Bench, load: Load) -> Found:
     bench.made[_FILLED] += raw.get("all_messages") or raw["messages"]
     time.sleep(SETTLE_S)
     found = _pss(bench)
-    found.values |= _numbers(raw) | {"log_messages": float(bench.made[_FILLED])}
+    found.values |= numbers(raw) | {"log_messages": float(bench.made[_FILLED])}
     found.raw["load"] = raw
     return found
 
@@ -344,7 +244,7 @@ def _recover(bench: Bench, _: Load) -> Found:
 def _raft(bench: Bench, load: Load) -> Found:
     argv = bench.commands.raft(bench.side, load, bench.folder, bench.seconds)
     raw = run_program(argv, bench.seconds + 30)
-    return Found(_numbers(raw), raw.get("errors") or {}, {"load": raw})
+    return Found(numbers(raw), raw.get("errors") or {}, {"load": raw})
 
 
 # --- helpers ----------------------------------------------------------------------------------
@@ -355,17 +255,13 @@ def _program(bench: Bench, argv: list[str], load: Load | None = None) -> Program
     return Program(argv, bench.commands.cpu if lean else None)
 
 
-def _numbers(raw: dict[str, Any]) -> Values:
-    """Return the numbers in a program's output, without latencies of 0, which were not measured."""
-    found = {k: float(v) for k, v in raw.items() if isinstance(v, int | float)}
-    return {k: v for k, v in found.items() if v or not k.endswith("_us")}
-
-
 _KINDS: dict[str, Callable[[Bench, Load], Found]] = {
     "send": _send,
     "consume": _consume,
-    "tail": _send_and_read,
-    "together": _send_and_read,
+    "flow": flows.flow,
+    "backlog": flows.backlog,
+    "live": flows.live,
+    "single-sends": flows.single_sends,
     "lagging": _lagging,
     "failover": _failover,
     "outages": _outages,

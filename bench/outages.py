@@ -7,11 +7,12 @@ sends of Go; `missing` and `out_of_order` messages.
 
 import random
 import statistics
+import tempfile
 import time
 from pathlib import Path
 from typing import Any
 
-from tests.interop.traffic import Traffic
+from tests.interop.traffic import CLIENTS, Traffic
 
 from .peers.ours import RemotingPeer
 from .rows import OUTAGE_CLIENTS
@@ -20,6 +21,13 @@ from .shapes import Load
 # Longest wait between the return of a node and the next fault. It varies, because the clients ask
 # for routes and send heartbeats at fixed intervals.
 _VARIED_S = 6.0
+
+
+def fetch() -> None:
+    """Download and build the clients, which their constructors do."""
+    with tempfile.TemporaryDirectory() as folder:
+        for client in {name.partition("-")[0] for name in OUTAGE_CLIENTS}:
+            CLIENTS[client]("", Path(folder, client))
 
 
 def measure(

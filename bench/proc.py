@@ -1,4 +1,4 @@
-"""Processor time, memory and context switches of processes. Linux only (/proc)."""
+"""CPU time, memory and context switches of processes. Linux only (/proc)."""
 
 import os
 import platform
@@ -35,30 +35,44 @@ class Usage:
 
     Attributes:
         seconds: measured time.
-        cpu_s: processor seconds, user and system; missing for a process that has ended.
+        cpu_s: CPU time, user and system, without JIT compilers; missing if a process has ended.
+        jit_cpu_s: CPU time of the JIT compilers of all JVMs, which stop in a server that runs long.
         switches: context switches of all living threads.
-        machine_cpu_s: processor seconds of everything on the machine.
+        machine_cpu_s: CPU time of everything on the machine.
     """
 
     seconds: float = 0.0
     cpu_s: dict[str, float] = field(default_factory=dict)
+    jit_cpu_s: float = 0.0
     switches: dict[str, int] = field(default_factory=dict)
     machine_cpu_s: float = 0.0
 
 
 def cpu_s(pid: int) -> float:
-    """Return the processor seconds that a process has used, user and system, in steps of 10 ms.
+    """Return the CPU time that a process has used, user and system.
 
     Raises:
         ProcessLookupError: the process has ended.
     """
-    # The program's name is in parentheses and may contain blanks.
-    fields = _read(pid, "stat").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
+    try:
+        # The id that clock_getcpuclockid(3) returns; /proc has only steps of 10 ms.
+        return time.clock_gettime(~pid << 3 | 2)
+    except OSError:
+        raise ProcessLookupError(f"no process {pid}") from None
+
+
+def jit_cpu_s(pid: int) -> float:
+    """Return the CPU time of a JVM's compiler threads; 0 for another process."""
+    total_ns = 0
+    for task in list(Path(f"/proc/{pid}/task").iterdir()):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has just ended
+            if b"CompilerThre" in (task / "comm").read_bytes():
+                total_ns += int((task / "schedstat").read_bytes().split()[0])
+    return total_ns / 1e9
 
 
 def machine_cpu_s() -> float:
-    """Return the processor seconds that everything on this machine has used since its start."""
+    """Return the CPU time that everything on this machine has used since its start."""
     # The last two columns, of virtual machines, are also in the first two.
     ticks = Path("/proc/stat").read_text("ascii").splitlines()[0].split()[1:9]
     user, nice, system, _idle, _waiting, *interrupts = map(int, ticks)
@@ -109,8 +123,9 @@ def pss_bytes(pid: int, without_files: bool = True) -> int:
 def usage(processes: Mapping[str, int]) -> Iterator[Usage]:
     """Measure the resource use of processes during the `with` block."""
     used = Usage()
-    cpu_before = {name: cpu_s(pid) for name, pid in processes.items()}
     switches_before = {name: context_switches(pid) for name, pid in processes.items()}
+    jit_before = {name: jit_cpu_s(pid) for name, pid in processes.items()}
+    cpu_before = {name: cpu_s(pid) for name, pid in processes.items()}
     machine_before = machine_cpu_s()
     begin = time.monotonic()
     try:
@@ -120,7 +135,10 @@ def usage(processes: Mapping[str, int]) -> Iterator[Usage]:
         used.machine_cpu_s = machine_cpu_s() - machine_before
         for name, pid in processes.items():
             with suppress(ProcessLookupError, FileNotFoundError):
-                used.cpu_s[name] = round(cpu_s(pid) - cpu_before[name], 2)
+                total_s = cpu_s(pid) - cpu_before[name]
+                jit_s = jit_cpu_s(pid) - jit_before[name]
+                used.cpu_s[name] = round(total_s - jit_s, 6)
+                used.jit_cpu_s += jit_s
                 used.switches[name] = context_switches(pid) - switches_before[name]
 
 

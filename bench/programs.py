@@ -2,6 +2,7 @@
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -42,7 +43,7 @@ class Program:
         self._process = subprocess.Popen(
             self._argv,
             cwd=ROOT,
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._errors,
             text=True,
@@ -58,8 +59,26 @@ class Program:
         if self._process is not None:
             with suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.communicate()
+            with self._process:
+                pass  # closes the pipes and waits
         self._errors.close()
+
+    def await_word(self, word: str, timeout_s: float) -> None:
+        """Wait until the program prints a line with this word, after which it must pause.
+
+        Raises:
+            LoadError: the program failed or did not print it in time.
+        """
+        assert self._process is not None and self._process.stdout, "not started"  # noqa: PT018
+        if not select.select([self._process.stdout], [], [], timeout_s)[0]:
+            raise LoadError(self._failure(f"did not print {word!r} within {timeout_s:.0f} s"))
+        if self._process.stdout.readline().strip() != word:
+            raise LoadError(self._failure(f"ended before it printed {word!r}"))
+
+    def proceed(self) -> None:
+        """End the current pause of the program; `result` ends all."""
+        assert self._process is not None and self._process.stdin, "not started"  # noqa: PT018
+        print(file=self._process.stdin, flush=True)
 
     def result(self, timeout_s: float) -> dict[str, Any]:
         """Wait until the program ends; returns the object that it printed.

@@ -1,26 +1,22 @@
-"""Load by ledgermq's own client in one process, with the flags and JSON of the other programs.
+"""Sends by ledgermq's own client in one process, with the flags and JSON of the other programs.
 
-python -m bench.python_load send --name-server H:P --topic T --connections 64 --seconds 5
-python -m bench.python_load consume --name-server H:P --topic T --count 100000
+python -m bench.python_load --name-server H:P --topic T --connections 64 --seconds 5
 """
 
 import asyncio
 import json
 import os
-import resource
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 
 import click
 
-from ledgermq import ClientError, Consumer, Producer, SendManyFailed
+from ledgermq import ClientError, Producer, SendManyFailed
 
 from .latency import percentiles
 
 GROUP = "bench_python"
-# Longest wait for the next message.
-SILENCE_S = 20.0
 # Prevents a busy loop when sends fail at once.
 PAUSE_AFTER_FAILURE_S = 0.05
 
@@ -55,22 +51,15 @@ class Sends:
 
     def report(self) -> dict[str, object]:
         """Return the result in the format of all load programs."""
-        return report(self.messages, self.last - self.begin, self.latencies_s, dict(self.errors))
-
-
-def report(
-    messages: int, seconds: float, latencies_s: list[float], errors: dict[str, int]
-) -> dict[str, object]:
-    """Return the result in the format of all load programs."""
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    return {
-        "messages": messages,
-        "seconds": round(seconds, 3),
-        "per_s": round(messages / seconds, 1) if seconds > 0 else 0.0,
-        **percentiles(latencies_s),
-        "errors": errors,
-        "cpu_s": round(usage.ru_utime + usage.ru_stime, 3),
-    }
+        seconds = self.last - self.begin
+        return {
+            "messages": self.messages,
+            "seconds": round(seconds, 3),
+            "per_s": round(self.messages / seconds, 1) if seconds > 0 else 0.0,
+            **percentiles(self.latencies_s),
+            "errors": dict(self.errors),
+            "cpu_s": round(time.process_time(), 3),
+        }
 
 
 async def keep_sending(sends: Sends, send: Callable[[], Awaitable[object]], messages: int) -> None:
@@ -131,35 +120,7 @@ async def run_sends(
     return sends.report()
 
 
-async def run_consume(name_server: str, topic: str, count: int) -> dict[str, object]:
-    """Read `count` messages by `async for`, timed from the first."""
-    group = f"{GROUP}_{time.time_ns()}"
-    seen, errors = 0, {}
-    first = last = time.perf_counter()
-    async with Consumer(group, topic, name_server, start="earliest") as consumer:
-        messages = aiter(consumer)
-        while seen < count:
-            try:
-                # One timeout per thousand messages: one for each would distort the result.
-                async with asyncio.timeout(SILENCE_S):
-                    for _ in range(min(1000, count - seen)):
-                        await anext(messages)
-                        seen += 1
-                        if seen == 1:
-                            first = time.perf_counter()
-            except TimeoutError:
-                errors[f"silence of {SILENCE_S:.0f} s"] = count - seen
-                break
-            last = time.perf_counter()
-    return report(seen, last - first, [], errors)
-
-
-@click.group(help=__doc__)
-def main() -> None:
-    """The command line."""
-
-
-@main.command()
+@click.command(help=__doc__)
 @click.option("--name-server", required=True, help="host:port")
 @click.option("--topic", required=True)
 @click.option(
@@ -171,7 +132,7 @@ def main() -> None:
 @click.option("--seconds", default=5.0, show_default=True)
 @click.option("--warm-up", default=1.0, show_default=True, help="seconds before the measurement")
 @click.option("--tls", is_flag=True, help="use TLS where the servers have it")
-def send(
+def main(
     name_server: str,
     topic: str,
     connections: int,
@@ -186,26 +147,9 @@ def send(
     if tls:
         os.environ.update({"tls.server.mode": "permissive"})
     sends = Sends(warm_up, seconds)
-    finish(run_sends(name_server, topic, connections, in_flight, batch, size, sends))
-
-
-@main.command()
-@click.option("--name-server", required=True, help="host:port")
-@click.option("--topic", required=True)
-@click.option("--count", required=True, type=int, help="messages to read")
-def consume(name_server: str, topic: str, count: int) -> None:
-    """Read messages from the beginning."""
-    finish(run_consume(name_server, topic, count))
-
-
-def finish(run: Awaitable[dict[str, object]]) -> None:
-    """Print the result; exit with 1 if the load could not start."""
-
-    async def awaited() -> dict[str, object]:
-        return await run
-
     try:
-        click.echo(json.dumps(asyncio.run(awaited())))
+        sending = run_sends(name_server, topic, connections, in_flight, batch, size, sends)
+        click.echo(json.dumps(asyncio.run(sending)))
     except ClientError as e:
         raise click.ClickException(str(e)) from None
 

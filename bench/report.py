@@ -14,7 +14,6 @@ _UNITS = {
     "pull_per_s": "/s",
     "p50_us": " us",
     "p99_us": " us",
-    "lag_p99_ms": " ms",
     "gap_ms": " ms",
     "start_s": " s",
     "recovery_s": " s",
@@ -23,10 +22,14 @@ _UNITS = {
     "follower_cpu_us": " us",
     "all_cpu_us": " us",
     "proxy_cpu_us": " us",
+    "load_cpu_us": " us",
     "proxy_mb": " MB",
 }
-_HEAD = "| Row | Ours | Compared with | It | Ratio (lowest to highest) | Bar | |"
+_HEAD = "| Row | Ours | Compared with | Theirs | Ratio (lowest to highest) | Bar | |"
 _RULE = "| --- | ---: | --- | ---: | ---: | --- | --- |"
+
+# More columns of detailed rows: title, metric, and the divisor for the title's unit.
+_DETAILS = (("Messages/s", "per_s", 1), ("p50, ms", "p50_us", 1000), ("p99, ms", "p99_us", 1000))
 
 _OUTAGES_HEAD = (
     "| Client | Faults | Median pause, s | Worst | Failed | Missing | Repeated | Out of order |",
@@ -38,10 +41,10 @@ _COSTS_HEAD = ("leader", "follower", "per s")
 
 
 def costs(rows: Iterable[Row], samples: list[bars.Sample]) -> str:
-    """Return a table of both sides' processor time for a message, in microseconds.
+    """Return a table of both sides' CPU time for a message, in microseconds.
 
     A side's first column is the sum of its processes, with the name server; "follower" is the
-    average of the followers. "Others" are the processors that other programs used at the same time:
+    average of the followers. "Others" are the cores that other programs used at the same time:
     servers on a busy machine need several times more for a message.
     """
     table = [
@@ -68,7 +71,7 @@ def markdown(result: Mapping[str, Any]) -> str:
     rows = result["rows"]
     for group in dict.fromkeys(row["group"] for row in rows):
         mine = [row for row in rows if row["group"] == group]
-        parts.append("\n".join([f"### {group}", "", _HEAD, _RULE, *map(_row(result), mine)]))
+        parts.append(f"### {group}\n\n{_table(result, mine)}")
     more = _outages(result), _counts(rows), _failures(result.get("failures", []))
     parts += [part for part in more if part]
     return "\n\n".join(parts) + "\n"
@@ -111,26 +114,42 @@ def bar(row: Mapping[str, Any]) -> str:
     return f"{sign} {row['bar']:,g}{aim}"
 
 
-def _row(result: Mapping[str, Any]) -> Any:
-    sides = result.get("sides", {})
+def _table(result: Mapping[str, Any], rows: list[Mapping[str, Any]]) -> str:
+    details = _DETAILS if any(row.get("detailed") for row in rows) else ()
+    lines = [
+        _HEAD + "".join(f" {title} |" for title, _, _ in details),
+        _RULE + " ---: |" * len(details),
+    ]
+    for row in rows:
+        cells = _cells(row, result.get("sides", {}))
+        cells += [_detail(result, row, metric, divisor) for _, metric, divisor in details]
+        lines.append(f"| {' | '.join(cells)} |")
+    return "\n".join(lines)
 
-    def line(row: Mapping[str, Any]) -> str:
-        ours, theirs = row["value"], row["their_value"]
-        other = sides.get(row["theirs"], row["theirs"]) if row["theirs"] else ""
-        if row["theirs"] and row["their_load"] != row["load"]:
-            other += f", {row['their_load']}"
-        cells = [
-            row["name"] + (f" ({row['errors']:,} errors)" if row["errors"] else ""),
-            value(ours["median"], row["metric"]) if ours else "",
-            other,
-            value(theirs["median"], row["metric"]) if theirs else "",
-            ratio(row["ratio"]) if row["theirs"] else "",
-            bar(row),
-            verdict(row),
-        ]
-        return f"| {' | '.join(cells)} |"
 
-    return line
+def _cells(row: Mapping[str, Any], sides: Mapping[str, str]) -> list[str]:
+    ours, theirs = row["value"], row["their_value"]
+    other = sides.get(row["theirs"], row["theirs"]) if row["theirs"] else ""
+    if row["theirs"] and row["their_load"] != row["load"]:
+        other += f", {row['their_load']}"
+    return [
+        row["name"] + (f" ({row['errors']:,} errors)" if row["errors"] else ""),
+        value(ours["median"], row["metric"]) if ours else "",
+        other,
+        value(theirs["median"], row["metric"]) if theirs else "",
+        ratio(row["ratio"]) if row["theirs"] else "",
+        bar(row),
+        verdict(row),
+    ]
+
+
+def _detail(result: Mapping[str, Any], row: Mapping[str, Any], metric: str, divisor: int) -> str:
+    """Return the medians of another metric of a detailed row, as "ours : theirs"."""
+    fields = {name: row[name] for name in ("name", "group", "load", "ours", "theirs", "their_load")}
+    found = bars.line(Row(**fields, metric=metric), result.get("samples", []))
+    if not (row["detailed"] and found.value and found.theirs):
+        return ""
+    return " : ".join(value(side.median / divisor, "") for side in (found.value, found.theirs))
 
 
 def _outages(result: Mapping[str, Any]) -> str:
@@ -159,6 +178,10 @@ def _facts(result: Mapping[str, Any]) -> str:
     options = result["options"]
     facts = {"date": result["date"], **result["machine"], **result["versions"]}
     facts["measured"] = f"{options['pairs']} pairs, {options['seconds']:g} s each"
+    if options.get("starts"):
+        facts["measured"] += f"; starts of each side: {options['starts']}"
+    if options.get("max_warm_up_s"):
+        facts["measured"] += f"; warm-ups of at most {options['max_warm_up_s']:g} s"
     if options.get("quick"):
         facts["measured"] += "; quick: too short for reliable figures"
     return "\n".join(f"- {name}: {text}" for name, text in facts.items())

@@ -5,7 +5,7 @@ loads on each start. A *row* compares one value of one load between two sides of
 value with a fixed number. The option `--rows` selects rows by these names or by shell patterns.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
@@ -22,8 +22,10 @@ OURS_ACL = "ours-acl"
 OURS_ADDRESS = "ours-address"
 PURE, PURE_ALONE = "pure", "pure-alone"
 JAVA, JAVA_ALONE = "java", "java-alone"
+JAVA_5_ALONE = "java5-alone"
+KAFKA = "kafka"
 # Endpoints for gRPC clients, in front of the same brokers.
-PROXY, JAVA_PROXY = "mqproxy", "java-proxy"
+PROXY, JAVA_PROXY, PROXY_FLOOR = "mqproxy", "java-proxy", "proxy-floor"
 NATS, NATS_SYNC = "nats", "nats-sync"
 ECHO = "echo"
 RAFT_OURS, RAFT_PYSYNCOBJ = "raft-ours", "raft-pysyncobj"
@@ -40,6 +42,8 @@ _NOTHING: dict[str, tuple[float, float | None]] = {}
 # Messages/s sent for comparing latencies: half of Java's maximum with 64 connections.
 EQUAL_RATE = 5000
 CONSUMED = 400_000
+# Unacknowledged sends of a flow, and messages of 1 KiB in a backlog.
+FLOW_IN_FLIGHT, BACKLOG = 512, 200_000
 # Unread messages of 1 KiB, and messages/s that others send meanwhile. There are more unread ones
 # than a consumer can read during the measurement.
 LAGGED, LAGGED_RATE = 1_000_000, 1000
@@ -91,6 +95,65 @@ def _rows(
         name = f"{group}-{load.name}{_MODES.get(ours, '')}"
         found.append(Row(name, group, load.name, "per_s", ours, theirs, bar=bar, aim=aim))
     return found
+
+
+def _path_loads() -> tuple[Load, ...]:
+    flow = Load("flat", kind="flow", in_flight=FLOW_IN_FLIGHT, size=1024)
+    backlog = Load("backlog", kind="backlog", size=1024, count=BACKLOG)
+    live = replace(flow, name="asyncio-1k", kind="live", client="python", rate=1000)
+    # Sends can be many times faster than these deliveries, so their number is limited.
+    feature = replace(flow, count=50_000)
+    # The rows of servers are first, because those of clients leave topics behind.
+    return (
+        replace(flow, name="10k", rate=10_000),
+        replace(flow, name="10k-ack-all", rate=10_000, variant="ack-all"),
+        flow,
+        replace(flow, name="follower", at_follower=True),
+        replace(flow, name="3-groups", groups=3),
+        replace(feature, name="transactions", variant="transaction", in_flight=64),
+        replace(feature, name="timers", variant="timer"),
+        replace(feature, name="delay-levels", variant="delay"),
+        replace(feature, name="pops", variant="pop"),
+        Load("grpc", connections=64, size=1024),
+        backlog,
+        replace(backlog, name="sync-backlog", client="blocking"),
+        replace(backlog, name="asyncio-backlog", client="python"),
+        live,
+        # As with ledgermq, each message then reaches the consumer by itself.
+        replace(live, name="asyncio-1k-no-linger", variant="no-linger"),
+        Load("sync-send", kind="single-sends", client="blocking", size=1024),
+    )
+
+
+def _path_group() -> Group:
+    """CPU time per message of 1 KiB from producer to consumer, beside a peer for each load."""
+
+    def row(load: str, ours: str, theirs: str, bar: float, metric: str = "all_cpu_us") -> Row:
+        name = f"path-{load}"
+        return Row(name, "path", load, metric, ours, theirs, bar=bar, at_most=True, detailed=True)
+
+    at_rate = replace(row("10k", OURS, NATS, 0.45), their_load="10k-ack-all")
+    rows = (
+        row("transactions", OURS_ALONE, JAVA_5_ALONE, 1.0),
+        row("timers", OURS_ALONE, JAVA_5_ALONE, 0.8),
+        row("delay-levels", OURS_ALONE, JAVA_5_ALONE, 1.0),
+        row("pops", OURS_ALONE, JAVA_5_ALONE, 0.7),
+        at_rate,
+        replace(at_rate, name="path-10k-p99", metric="p99_us", bar=1.0, detailed=False),
+        replace(at_rate, name="path-10k-ack-each", their_load=""),
+        row("3-groups", OURS, KAFKA, 0.9),
+        row("backlog", OURS, KAFKA, 4.0),
+        replace(row("follower", OURS, OURS, 1.5), their_load="flat"),
+        row("sync-backlog", OURS, KAFKA, 6.0, "load_cpu_us"),
+        row("sync-send", OURS, KAFKA, 0.8, "load_cpu_us"),
+        replace(
+            row("asyncio-1k", OURS, KAFKA, 0.8, "load_cpu_us"), their_load="asyncio-1k-no-linger"
+        ),
+        row("asyncio-backlog", OURS, KAFKA, 1.2, "load_cpu_us"),
+        row("grpc", PROXY, PROXY_FLOOR, 1.7),
+    )
+    sides = (KAFKA, OURS, NATS, OURS_ALONE, JAVA_5_ALONE, PROXY, PROXY_FLOOR)
+    return Group("path", sides, _path_loads(), rows)
 
 
 def _lean_group(size: int) -> Group:
@@ -165,6 +228,16 @@ def _cpu_group() -> Group:
     return Group(name, (OURS, JAVA), loads, rows)
 
 
+def _pure_group() -> Group:
+    """The CPU time that the compiled functions save."""
+    loads = tuple(load for load in lean_loads(128) if load.name in {"64x1", "1x64"})
+    rows = tuple(
+        Row(f"pure-cpu-{load.name}", "pure", load.name, "all_cpu_us", PURE, OURS, at_most=True)
+        for load in loads
+    )
+    return Group("pure", (PURE, OURS), loads, rows)
+
+
 def _tls_group() -> Group:
     """What TLS costs; names of loads and sizes as for the lean generator."""
     name = "tls"
@@ -233,25 +306,17 @@ def _topics_group() -> Group:
 
 def _consume_group() -> Group:
     name = "consume"
-    clients: tuple[Client, ...] = ("lean", "java", "python")
+    clients: tuple[Client, ...] = ("lean", "java")
     loads = (
         *(Load(c, kind="consume", client=c, connections=4, count=CONSUMED) for c in clients),
         Load("cold", kind="consume", connections=4, count=CONSUMED, cold=True),
-        Load("tail", kind="tail", connections=8, rate=EQUAL_RATE),
-        Load("together", kind="together", connections=8, in_flight=8),
         Load("lagging-warm", kind="lagging", connections=64, rate=LAGGED_RATE),
         Load("lagging-cold", kind="lagging", connections=64, rate=LAGGED_RATE, cold=True),
     )
     rows = (
         Row("consume-java", name, "java", "per_s", OURS, JAVA, bar=1.0),
         Row("consume-lean", name, "lean", "per_s", OURS, JAVA),
-        Row("consume-python", name, "python", "per_s", OURS, JAVA),
-        Row("consume-python-per-s", name, "python", "per_s", OURS, None, bar=60_000.0),
         Row("consume-cold", name, "cold", "per_s", OURS, JAVA),
-        Row("consume-tail", name, "tail", "pull_per_s", OURS, JAVA),
-        Row("consume-tail-lag-p99", name, "tail", "lag_p99_ms", OURS, JAVA, at_most=True),
-        Row("together-send", name, "together", "per_s", OURS, JAVA),
-        Row("together-pull", name, "together", "pull_per_s", OURS, JAVA),
         Row("lagging-send-p99", name, "lagging-cold", "p99_us", OURS, JAVA, at_most=True),
         Row("lagging-pull", name, "lagging-cold", "pull_per_s", OURS, JAVA),
         # Effect of disk reads on the latency of sends.
@@ -355,9 +420,11 @@ def _raft_group() -> Group:
 
 
 GROUPS: tuple[Group, ...] = (
+    _path_group(),
     *map(_lean_group, SIZES),
     _latency_group(),
     _cpu_group(),
+    _pure_group(),
     _tls_group(),
     _accounts_group(),
     *map(_java_client_group, SIZES),
@@ -396,6 +463,32 @@ def chosen(patterns: Iterable[str]) -> list[Group]:
         if not any(_matches(row, pattern) for row in all_rows()):
             raise LookupError(f"no row or group is called {pattern!r}; `list` shows them")
     return [g for g in (_select(group, patterns) for group in GROUPS) if g.rows]
+
+
+def baseline_of(side: str) -> str:
+    """Return the name of a side that another checkout runs."""
+    return f"baseline-{side}"
+
+
+def with_baseline(group: Group, our_sides: Collection[str]) -> Group:
+    """Add two rows for each row of our servers: the baseline's, and ours to the baseline."""
+
+    def old(side: str) -> str:
+        return baseline_of(side) if side in our_sides else side
+
+    rows = []
+    for row in group.rows:
+        rows.append(row)
+        # The load programs are always those of this checkout.
+        if row.ours in our_sides and row.metric != "load_cpu_us":
+            plain = replace(row, bar=None, aim=None)
+            theirs = row.theirs and old(row.theirs)
+            rows += [
+                replace(plain, name=f"{row.name}-baseline", ours=old(row.ours), theirs=theirs),
+                replace(plain, name=f"{row.name}-change", theirs=old(row.ours), their_load=""),
+            ]
+    sides = tuple(dict.fromkeys(name for side in group.sides for name in (old(side), side)))
+    return _select(replace(group, sides=sides, rows=tuple(rows)), [])
 
 
 def _matches(row: Row, pattern: str) -> bool:

@@ -8,7 +8,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,13 +16,13 @@ from typing import Any
 
 from . import bars, measures, proc, report, versions
 from .commands import Commands
-from .measures import Bench
 from .pairs import turns
 from .peers import PeerError
 from .programs import LoadError
 from .progress import Progress
 from .shapes import Group, Load
-from .sides import SIDES, Side
+from .sides import Side
+from .started import Bench
 
 SCHEMA = 1
 RESULT_FILE = "result.json"
@@ -31,7 +31,7 @@ _OVERHEAD_S = 0.5
 # Expected seconds of the other kinds of loads.
 _KIND_S = {
     "consume": 6.0, "failover": measures.OUTAGE_S, "start": 0.0, "memory": 20.0, "raft": 8.0,
-    "grow": 200.0, "recover": 3.0,
+    "grow": 200.0, "recover": 3.0, "backlog": 4.0,
 }  # fmt: skip
 _QUICK_WARM_UP = 0.3
 # Expected seconds of one fault of the kind "outages"; the average of the sides.
@@ -46,20 +46,44 @@ class Options:
         pairs: number of rounds; each gives one ratio per row.
         seconds: how long each send load is measured.
         quick: few and short measurements, only to check that everything runs.
+        starts: if set, each side starts this often for all groups that can share a start, and the
+            rounds are divided among these starts. Otherwise it starts for each round of each group.
+        max_warm_up_s: limits the warm-up of each side.
     """
 
     pairs: int
     seconds: float
     quick: bool = False
+    starts: int | None = None
+    max_warm_up_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """One start of one side, for one group."""
+    """One start of one side, for some rounds of some groups."""
 
-    group: Group
-    round: int
     side: str
+    groups: Sequence[Group]
+    rounds: range
+
+    def steps(self) -> list[tuple[Group, Load, int]]:
+        """Return each load with its round; a load runs all its rounds before the next one."""
+        loads = [(group, load) for group in self.groups for load in group.loads_of(self.side)]
+        return [(group, load, number) for group, load in loads for number in self.rounds]
+
+
+def starts(groups: Sequence[Group], options: Options) -> Iterator[Start]:
+    """Yield the starts in order; the sides take turns, A B A B."""
+    shared = [group for group in groups if options.starts and group.shares_starts]
+    count = min(options.starts or 0, options.pairs)
+    sides = list(dict.fromkeys(side for group in shared for side in group.sides))
+    for number, side in turns(sides, count):
+        own = [group for group in shared if side in group.sides]
+        yield Start(side, own, range(number, options.pairs, count))
+    for group in groups:
+        if group not in shared:
+            for number, side in turns(group.sides, options.pairs):
+                yield Start(side, [group], range(number, number + 1))
 
 
 @dataclass
@@ -73,6 +97,7 @@ class Run:
     """
 
     groups: Sequence[Group]
+    sides: Mapping[str, Side]
     options: Options
     commands: Commands
     file: Path
@@ -80,29 +105,20 @@ class Run:
     failures: list[dict[str, Any]] = field(default_factory=list)
     date: str = field(default_factory=lambda: datetime.now(UTC).isoformat(timespec="seconds"))
 
-    def starts(self) -> Iterator[Start]:
-        """Yield the starts in order: group by group, and A B A B within a group."""
-        for group in self.groups:
-            for number, side in turns(group.sides, self.options.pairs):
-                yield Start(group, number, side)
-
     def go(self, progress: Progress) -> list[bars.Line]:
         """Run all groups; returns the lines of the table."""
-        starts = list(self.starts())
-        for i, start in enumerate(starts, 1):
-            side = SIDES[start.side]
-            where = f"{start.group.name}, round {start.round + 1} of {self.options.pairs}"
-            progress.say(f"start {i} of {len(starts)}: {side.title} ({where})")
+        planned = list(starts(self.groups, self.options))
+        for i, start in enumerate(planned, 1):
+            names = ", ".join(group.name for group in start.groups)
+            progress.say(f"start {i} of {len(planned)}: {self.sides[start.side].title} ({names})")
             self._run_start(start, progress)
             self.save()
-            progress.done(self.expected_s(start))
+            progress.done(self._start_s(start))
         return self.lines()
 
-    def expected_s(self, start: Start) -> float:
-        """Estimate the seconds of a start with its loads."""
-        side = SIDES[start.side]
-        loads = start.group.loads_of(start.side)
-        return side.expected_start_s + self._warm_up_s(side, loads) + sum(map(self._load_s, loads))
+    def expected_s(self) -> float:
+        """Estimate the seconds of the whole run."""
+        return sum(map(self._start_s, starts(self.groups, self.options)))
 
     def lines(self) -> list[bars.Line]:
         """Return the lines of the table for the samples so far."""
@@ -116,7 +132,7 @@ class Run:
             "machine": proc.machine(),
             "versions": versions.versions(),
             "options": asdict(self.options),
-            "sides": {name: SIDES[name].title for g in self.groups for name in g.sides},
+            "sides": {name: self.sides[name].title for g in self.groups for name in g.sides},
             "rows": [bars.as_json(line) for line in self.lines()],
             "failures": self.failures,
             "samples": self.samples,
@@ -127,6 +143,10 @@ class Run:
 
     # --- helpers -------------------------------------------------------------------------------
 
+    def _start_s(self, start: Start) -> float:
+        loads_s = sum(self._load_s(load) for _, load, _ in start.steps())
+        return self.sides[start.side].expected_start_s + self._warm_up_s(start) + loads_s
+
     def _load_s(self, load: Load) -> float:
         if load.kind == "outages":
             return load.count * _FAULT_S
@@ -136,46 +156,46 @@ class Run:
         opening_s = measures.OPEN_S + measures.CALM_S if load.topics > 1 else 0.0
         return opening_s + self.options.seconds + self.commands.warm_up_s(load) + _OVERHEAD_S
 
-    def _warm_up_s(self, side: Side, loads: Sequence[Load]) -> float:
+    def _warm_up_s(self, start: Start) -> float:
         """Return the warm-up; 0 if it would distort the measured start, outage or memory."""
-        if all(load.kind in {"failover", "outages", "start", "memory", "raft"} for load in loads):
+        kinds = {load.kind for _, load, _ in start.steps()}
+        if kinds <= {"failover", "outages", "start", "memory", "raft"}:
             return 0.0
-        return side.warm_up_s * (_QUICK_WARM_UP if self.options.quick else 1.0)
+        seconds = self.sides[start.side].warm_up_s * (_QUICK_WARM_UP if self.options.quick else 1)
+        return min(seconds, self.options.max_warm_up_s or seconds)
 
     def _run_start(self, start: Start, progress: Progress) -> None:
-        side = SIDES[start.side]
-        loads = start.group.loads_of(start.side)
-        warm = replace(side, warm_up_s=self._warm_up_s(side, loads))
+        side = self.sides[start.side]
         folder = Path(tempfile.mkdtemp(prefix="ledgermq-bench-"))
-        name = f"{start.group.name}-{start.round + 1}-{start.side}"
+        first = {"group": start.groups[0].name, "round": start.rounds[0], "side": start.side}
         failures_before = len(self.failures)
         try:
             with side.open(folder) as peer:
-                bench = Bench(warm, peer, folder, self.options.seconds, self.commands)
-                if warm.warm_up_s:
-                    measures.warm_up(bench)
-                for load in loads:
-                    self._run_load(start, bench, load, progress)
+                bench = Bench(side, peer, folder, self.options.seconds, self.commands)
+                if seconds := self._warm_up_s(start):
+                    _warm_up(bench, seconds, progress)
+                for group, load, number in start.steps():
+                    key = first | {"group": group.name, "round": number, "load": load.name}
+                    self._run_load(key, bench, load, progress)
         except (PeerError, LoadError, AssertionError, OSError) as e:
-            self._fail(start, None, e, progress)
+            self._fail(first | {"load": "start"}, e, progress)
         finally:
             if len(self.failures) > failures_before:
-                keep_logs(folder, self.file.parent / f"failed-{name}")
+                name = f"failed-{first['group']}-{start.rounds[0] + 1}-{start.side}"
+                keep_logs(folder, self.file.parent / name)
             shutil.rmtree(folder, ignore_errors=True)
 
-    def _run_load(self, start: Start, bench: Bench, load: Load, progress: Progress) -> None:
+    def _run_load(self, key: bars.Sample, bench: Bench, load: Load, progress: Progress) -> None:
+        """Add a sample or a failure; `key` has its group, round, side and load."""
         begin, busy_before = time.monotonic(), os.getloadavg()[0]
         try:
             found = measures.measure(bench, load)
         except (PeerError, LoadError, AssertionError, OSError) as e:
-            self._fail(start, load, e, progress)
+            self._fail(key, e, progress)
             return
         self.samples.append(
             {
-                "group": start.group.name,
-                "round": start.round,
-                "side": start.side,
-                "load": load.name,
+                **key,
                 "values": {k: round(v, 4) for k, v in found.values.items()},
                 "errors": found.errors,
                 "took_s": round(time.monotonic() - begin, 2),
@@ -185,18 +205,16 @@ class Run:
         )
         progress.say(f"  {load.name}: {shown(found.values)}{errors_shown(found.errors)}")
 
-    def _fail(self, start: Start, load: Load | None, error: Exception, progress: Progress) -> None:
-        what = load.name if load else "start"
-        self.failures.append(
-            {
-                "group": start.group.name,
-                "round": start.round,
-                "side": start.side,
-                "load": what,
-                "error": f"{type(error).__name__}: {error}",
-            }
-        )
-        progress.say(f"  {what} FAILED: {type(error).__name__}: {error}")
+    def _fail(self, key: bars.Sample, error: Exception, progress: Progress) -> None:
+        self.failures.append(key | {"error": f"{type(error).__name__}: {error}"})
+        progress.say(f"  {key['load']} FAILED: {type(error).__name__}: {error}")
+
+
+def _warm_up(bench: Bench, seconds: float, progress: Progress) -> None:
+    """Run the side's warm-up loads, which share the time equally."""
+    bench = replace(bench, seconds=seconds / len(bench.side.warm_up))
+    for load in bench.side.warm_up:
+        progress.say(f"  warm-up: {shown(measures.measure(bench, load).values)}")
 
 
 def keep_logs(folder: Path, target: Path) -> None:
@@ -210,7 +228,7 @@ def keep_logs(folder: Path, target: Path) -> None:
 
 _SHOWN = (
     "per_s", "pull_per_s", "p50_us", "p99_us", "gap_ms", "start_s", "recovery_s", "pss_mb",
-    "all_cpu_us", "pause_s",
+    "all_cpu_us", "load_cpu_us", "jit_cpu", "others_cpu", "pause_s",
 )  # fmt: skip
 
 

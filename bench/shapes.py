@@ -4,11 +4,15 @@ from dataclasses import dataclass
 from typing import Literal
 
 Kind = Literal[
-    "send", "consume", "tail", "together", "lagging",
+    "send", "consume", "lagging", "flow", "backlog", "live", "single-sends",
     "failover", "outages", "start", "memory", "raft", "grow", "recover",
 ]  # fmt: skip
-Client = Literal["lean", "java", "python"]
+# "python" uses asyncio, "blocking" is a blocking Python client.
+Client = Literal["lean", "java", "python", "blocking"]
 Metric = str
+
+# These kinds measure a start or a fresh cluster, or leave a damaged one behind.
+_NEED_OWN_START = {"failover", "outages", "start", "memory", "grow", "recover"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,10 +30,13 @@ class Load:
         topics: number of topics, used in turn.
         queues: queues per topic.
         rate: messages/s to send; 0: as many as possible.
-        count: messages to read, or in the log; or how often the leader ends.
+        count: messages to read, or in the log; limit of a flow; or number of failovers.
         cold: remove the log from the page cache first.
         tls: encrypt the connections to brokers (only the Python client).
         graceful: end the leader with SIGTERM instead of SIGKILL.
+        groups: consumer groups of a flow.
+        variant: how a flow sends or consumes; see `load/flow_*.go`.
+        at_follower: the sends of a flow enter at a follower.
     """
 
     name: str
@@ -46,6 +53,9 @@ class Load:
     cold: bool = False
     tls: bool = False
     graceful: bool = False
+    groups: int = 1
+    variant: str = ""
+    at_follower: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +73,7 @@ class Row:
         bar: required median; None: only for information.
         aim: desired median.
         at_most: whether smaller values are better.
+        detailed: the table also shows throughput and latencies of both sides.
     """
 
     name: str
@@ -75,6 +86,7 @@ class Row:
     bar: float | None = None
     aim: float | None = None
     at_most: bool = False
+    detailed: bool = False
 
     @property
     def compared_load(self) -> str:
@@ -97,6 +109,11 @@ class Group:
     sides: tuple[str, ...]
     loads: tuple[Load, ...]
     rows: tuple[Row, ...]
+
+    @property
+    def shares_starts(self) -> bool:
+        """Whether its loads can repeat on one start, between those of other groups."""
+        return all(load.kind not in _NEED_OWN_START for load in self.loads)
 
     def loads_of(self, side: str) -> list[Load]:
         """Return the loads that a side has to run, in order."""

@@ -5,20 +5,37 @@ Only one of them runs at a time, because even an idle JVM uses processor time.
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
 from . import rows
-from .shapes import Client
+from .programs import ROOT
+from .shapes import Load
 
-Protocol = Literal["remoting", "grpc", "nats", "echo", "none"]
+Protocol = Literal["remoting", "grpc", "nats", "kafka", "echo", "none"]
 
 # Length of the load before the first measured row. HotSpot compiles code that has run thousands of
 # times: Java's figures rise for 15 s with one connection per thread, and for a minute with its own
 # client. CPython only needs to fill caches and create log files.
 JVM_WARM_UP_S = 45.0
-WARM_UP_S = 3.0
+# Transactions, timers, delay levels and pops each have their own code.
+JAVA_5_WARM_UP_S = 90.0
+# Kafka's three JVMs share the cores with their compilers, which need four minutes on two of them.
+KAFKA_WARM_UP_S = 240.0
+WARM_UP_S = 2.0
+_SENDS = (Load("warm-up", connections=64), Load("warm-up", connections=8, in_flight=64))
+# A JIT compiler needs many requests, so few messages are in flight and none linger.
+_SMALL_FLOW = Load("warm-up", kind="flow", in_flight=16, size=1024)
+_KAFKA_FLOWS = (
+    *[replace(_SMALL_FLOW, variant="no-linger", groups=3)] * 11,
+    replace(_SMALL_FLOW, in_flight=rows.FLOW_IN_FLIGHT, groups=3),
+)
+# Pops are first, because the broker checks their acknowledgements 30 s later.
+_FEATURE_FLOWS = tuple(
+    replace(_SMALL_FLOW, variant=variant) for variant in ("pop", "timer", "delay", "transaction")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +49,7 @@ class Side:
         expected_start_s: for estimating the remaining time.
         warm_up_s: load before the first measured row of a start.
         module: the program of a load that starts its own processes.
-        client: sends the load before the first row; the lean one has no account.
+        warm_up: the loads that share `warm_up_s`.
     """
 
     title: str
@@ -41,50 +58,52 @@ class Side:
     expected_start_s: float = 2.0
     warm_up_s: float = WARM_UP_S
     module: str = ""
-    client: Client = "lean"
+    warm_up: tuple[Load, ...] = _SENDS
 
 
 def _ours(
-    flush: str = "ASYNC_FLUSH",
+    checkout: Path,
+    folder: Path,
     *,
+    flush: str = "ASYNC_FLUSH",
     pure: bool = False,
     brokers: int = 3,
     conf: Mapping[str, str] | None = None,
-) -> Callable[[Path], AbstractContextManager[Any]]:
-    def open_(folder: Path) -> AbstractContextManager[Any]:
-        from .peers import ours  # noqa: PLC0415 - `list` and `table` start nothing
+) -> AbstractContextManager[Any]:
+    from .peers import ours  # noqa: PLC0415 - `list` and `table` start nothing
 
-        launcher = ours.InstalledLauncher(pure=pure)
-        return ours.group(folder, flush=flush, brokers=brokers, conf=conf, launcher=launcher)
-
-    return open_
+    launcher = ours.InstalledLauncher(checkout, pure=pure)
+    return ours.group(folder, flush=flush, brokers=brokers, conf=conf, launcher=launcher)
 
 
-def _ours_with_accounts(folder: Path) -> AbstractContextManager[Any]:
+def _ours_with_accounts(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
     from .peers import ours  # noqa: PLC0415 - as above
 
-    return ours.group_with_accounts(folder, ours.InstalledLauncher(pure=False))
+    return ours.group_with_accounts(folder, ours.InstalledLauncher(checkout, pure=False))
 
 
-def _ours_with_address(folder: Path) -> AbstractContextManager[Any]:
+def _ours_with_address(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
     from tests.support.cluster import group_address  # noqa: PLC0415 - as above
 
-    return _ours("SYNC_FLUSH", conf=group_address(folder))(folder)
+    return _ours(checkout, folder, flush="SYNC_FLUSH", conf=group_address(folder))
 
 
-def _ours_alone(*, pure: bool) -> Callable[[Path], AbstractContextManager[Any]]:
-    def open_(folder: Path) -> AbstractContextManager[Any]:
-        from .peers import ours  # noqa: PLC0415 - as above
+def _ours_alone(checkout: Path, folder: Path, *, pure: bool = False) -> AbstractContextManager[Any]:
+    from .peers import ours  # noqa: PLC0415 - as above
 
-        return ours.single(folder, launcher=ours.InstalledLauncher(pure=pure))
-
-    return open_
+    return ours.single(folder, launcher=ours.InstalledLauncher(checkout, pure=pure))
 
 
-def _mqproxy(folder: Path) -> AbstractContextManager[Any]:
+def _mqproxy(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
     from .peers import proxies  # noqa: PLC0415 - as above
 
-    return proxies.mqproxy(folder)
+    return proxies.mqproxy(folder, checkout)
+
+
+def _proxy_floor(folder: Path) -> AbstractContextManager[Any]:
+    from .peers import proxies  # noqa: PLC0415 - as above
+
+    return proxies.floor(folder)
 
 
 def _java_proxy(folder: Path) -> AbstractContextManager[Any]:
@@ -103,6 +122,18 @@ def _java_alone(folder: Path) -> AbstractContextManager[Any]:
     from .peers import java  # noqa: PLC0415 - as above
 
     return java.single(folder)
+
+
+def _java_5_alone(folder: Path) -> AbstractContextManager[Any]:
+    from .peers import java  # noqa: PLC0415 - as above
+
+    return java.single(folder, java.VERSION_5)
+
+
+def _kafka(folder: Path) -> AbstractContextManager[Any]:
+    from .peers import kafka  # noqa: PLC0415 - as above
+
+    return kafka.KafkaGroup(folder)
 
 
 def _nats(*, sync_always: bool) -> Callable[[Path], AbstractContextManager[Any]]:
@@ -137,25 +168,50 @@ class Nothing:
         pass
 
 
-SIDES = {
-    rows.OURS: Side("ledgermq compiled, ASYNC_FLUSH", "remoting", _ours()),
-    rows.OURS_ACL: Side(
-        "ledgermq compiled, aclEnable=true", "remoting", _ours_with_accounts, client="python"
-    ),
-    rows.OURS_SYNC: Side("ledgermq compiled, SYNC_FLUSH", "remoting", _ours("SYNC_FLUSH")),
-    rows.OURS_ADDRESS: Side(
-        "ledgermq compiled, SYNC_FLUSH, group address", "remoting", _ours_with_address
-    ),
-    rows.OURS_TLS: Side(
-        "ledgermq compiled, TLS", "remoting", _ours(conf={"tls.server.mode": "permissive"})
-    ),
-    rows.OURS_ALONE: Side("ledgermq compiled, single master", "remoting", _ours_alone(pure=False)),
-    rows.OURS_ONE: Side("ledgermq compiled, group of one", "remoting", _ours(brokers=1)),
-    rows.PURE: Side("ledgermq pure, ASYNC_FLUSH", "remoting", _ours(pure=True)),
-    rows.PURE_ALONE: Side("ledgermq pure, single master", "remoting", _ours_alone(pure=True)),
+def our_sides(checkout: Path) -> dict[str, Side]:
+    """Return the sides that run the servers of a checkout of ledgermq."""
+
+    def side(title: str, open_: Callable[..., AbstractContextManager[Any]], **how: object) -> Side:
+        return Side(f"ledgermq {title}", "remoting", partial(open_, checkout, **how))
+
+    # The lean generator has no account.
+    signed = tuple(replace(load, client="python") for load in _SENDS)
+    accounts = replace(side("compiled, aclEnable=true", _ours_with_accounts), warm_up=signed)
+    return {
+        rows.OURS: side("compiled, ASYNC_FLUSH", _ours),
+        rows.OURS_ACL: accounts,
+        rows.OURS_SYNC: side("compiled, SYNC_FLUSH", _ours, flush="SYNC_FLUSH"),
+        rows.OURS_ADDRESS: side("compiled, SYNC_FLUSH, group address", _ours_with_address),
+        rows.OURS_TLS: side("compiled, TLS", _ours, conf={"tls.server.mode": "permissive"}),
+        rows.OURS_ALONE: side("compiled, single master", _ours_alone),
+        rows.OURS_ONE: side("compiled, group of one", _ours, brokers=1),
+        rows.PURE: side("pure, ASYNC_FLUSH", _ours, pure=True),
+        rows.PURE_ALONE: side("pure, single master", _ours_alone, pure=True),
+        rows.PROXY: Side("mqproxy before ledgermq", "grpc", partial(_mqproxy, checkout)),
+    }
+
+
+def baseline_sides(checkout: Path) -> dict[str, Side]:
+    """Return the sides of another checkout, under the names that `rows.with_baseline` uses."""
+    return {
+        rows.baseline_of(name): replace(side, title=f"baseline: {side.title}")
+        for name, side in our_sides(checkout).items()
+    }
+
+
+SIDES = our_sides(ROOT) | {
     rows.JAVA: Side("Java DLedger, ASYNC_FLUSH", "remoting", _java, 9.0, JVM_WARM_UP_S),
     rows.JAVA_ALONE: Side("Java, single master", "remoting", _java_alone, 6.0, JVM_WARM_UP_S),
-    rows.PROXY: Side("mqproxy before ledgermq", "grpc", _mqproxy),
+    rows.JAVA_5_ALONE: Side(
+        "Java 5, single master",
+        "remoting",
+        _java_5_alone,
+        20.0,
+        JAVA_5_WARM_UP_S,
+        warm_up=_FEATURE_FLOWS,
+    ),
+    rows.KAFKA: Side("Kafka RF 3", "kafka", _kafka, 25.0, KAFKA_WARM_UP_S, warm_up=_KAFKA_FLOWS),
+    rows.PROXY_FLOOR: Side("minimal proxy before ledgermq", "grpc", _proxy_floor),
     rows.JAVA_PROXY: Side(
         "RocketMQ's proxy before ledgermq", "grpc", _java_proxy, 12.0, JVM_WARM_UP_S
     ),

@@ -1,6 +1,7 @@
 """Versions of all measured programs and tools."""
 
 import platform
+import re
 import shutil
 import subprocess
 from functools import cache
@@ -9,7 +10,7 @@ from importlib import metadata
 from ledgermq import __version__
 
 from .programs import ROOT
-from .tools import NATS_VERSION
+from .tools import KAFKA_CLIENTS, NATS_VERSION
 
 _TIMEOUT_S = 10.0
 
@@ -23,17 +24,20 @@ def versions() -> dict[str, str]:
         "python": platform.python_version(),
         "go": _first_line("go", "version"),
         "java": _first_line("java", "-version"),
-        "rocketmq": _rocketmq(),
+        **_jars(),
         "nats-server": NATS_VERSION,
+        "kafka clients": ", ".join(re.findall(r"\S+==\S+", KAFKA_CLIENTS.read_text("utf-8"))),
         "pysyncobj": _package("pysyncobj"),
     }
     return {name: version for name, version in found.items() if version}
 
 
-def _rocketmq() -> str:
+def _jars() -> dict[str, str]:
     from tests.interop.java_peer import DEFAULT_VERSION  # noqa: PLC0415 - needs pytest's package
 
-    return DEFAULT_VERSION
+    from .peers import java, kafka  # noqa: PLC0415
+
+    return {"rocketmq": DEFAULT_VERSION, "rocketmq 5": java.VERSION_5, "kafka": kafka.VERSION}
 
 
 def _package(name: str) -> str:

@@ -9,22 +9,26 @@ import (
 
 // Codes of the RocketMQ protocol that the load uses.
 const (
-	codePull        = 11
-	codeCreateTopic = 17
-	codeRoute       = 105
-	codeSend        = 310
-	codeSendBatch   = 320
+	codePull           = 11
+	codeCreateTopic    = 17
+	codeEndTransaction = 37
+	codeRoute          = 105
+	codeSend           = 310
+	codeSendBatch      = 320
+	codePop            = 200050
+	codeAck            = 200051
 
-	answerOK           = 0
-	answerNoTopic      = 17
-	answerNotFound     = 19
-	answerRetry        = 20
-	answerOffsetMoved  = 21
-	clientVersion      = 403 // 4.9.5
-	maxFrame           = 16 << 20
-	lengthBytes        = 8
-	serializedBinary   = 1
-	binaryOpaqueOffset = 5
+	answerOK             = 0
+	answerNoTopic        = 17
+	answerNotFound       = 19
+	answerRetry          = 20
+	answerOffsetMoved    = 21
+	answerPollingTimeout = 210
+	clientVersion        = 403 // 4.9.5
+	maxFrame             = 16 << 20
+	lengthBytes          = 8
+	serializedBinary     = 1
+	binaryOpaqueOffset   = 5
 )
 
 // The opaque of a request is opaqueBase + its token, so that it always has nine digits.

@@ -1,14 +1,17 @@
-// Load is the lean load generator of the benchmark: one process, one core, raw protocols.
+// Load is the lean load generator of the benchmark: one process, one core. It has raw protocols,
+// except for flows with NATS and Kafka.
 //
 //	load send      sends to a name server's brokers or to one broker (codes 310 and 320)
-//	load pull      pulls a topic from its first message on, or follows it (code 11)
+//	load pull      pulls a topic from its first message on (code 11)
 //	load echo      sends the frames of send to a server that only answers them
 //	load nats-send publishes to a JetStream stream and waits for its acknowledgements
 //	load grpc-send sends to a proxy for gRPC clients
 //	load outage    keeps one send in flight per connection while the leader changes
+//	load flow      sends and consumes at once, with RocketMQ, NATS or Kafka, and checks that all arrived
+//	load backlog   consumes what a flow without consumer groups has sent, with the same check
 //
 // It prints one JSON object; see result. Exit status: 0 if the load ran, even with errors; 1 if it
-// could not start; 2 for a wrong command line.
+// could not start, or if a flow had an error or lost a message; 2 for a wrong command line.
 package main
 
 import (
@@ -27,6 +30,8 @@ var commands = map[string]func(*options) (*result, error){
 	"nats-send": natsSend,
 	"grpc-send": grpcSend,
 	"outage":    outage,
+	"flow":      flow,
+	"backlog":   backlog,
 }
 
 func main() {

@@ -34,16 +34,13 @@ type natsPublish struct {
 
 // natsSend runs `load nats-send`.
 func natsSend(o *options) (*result, error) {
-	servers := strings.Split(o.servers, ",")
-	if err := waitFor("all replicas of stream "+o.subject, func() error { return ensureStream(o, servers[0]) }); err != nil {
+	leader, err := readyStream(o)
+	if err != nil {
 		return nil, err
 	}
-	if o.link == "leader" {
-		leader, err := findStreamLeader(o, servers)
-		if err != nil {
-			return nil, err
-		}
-		servers = []string{leader}
+	servers := []string{leader}
+	if o.link == "all" {
+		servers = strings.Split(o.servers, ",")
 	}
 	s := newNatsSender(o)
 	var sockets []int
@@ -72,7 +69,7 @@ func newNatsSender(o *options) *natsSender {
 	copy(s.body[o.size:], lineEnd)
 	for id := range o.connections {
 		var own []natsPublish
-		for _, subject := range numbered(o.subject, ".", o.topics) {
+		for _, subject := range numbered(o.topic, ".", o.topics) {
 			start := "PUB " + subject + " " + inbox(id)
 			line := fmt.Sprintf("%s%d %d\r\n", start, opaqueBase, o.size)
 			own = append(own, natsPublish{[]byte(line), len(start)})
@@ -166,6 +163,15 @@ type streamInfo struct {
 	} `json:"cluster"`
 }
 
+// readyStream waits for the stream and all its replicas, and returns the address of its leader.
+func readyStream(o *options) (string, error) {
+	servers := strings.Split(o.servers, ",")
+	if err := waitFor("all replicas of stream "+o.topic, func() error { return ensureStream(o, servers[0]) }); err != nil {
+		return "", err
+	}
+	return findStreamLeader(o, servers)
+}
+
 // ensureStream creates the stream if necessary, and waits for its leader and all replicas.
 func ensureStream(o *options, server string) error {
 	n, err := natsDial(server)
@@ -173,14 +179,14 @@ func ensureStream(o *options, server string) error {
 		return err
 	}
 	defer n.conn.Close()
-	found, err := n.stream("INFO", o.subject, nil)
+	found, err := n.stream("INFO", o.topic, nil)
 	if err == nil && found.Error != nil && found.Error.Code == 404 {
 		config, _ := json.Marshal(map[string]any{
-			"name": o.subject, "subjects": []string{o.subject, o.subject + ".>"},
+			"name": o.topic, "subjects": []string{o.topic, o.topic + ".>"},
 			"retention": "limits", "storage": "file", "num_replicas": o.replicas,
 			"max_consumers": -1, "max_msgs": -1, "max_bytes": -1, "discard": "old",
 		})
-		found, err = n.stream("CREATE", o.subject, config)
+		found, err = n.stream("CREATE", o.topic, config)
 	}
 	if err != nil {
 		return err
@@ -216,7 +222,7 @@ func findStreamLeader(o *options, servers []string) (string, error) {
 		}
 		defer n.conn.Close()
 		if i == 0 {
-			found, err := n.stream("INFO", o.subject, nil)
+			found, err := n.stream("INFO", o.topic, nil)
 			if err != nil {
 				return "", err
 			}
@@ -229,5 +235,5 @@ func findStreamLeader(o *options, servers []string) (string, error) {
 			return server, nil
 		}
 	}
-	return "", fmt.Errorf("none of %s is %q, the leader of stream %s", o.servers, leader, o.subject)
+	return "", fmt.Errorf("none of %s is %q, the leader of stream %s", o.servers, leader, o.topic)
 }

@@ -5,7 +5,7 @@ package main
 import "testing"
 
 func TestPublishHasItsInbox(t *testing.T) {
-	o := &options{subject: "s", topics: 2, size: 16, connections: 1}
+	o := &options{topic: "s", topics: 2, size: 16, connections: 1}
 	s := newNatsSender(o)
 	data := s.appendRequest(nil, &conn{}, 0, 7, 0)
 	want := "PUB s.0 " + inbox(0) + "100000007 16\r\n0000000000000001\r\n"

@@ -19,7 +19,6 @@ type options struct {
 	broker      string
 	address     string
 	servers     string
-	subject     string
 	link        string
 	replicas    int
 	topic       string
@@ -36,8 +35,10 @@ type options struct {
 	patience    time.Duration
 	count       int64
 	pullBatch   int
-	follow      bool
-	from        string
+	system      string
+	variant     string
+	groups      int
+	pause       bool
 }
 
 // parseOptions reads "COMMAND --flag value …".
@@ -60,12 +61,12 @@ func parseOptions(args []string) (*options, error) {
 }
 
 // commandNames are the commands in the order of the help text.
-var commandNames = []string{"send", "pull", "echo", "nats-send", "grpc-send", "outage"}
+var commandNames = []string{"send", "pull", "echo", "nats-send", "grpc-send", "outage", "flow", "backlog"}
 
 // bind declares all flags; it returns the three times in seconds.
 func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64) {
 	o.bindPeers(flags)
-	flags.StringVar(&o.topic, "topic", "LoadTest", "topic; with --topics N the names are T-0 to T-(N-1)")
+	flags.StringVar(&o.topic, "topic", "LoadTest", "topic, or stream of NATS; with --topics N the names are T-0 to T-(N-1)")
 	flags.StringVar(&o.group, "group", "LoadGroup", "producer or consumer group")
 	flags.IntVar(&o.topics, "topics", 1, "number of topics")
 	flags.IntVar(&o.queues, "queues", 8, "queues per topic and broker")
@@ -74,10 +75,12 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 	flags.IntVar(&o.size, "size", 128, "bytes of a message's body")
 	flags.IntVar(&o.batch, "batch", 1, "messages per send; 1: single sends")
 	flags.Float64Var(&o.rate, "rate", 0, "messages/s offered, latency counts from when a send was due; 0: as fast as answers come")
-	flags.Int64Var(&o.count, "count", 0, "pull: end after so many messages; 0: at the end of the queues")
-	flags.IntVar(&o.pullBatch, "pull-batch", 32, "pull: messages per pull, at most")
-	flags.BoolVar(&o.follow, "follow", false, "pull: wait for new messages until the time is over")
-	flags.StringVar(&o.from, "from", "start", "pull: start or end of the queues")
+	flags.Int64Var(&o.count, "count", 0, "pull, flow, backlog: end after so many messages")
+	flags.IntVar(&o.pullBatch, "pull-batch", 32, "messages per pull or pop, at most")
+	flags.StringVar(&o.system, "system", "rocketmq", "flow, backlog: rocketmq, nats or kafka")
+	flags.StringVar(&o.variant, "variant", "", "flow, backlog: how the system sends or consumes; see flow_SYSTEM.go")
+	flags.IntVar(&o.groups, "groups", 1, "flow, backlog: consumer groups")
+	flags.BoolVar(&o.pause, "pause", false, "flow, backlog: before and after the measurement, print a word and wait for a line")
 	defaultSeconds, defaultWarmUp := 5.0, 1.0
 	if o.command == "pull" {
 		defaultSeconds, defaultWarmUp = 60, 0
@@ -92,11 +95,10 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 func (o *options) bindPeers(flags *flag.FlagSet) {
 	flags.StringVar(&o.nameServer, "name-server", "", "host:port of name servers, separated by ;")
 	flags.StringVar(&o.broker, "broker", "", "host:port of one broker, instead of a name server")
-	flags.StringVar(&o.address, "address", "", "echo, grpc-send: host:port of the server")
-	flags.StringVar(&o.servers, "servers", "", "nats-send: host:port of the servers, separated by commas")
-	flags.StringVar(&o.subject, "subject", "load", "nats-send: subject, and name of the stream; with --topics N: S.0 to S.(N-1)")
+	flags.StringVar(&o.address, "address", "", "echo, grpc-send: host:port of the server; flow: of the broker for sends")
+	flags.StringVar(&o.servers, "servers", "", "host:port of the servers of NATS or Kafka, separated by commas")
 	flags.StringVar(&o.link, "link", "leader", "nats-send: connect to the stream's leader, or to all servers in turn")
-	flags.IntVar(&o.replicas, "replicas", 3, "nats-send: replicas of the stream, if it must be created")
+	flags.IntVar(&o.replicas, "replicas", 3, "replicas of a new stream of NATS or topic of Kafka")
 }
 
 // check returns an error for invalid options.
@@ -115,8 +117,12 @@ func (o *options) check() error {
 		return fmt.Errorf("--in-flight must be at most %d", maxTokens)
 	case o.duration <= 0 || o.warmUp < 0 || o.rate < 0:
 		return fmt.Errorf("--seconds must be above 0, --warm-up and --rate not below")
-	case o.from != "start" && o.from != "end":
-		return fmt.Errorf("--from must be start or end, not %q", o.from)
+	case o.groups < 0:
+		return fmt.Errorf("--groups must be at least 0, not %d", o.groups)
+	case systems[o.system].connect == nil:
+		return fmt.Errorf("--system must be rocketmq, nats or kafka, not %q", o.system)
+	case !slices.Contains(systems[o.system].variants, o.variant):
+		return fmt.Errorf("--variant must be one of %q for %s, not %q", systems[o.system].variants, o.system, o.variant)
 	case o.link != "leader" && o.link != "all":
 		return fmt.Errorf("--link must be leader or all, not %q", o.link)
 	}
@@ -125,7 +131,11 @@ func (o *options) check() error {
 
 // checkPeer returns an error if the command's server addresses are missing.
 func (o *options) checkPeer() error {
+	flows, rocket := o.command == "flow" || o.command == "backlog", o.system == "rocketmq"
 	given := map[string]bool{
+		"--system rocketmq --name-server": !flows || !rocket || o.nameServer != "",
+		"--system nats|kafka --servers":   !flows || rocket || o.servers != "",
+		"backlog --count":                 o.command != "backlog" || o.count > 0,
 		"echo --address":                  o.command != "echo" || o.address != "",
 		"grpc-send --address":             o.command != "grpc-send" || o.address != "",
 		"nats-send --servers":             o.command != "nats-send" || o.servers != "",

@@ -7,19 +7,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"strconv"
-	"time"
 )
 
 const (
-	// Bits of a pull's sysFlag: hold the pull if there are no messages; the header has the subscription.
-	pullSuspends     = 2
+	// Bit of a pull's sysFlag: the header has the subscription.
 	pullSubscription = 4
-	pullWait         = 15 * time.Second
-	// Positions of the body and of the born time in a record.
-	recordBornAt = 40
-	recordLeast  = 91
-	beyondAll    = int64(1) << 40
-	// Number of failed pulls after which a queue is no longer read, unless it is followed.
+	// Size of a record without body, topic and properties.
+	recordLeast = 91
+	// Number of failed pulls after which a queue is no longer read.
 	pullFailures    = 100
 	bytesBeforeText = lengthBytes
 )
@@ -31,10 +26,7 @@ var (
 
 // puller reads queues, one pull in flight for each.
 type puller struct {
-	follow bool
 	queues [][]pullQueue // by connection and slot
-	lags   histogram     // ns
-	wallMs int64         // when now() was 0
 }
 
 // pullQueue is one queue with its next offset.
@@ -50,7 +42,7 @@ func pull(o *options) (*result, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &puller{follow: o.follow, wallMs: origin.UnixMilli()}
+	p := &puller{}
 	if p.queues, err = sharedOut(o, brokers); err != nil {
 		return nil, err
 	}
@@ -64,11 +56,7 @@ func pull(o *options) (*result, error) {
 		return nil, err
 	}
 	l.count, l.abandons = o.count, true
-	found, err := l.run()
-	if err == nil && p.lags.total > 0 {
-		found.Lag = newLag(&p.lags)
-	}
-	return found, err
+	return l.run()
 }
 
 // sharedOut assigns the queues of each broker to its connections in turn. Connections are assigned to
@@ -90,24 +78,15 @@ func sharedOut(o *options, brokers []broker) ([][]pullQueue, error) {
 
 // newPullQueue builds the header of a queue's pulls.
 func newPullQueue(o *options, p place) pullQueue {
-	flags := pullSubscription
-	if o.follow {
-		flags |= pullSuspends
-	}
 	text := header(codePull, []field{
 		{"queueId", strconv.Itoa(p.queue)}, {"maxMsgNums", strconv.Itoa(o.pullBatch)},
-		{"sysFlag", strconv.Itoa(flags)}, {"commitOffset", "0"},
-		{"suspendTimeoutMillis", strconv.FormatInt(pullWait.Milliseconds(), 10)},
+		{"sysFlag", strconv.Itoa(pullSubscription)}, {"commitOffset", "0"},
+		{"suspendTimeoutMillis", "0"},
 		{"subscription", "*"}, {"topic", p.topic}, {"queueOffset", "0"},
 		{"expressionType", "TAG"}, {"subVersion", "0"}, {"consumerGroup", o.group},
 	})
 	cut := bytes.Index(text, offsetMark) + len(offsetMark) - len(`0"`)
-	q := pullQueue{before: text[:cut], after: text[cut+1:]}
-	if o.from == "end" {
-		// Out of range: the answer has the valid offset.
-		q.offset = beyondAll
-	}
-	return q
+	return pullQueue{before: text[:cut], after: text[cut+1:]}
 }
 
 // appendRequest adds the next pull of a queue.
@@ -130,7 +109,7 @@ func (p *puller) appendRequest(dst []byte, c *conn, i int, token uint32, _ int64
 func (p *puller) next(_ *conn, data []byte) (answer, int, error) { return nextFrame(data) }
 
 // answered counts the records of a pull and advances the queue.
-func (p *puller) answered(c *conn, i int, a *answer, now int64) verdict {
+func (p *puller) answered(c *conn, i int, a *answer, _ int64) verdict {
 	q := &p.queues[c.id][i]
 	switch a.code {
 	case answerOK, answerRetry, answerOffsetMoved:
@@ -139,32 +118,14 @@ func (p *puller) answered(c *conn, i int, a *answer, now int64) verdict {
 			return verdict{failure: "no nextBeginOffset", over: true}
 		}
 		q.offset = next
-		n, failure := p.records(a.body, now)
-		return verdict{messages: n, failure: failure, over: failure != ""}
+		n := 0
+		if err := eachRecord(a.body, func(int, int, []byte) { n++ }); err != nil {
+			return verdict{messages: n, failure: err.Error(), over: true}
+		}
+		return verdict{messages: n}
 	case answerNotFound:
-		return verdict{over: !p.follow}
+		return verdict{over: true}
 	}
 	q.failures++
-	return verdict{failure: strconv.Itoa(a.code), over: !p.follow && q.failures >= pullFailures}
-}
-
-// records counts the records of an answer.
-func (p *puller) records(body []byte, now int64) (n int, failure string) {
-	wallNs := p.wallMs*int64(time.Millisecond) + now
-	for len(body) > 0 {
-		if len(body) < recordLeast {
-			return n, "half a record"
-		}
-		size := int(binary.BigEndian.Uint32(body))
-		if size < recordLeast || size > len(body) {
-			return n, "half a record"
-		}
-		if p.follow {
-			born := int64(binary.BigEndian.Uint64(body[recordBornAt:]))
-			p.lags.add(wallNs - born*int64(time.Millisecond))
-		}
-		body = body[size:]
-		n++
-	}
-	return n, ""
+	return verdict{failure: strconv.Itoa(a.code), over: q.failures >= pullFailures}
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// records builds n records of 100 bytes, born at 0.
+// records builds n records of 100 bytes.
 func testRecords(n int) []byte {
 	data := make([]byte, 100*n)
 	for i := range n {
@@ -16,14 +16,14 @@ func testRecords(n int) []byte {
 	return data
 }
 
-func testPuller(from string) *puller {
-	o := &options{topic: "T", topics: 1, queues: 2, connections: 1, pullBatch: 32, group: "G", from: from}
+func testPuller() *puller {
+	o := &options{topic: "T", topics: 1, queues: 2, connections: 1, pullBatch: 32, group: "G"}
 	queues, _ := sharedOut(o, []broker{{"b", ""}})
 	return &puller{queues: queues}
 }
 
 func TestPullMovesItsQueueOn(t *testing.T) {
-	p, c := testPuller("start"), &conn{}
+	p, c := testPuller(), &conn{}
 	before := readSent(t, p.appendRequest(nil, c, 1, 3, 0))[0]
 	if before.Code != codePull || before.Ext["queueOffset"] != "0" || before.Ext["queueId"] != "1" {
 		t.Errorf("%+v", before)
@@ -39,25 +39,14 @@ func TestPullMovesItsQueueOn(t *testing.T) {
 }
 
 func TestPullEnds(t *testing.T) {
-	p, c := testPuller("start"), &conn{}
+	p, c := testPuller(), &conn{}
 	end := answer{code: answerNotFound}
 	if got := p.answered(c, 0, &end, 0); !got.over {
 		t.Errorf("at the end of the queue: %+v", got)
 	}
-	p.follow = true
-	if got := p.answered(c, 0, &end, 0); got.over {
-		t.Errorf("following: %+v", got)
-	}
 	cut := answer{header: []byte(`{"code":0,"extFields":{"nextBeginOffset":"5"}}`), body: testRecords(2)[:150]}
 	if got := p.answered(c, 0, &cut, 0); got.failure == "" {
 		t.Errorf("half a record: %+v", got)
-	}
-}
-
-func TestPullFromTheEndAsksBeyondIt(t *testing.T) {
-	p := testPuller("end")
-	if got := readSent(t, p.appendRequest(nil, &conn{}, 0, 3, 0))[0]; got.Ext["queueOffset"] != "1099511627776" {
-		t.Errorf("%+v", got)
 	}
 }
 

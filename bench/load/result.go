@@ -24,24 +24,7 @@ type result struct {
 	Errors          map[string]int64 `json:"errors"`
 	CPU             float64          `json:"cpu_s"` // of the whole process since its start
 	CPUPerMessageUs float64          `json:"cpu_us_per_message"`
-	Lag             *lag             `json:"lag,omitempty"`
 	Outage          *gaps            `json:"outage,omitempty"`
-}
-
-// lag has the ages of a followed topic's messages at their arrival, counted from their born time.
-type lag struct {
-	P50 float64 `json:"p50_ms"`
-	P99 float64 `json:"p99_ms"`
-	Max float64 `json:"max_ms"`
-}
-
-// newLag computes the lag from ages in ns.
-func newLag(h *histogram) *lag {
-	return &lag{
-		P50: round(h.quantile(0.5)/1e6, 3),
-		P99: round(h.quantile(0.99)/1e6, 3),
-		Max: round(float64(h.max)/1e6, 3),
-	}
 }
 
 // newResult computes the result of a measured time and the CPU time used in it.

@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from . import HOST, PeerError, Processes
+from . import HOST, Processes
 
 START_TIMEOUT_S = 10.0
 ROOT = Path(__file__).resolve().parents[2]
@@ -89,7 +89,7 @@ class EchoPeer:
         self.address = f"{HOST}:{reserve_port()}"
         self.start_s = 0.0
         self._log = folder / "echo.log"
-        self._processes = Processes()
+        self._processes = Processes(self.name)
 
     @property
     def processes(self) -> Mapping[str, int]:
@@ -100,27 +100,16 @@ class EchoPeer:
         """Return the name of the only process."""
         return "echo"
 
-    def kill9(self, name: str) -> None:
-        """Kill the process and wait for its end."""
-        self._processes.kill9(name)
-
     def __enter__(self) -> Self:
         begin = time.monotonic()
         argv = [sys.executable, "-m", "bench.peers.echo", self.address]
         self._processes.start("echo", argv, self._log, os.environ | {"PYTHONPATH": str(ROOT)})
-        try:
-            while not self._answers():
-                if self._processes.ended() or time.monotonic() - begin > START_TIMEOUT_S:
-                    raise PeerError(f"the echo server does not answer:\n{self._log.read_text()}")
-                time.sleep(0.005)
-        except BaseException:
-            self._processes.kill_all()
-            raise
+        self._processes.wait_until(self._answers, START_TIMEOUT_S)
         self.start_s = time.monotonic() - begin
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self._processes.kill_all()
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        self._processes.close(error)
 
     def _answers(self) -> bool:
         from tests.support.cluster import ask  # noqa: PLC0415 - as above

@@ -1,28 +1,40 @@
 """Java RocketMQ from published jars with small heaps: name server 128 MiB, broker 512 MiB.
 
-`flush` is there for the single master. Java's DLedger log (4.9.5) answers without waiting for its
-disk whatever flushDiskType says, so a group with SYNC_FLUSH would be measured under a wrong name.
+All have ASYNC_FLUSH: Java's DLedger log (4.9.5) responds without waiting for its disk whatever
+flushDiskType says, so a group with SYNC_FLUSH would be measured under a wrong name.
 """
 
-from collections.abc import Mapping
 from pathlib import Path
 
+from tests.interop import jvm
 from tests.interop.java_peer import DEFAULT_VERSION, RELAXED, JavaLauncher
+from tests.support.cluster import Node
 
 from . import ours
 
-_NAME = f"java-{DEFAULT_VERSION}"
+# Timers and pops need RocketMQ 5.
+VERSION_5 = "5.3.3"
+# A compiler thread that ends would leave its CPU time to the process; see `proc.usage`.
+FIXED_COMPILER_THREADS = "-XX:-UseDynamicNumberOfCompilerThreads"
 
 
-def group(folder: Path, *, conf: Mapping[str, str] | None = None) -> ours.RemotingPeer:
-    """Make a name server and a DLedger group of three with ASYNC_FLUSH."""
-    conf = RELAXED | dict(conf or {})
-    return ours.group(folder, conf=conf, launcher=JavaLauncher(), name=_NAME)
+class _Launcher(JavaLauncher):
+    def env(self, node: Node) -> dict[str, str]:
+        """Add flags that override those of the command line."""
+        heap = "-Xms1g -Xmx1g" if self.version == VERSION_5 and node.role == "broker" else ""
+        return super().env(node) | {"_JAVA_OPTIONS": f"{FIXED_COMPILER_THREADS} {heap}"}
 
 
-def single(
-    folder: Path, *, flush: str = "ASYNC_FLUSH", conf: Mapping[str, str] | None = None
-) -> ours.RemotingPeer:
-    """Make a name server and one master without replication (brokerRole ASYNC_MASTER)."""
-    conf = RELAXED | dict(conf or {})
-    return ours.single(folder, flush=flush, conf=conf, launcher=JavaLauncher(), name=_NAME)
+def fetch(version: str = DEFAULT_VERSION) -> None:
+    """Fetch the jars of name server and broker, unless the cache has them."""
+    jvm.class_path(version, "rocketmq-namesrv", "rocketmq-broker")
+
+
+def group(folder: Path) -> ours.RemotingPeer:
+    """Make a name server and a DLedger group of three."""
+    return ours.group(folder, conf=RELAXED, launcher=_Launcher(), name=f"java-{DEFAULT_VERSION}")
+
+
+def single(folder: Path, version: str = DEFAULT_VERSION) -> ours.RemotingPeer:
+    """Make a name server and one master without replication; that of RocketMQ 5 has 1 GiB."""
+    return ours.single(folder, conf=RELAXED, launcher=_Launcher(version), name=f"java-{version}")

@@ -2,7 +2,7 @@
 
 Usage:
 
-    with nats.cluster(folder, sync_always=True) as peer:
+    with NatsGroup(folder, tools.build_nats(), sync_always=True) as peer:
         peer.create_stream("S", ["bench.>"])
         ...  # publish to bench.x at peer.servers; the stream's leader answers each with its number
 """
@@ -11,7 +11,7 @@ import json
 import os
 import socket
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
@@ -21,13 +21,11 @@ from tests.support.ports import reserve_port
 from . import HOST, PeerError, Processes
 
 START_TIMEOUT_S = 30.0
-_SHOWN_CHARS = 2000
 READY_STREAM, READY_SUBJECT = "READY", "ready"
 # All other settings are the defaults; without `sync_interval` files are synced every two minutes.
 _CONF = """\
 server_name: {name}
 listen: "{host}:{port}"
-log_file: "{folder}/nats.log"
 jetstream {{
   store_dir: "{folder}/store"
   {sync}
@@ -127,7 +125,7 @@ class NatsGroup:
         self._sync = "sync_interval: always" if sync_always else ""
         self._addresses = {f"n{i}": f"{HOST}:{reserve_port()}" for i in range(3)}
         self._cluster_ports = {name: reserve_port() for name in self._addresses}
-        self._processes = Processes()
+        self._processes = Processes(self.name)
 
     @property
     def servers(self) -> str:
@@ -187,34 +185,16 @@ class NatsGroup:
         if "error" in answer:
             raise PeerError(f"stream {stream} was refused: {answer['error']}")
 
-    def kill9(self, name: str) -> None:
-        """Kill a process and wait for its end."""
-        self._processes.kill9(name)
-
-    def restart(self, name: str) -> None:
-        """Restart a killed process and wait until it listens."""
-        self._spawn(name)
-        self._until(lambda: name in self._listening(), "listening again")
-
     def __enter__(self) -> Self:
         begin = time.monotonic()
-        try:
-            for name in self._addresses:
-                self._spawn(name)
-            self._until(self._took_a_message, "ready")
-        except BaseException:
-            self._processes.kill_all()
-            raise
+        for name in self._addresses:
+            self._spawn(name)
+        self._processes.wait_until(self._took_a_message, START_TIMEOUT_S)
         self.start_s = time.monotonic() - begin
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        story = self._story()
-        self._processes.kill_all()
-        if story and error is None:
-            raise PeerError(story)
-        if story and error is not None:
-            error.add_note(story)
+        self._processes.close(error)
 
     def _spawn(self, name: str) -> None:
         folder = self._folder / name
@@ -258,34 +238,3 @@ class NatsGroup:
         """Return the address of a running server; any of them forwards requests."""
         running = self._processes.running
         return next(a for name, a in self._addresses.items() if name in running)
-
-    def _listening(self) -> set[str]:
-        found = set()
-        for name, address in self._addresses.items():
-            with suppress(OSError), Connection(address, 1.0):
-                found.add(name)
-        return found
-
-    def _until(self, met: Callable[[], bool], what: str) -> None:
-        end = time.monotonic() + START_TIMEOUT_S
-        while not met():
-            late = f"{self.name} is not {what}" if time.monotonic() > end else ""
-            if story := self._story(late):
-                raise PeerError(story)
-            time.sleep(0.01)
-
-    def _story(self, what: str = "") -> str:
-        """Describe the failure and ended processes, with the ends of their logs; "" if none."""
-        failed = [what, *self._processes.ended()] if what else self._processes.ended()
-        if not failed:
-            return ""
-        logs = sorted(self._folder.glob("*/*.log"))
-        tails = [f"{path}:\n{path.read_text('utf-8')[-_SHOWN_CHARS:]}" for path in logs]
-        return "\n".join([f"{self.name}: {', '.join(failed)}", *tails])
-
-
-def cluster(folder: Path, *, sync_always: bool = False) -> NatsGroup:
-    """Make a cluster of three servers; builds their binary if needed."""
-    from bench import tools  # noqa: PLC0415 - needs Go
-
-    return NatsGroup(folder, tools.build_nats(), sync_always=sync_always)

@@ -6,8 +6,10 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import cache
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Self
 
@@ -26,8 +28,6 @@ from . import PeerError
 # as sparse files of full size.
 SIZES = {"mappedFileSizeCommitLog": str(1 << 30), "mappedFileSizeConsumeQueue": "6000000"}
 READY_TOPIC = "BenchReady"
-# Suffixes of ledgermq's source files.
-SUFFIXES = (".py", ".pyx", ".pxd")
 TOPIC_TIMEOUT_S = 30.0
 # Without a group address a stopped leader forwards sends for 35 s.
 STOP_TIMEOUT_S = 60.0
@@ -40,10 +40,12 @@ class InstalledLauncher(PythonLauncher):
     checkout would affect a running benchmark.
     """
 
-    def __init__(self, *, pure: bool = True) -> None:
+    def __init__(self, checkout: Path = ROOT, *, pure: bool = True) -> None:
         """`pure`: without the compiled twins."""
+        if not pure:
+            require_compiled(checkout)
         self._pure = pure
-        self._packages = installed(pure=pure)
+        self._packages = installed(checkout)
 
     def env(self, node: Node) -> dict[str, str]:
         """Return the environment of a node."""
@@ -53,51 +55,43 @@ class InstalledLauncher(PythonLauncher):
         }
 
 
-def installed(*, pure: bool = True) -> Path:
-    """Return a folder with a copy of the current package; creates it if needed.
+@cache
+def installed(checkout: Path) -> Path:
+    """Return a folder with a copy of a checkout's package, as it was at the first call."""
+    # Older checkouts have symbolic links to their packages.
+    files = sorted(
+        Path(folder, name)
+        for folder, _, names in os.walk(checkout / "ledgermq", followlinks=True)
+        for name in names
+        if not name.endswith(".pyc")
+    )
+    digest = hashlib.sha256(sys.version.encode())
+    for path in files:
+        digest.update(b"\0%s\0%s" % (bytes(path.relative_to(checkout)), path.read_bytes()))
 
-    Args:
-        pure: without the compiled twins, which need a C compiler and Cython.
-    """
-    twins = None if pure else _twins()
-    sources = sorted(p for p in (ROOT / "ledgermq").glob("**/*.py"))
-    for package in sorted(p for p in (ROOT / "ledgermq").iterdir() if p.is_symlink()):
-        sources += sorted(p for p in package.resolve().rglob("*.p*") if p.suffix in SUFFIXES)
-    folder = go.cache() / f"ledgermq-{_digest(str(twins), sources)}"
-    if not folder.exists():
-        part = folder.with_name(f"{folder.name}.{os.getpid()}")
-        unwanted = shutil.ignore_patterns("__pycache__", "*.so", "*.pyd")
-        shutil.copytree(ROOT / "ledgermq", part / "ledgermq", ignore=unwanted)
-        if twins:
-            shutil.copytree(twins, part / "ledgermq" / "compiled", dirs_exist_ok=True)
-        subprocess.run([sys.executable, "-m", "compileall", "-q", str(part)], check=True)
-        with suppress(FileExistsError):  # another run was faster
-            part.rename(folder)
-        shutil.rmtree(part, ignore_errors=True)
-    return folder
+    def copy(package: Path) -> None:
+        shutil.copytree(checkout / "ledgermq", package, ignore=shutil.ignore_patterns("*.pyc"))
+        subprocess.run([sys.executable, "-m", "compileall", "-q", str(package)], check=True)
+
+    return go.built(f"ledgermq-{digest.hexdigest()[:16]}", "ledgermq", copy).parent
 
 
-def _twins() -> Path:
-    """Return a folder with the compiled twins; builds them after a change of their sources."""
-    from hatch_build import build  # noqa: PLC0415 - it needs Cython
-
-    sources = [
-        ROOT / "hatch_build.py",
-        *sorted((ROOT / "ledgermq" / "compiled").glob("*.p[xy][dx]")),
-    ]
-    return go.built(f"twins-{_digest('', sources)}", "", build)
-
-
-def _digest(start: str, sources: Iterable[Path]) -> str:
-    digest = hashlib.sha256(f"{sys.version} {start}".encode())
-    for path in sources:
-        digest.update(b"\0%s\0%s" % (str(path.relative_to(ROOT)).encode(), path.read_bytes()))
-    return digest.hexdigest()[:16]
+@cache
+def require_compiled(checkout: Path) -> None:
+    """Raise PeerError unless a checkout has compiled modules that are as new as their sources."""
+    compiled = checkout / "ledgermq" / "compiled"
+    built = [path.stat().st_mtime for path in compiled.glob(f"*{EXTENSION_SUFFIXES[0]}")]
+    sources = [path.stat().st_mtime for path in compiled.glob("*.p[xy][dx]")]
+    if not built or min(built) < max(sources, default=0):
+        raise PeerError(
+            f"the compiled modules in {compiled} are missing or older than their sources;"
+            f" run `{sys.executable} -m hatch_build` in {checkout}"
+        )
 
 
 def version() -> str:
     """Return the version that the measured brokers print, with "compiled" or "pure Python"."""
-    env = os.environ | {"PYTHONPATH": str(installed(pure=False)), "LEDGERMQ_PURE": "0"}
+    env = os.environ | {"PYTHONPATH": str(installed(ROOT)), "LEDGERMQ_PURE": "0"}
     # -P: not the checkout, if it is the current folder.
     argv = [sys.executable, "-P", "-m", "ledgermq.broker", "-v"]
     return subprocess.run(argv, env=env, check=True, capture_output=True, text=True).stdout.strip()
@@ -147,6 +141,11 @@ class RemotingPeer:
     def leader_address(self) -> str:
         """Return the address of that broker."""
         return self._leader().address
+
+    def follower_address(self) -> str:
+        """Return the address of another broker of the group."""
+        leader = self._leader()
+        return next(node.address for node in self.cluster.nodes if node is not leader)
 
     def kill9(self, name: str) -> None:
         """Kill a process and wait for its end."""

@@ -1,19 +1,25 @@
 """Proxies for gRPC clients, each in front of a compiled group of ledgermq."""
 
+import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from bench.programs import ROOT, python
 from tests.interop import jvm
 from tests.interop.proxy import java_proxy
+from tests.support.ports import reserve_port
 
-from . import ours
+from . import HOST, Processes, listens, ours
+
+_START_TIMEOUT_S = 30.0
 
 
 @contextmanager
-def mqproxy(folder: Path) -> Iterator[ours.RemotingPeer]:
+def mqproxy(folder: Path, checkout: Path) -> Iterator[ours.RemotingPeer]:
     """Run ledgermq's."""
-    with _group(folder) as peer:
+    with _group(folder, checkout) as peer:
         proxy = peer.cluster.add_proxy()
         peer.proxy_address, peer.proxy_pid = proxy.address, proxy.pid
         yield peer
@@ -30,5 +36,20 @@ def java(folder: Path) -> Iterator[ours.RemotingPeer]:
         yield peer
 
 
-def _group(folder: Path) -> ours.RemotingPeer:
-    return ours.group(folder, launcher=ours.InstalledLauncher(pure=False))
+@contextmanager
+def floor(folder: Path) -> Iterator[ours.RemotingPeer]:
+    """Run `proxy_floor.py`."""
+    processes, port, log = Processes("proxy floor"), reserve_port(), folder / "proxy.log"
+    with _group(folder) as peer:
+        argv = python("bench.peers.proxy_floor", str(port), peer.leader_address())
+        processes.start("proxy", argv, log, os.environ | {"PYTHONPATH": str(ROOT)})
+        processes.wait_until(lambda: listens(port), _START_TIMEOUT_S)
+        peer.proxy_address, peer.proxy_pid = f"{HOST}:{port}", processes.running["proxy"]
+        try:
+            yield peer
+        finally:
+            processes.close(sys.exception())
+
+
+def _group(folder: Path, checkout: Path = ROOT) -> ours.RemotingPeer:
+    return ours.group(folder, launcher=ours.InstalledLauncher(checkout, pure=False))

@@ -1,7 +1,7 @@
-"""The table of processor times."""
+"""Tables of CPU times and latencies."""
 
 from bench import report
-from tests.unit.bench.builders import row, sample
+from tests.unit.bench.builders import result, row, sample
 
 
 def cells(samples):
@@ -24,3 +24,13 @@ def test_costs_of_both_sides_are_medians_of_the_rounds():
 
 def test_costs_of_a_side_that_did_not_run_are_empty():
     assert cells([sample("ours", 10, metric="all_cpu_us")]) == ["g-l", "10.0", *[""] * 8, "0.0"]
+
+
+def test_a_detailed_row_shows_throughput_and_latencies_of_both_sides():
+    samples = [
+        sample("ours", 0) | {"values": {"per_s": 4000, "p50_us": 1500, "p99_us": 20_000}},
+        sample("java", 0) | {"values": {"per_s": 1000, "p50_us": 3000}},
+    ]
+    page = report.markdown(result([row(detailed=True)], samples) | {"samples": samples})
+    assert "| Messages/s | p50, ms | p99, ms |" in page
+    assert "| aim reached | 4,000 : 1,000 | 1.50 : 3.00 |  |" in page

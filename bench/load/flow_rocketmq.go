@@ -1,0 +1,200 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+)
+
+const (
+	// Values of a message's sysFlag.
+	transactionPrepared = 4
+	transactionCommit   = 8
+	// The delay of timers, equal to that of delay level 1.
+	timerDelay = time.Second
+	// Pops in flight per consumer group.
+	concurrentPops = 4
+	invisibleMs    = 30_000
+	// Bits of a pull's sysFlag: commit the offset, wait for messages, use the header's subscription.
+	pullFlags = 1 | 2 | pullSubscription
+	waitMs    = 15_000
+	// Positions in a record whose hosts have IPv4 addresses.
+	recordQueueAt    = 12
+	recordOffsetAt   = 20
+	recordBodySizeAt = 84
+	// The last digits of the message id in the response to a send are the position in the log.
+	positionDigits = 16
+)
+
+// rocketMQ makes the requests of Java's client: one send per message, and one long-polling pull per queue.
+//
+// Variants: transaction (a half message, then a one-way commit), timer, delay (level 1), and pop (with one
+// acknowledgement per message). With --address the sends enter at that broker.
+type rocketMQ struct {
+	o      *options
+	tally  *tally
+	leader broker
+	sends  *link
+}
+
+func newRocketMQ(o *options, t *tally) (system, error) {
+	brokers, err := findBrokers(o)
+	if err != nil {
+		return nil, err
+	}
+	if err := createTopics(o, brokers); err != nil {
+		return nil, err
+	}
+	r := &rocketMQ{o: o, tally: t, leader: brokers[0]}
+	r.sends, err = dialLink(cmp.Or(o.address, r.leader.address), t.fail)
+	return r, err
+}
+
+func (r *rocketMQ) removeTopic() error { return nil }
+
+func (r *rocketMQ) send(body []byte, sequence int, acknowledged func()) {
+	sysFlag, properties, born := 0, "", time.Now()
+	switch r.o.variant {
+	case "delay":
+		properties = `\u0002DELAY\u00011`
+	case "timer":
+		properties = fmt.Sprintf(`\u0002TIMER_DELIVER_MS\u0001%d`, born.Add(timerDelay).UnixMilli())
+	case "transaction":
+		sysFlag, properties = transactionPrepared, `\u0002TRAN_MSG\u0001true\u0002PGROUP\u0001`+r.o.group
+	}
+	key := fmt.Sprintf("%016X%016X", origin.UnixNano(), sequence)
+	handle := func(a *answer) error {
+		err := a.unless("send", answerOK)
+		if err == nil && sysFlag == transactionPrepared {
+			err = r.commit(key, a)
+		}
+		if err == nil {
+			acknowledged()
+		}
+		return err
+	}
+	r.sends.call(codeSend, body, handle, `"a":"%s","b":"%s","c":"TBW102","d":"4","e":"%d","f":"%d","g":"%d",`+
+		`"h":"0","i":"UNIQ_KEY\u0001%s\u0002WAIT\u0001true%s","j":"0","k":"false","m":"false"`,
+		r.o.group, r.o.topic, sequence%r.o.queues, sysFlag, born.UnixMilli(), key, properties)
+}
+
+// commit ends the transaction of a half message.
+func (r *rocketMQ) commit(key string, sent *answer) error {
+	id := sent.field("msgId")
+	position, err := strconv.ParseInt(id[max(len(id)-positionDigits, 0):], 16, 64)
+	if err != nil {
+		return fmt.Errorf("no message id in the response to a half message: %s", sent.remark())
+	}
+	r.sends.call(codeEndTransaction, nil, nil, `"producerGroup":"%s","topic":"%s","tranStateTableOffset":"%s",`+
+		`"commitLogOffset":"%d","commitOrRollback":"%d","fromTransactionCheck":"false","msgId":"%s"`,
+		r.o.group, r.o.topic, sent.field("queueOffset"), position, transactionCommit, key)
+	return nil
+}
+
+func (r *rocketMQ) join(group string, arrived func([]byte)) (func(), error) {
+	l, err := dialLink(r.leader.address, r.tally.fail)
+	c := &rocketConsumer{r, l, group, arrived}
+	return c.start, err
+}
+
+// rocketConsumer is the only member of a consumer group.
+type rocketConsumer struct {
+	*rocketMQ
+	link    *link
+	group   string
+	arrived func([]byte)
+}
+
+func (c *rocketConsumer) start() {
+	if c.o.variant == "pop" {
+		for range concurrentPops {
+			c.pop()
+		}
+		return
+	}
+	for queue := range c.o.queues {
+		c.pull(queue, "0")
+	}
+}
+
+// pull commits the offset, waits for the messages from there on, and pulls again.
+func (c *rocketConsumer) pull(queue int, offset string) {
+	handle := func(a *answer) error {
+		if err := a.unless("pull", answerOK, answerNotFound, answerRetry); err != nil {
+			return err
+		}
+		c.pull(queue, a.field("nextBeginOffset"))
+		return eachRecord(a.body, func(_, _ int, body []byte) { c.arrived(body) })
+	}
+	c.link.call(codePull, nil, handle, `"consumerGroup":"%s","topic":"%s","queueId":"%d","queueOffset":"%s",`+
+		`"commitOffset":"%[4]s","maxMsgNums":"%d","sysFlag":"%d","suspendTimeoutMillis":"%d",`+
+		`"subscription":"*","expressionType":"TAG","subVersion":"0"`,
+		c.group, c.o.topic, queue, offset, c.o.pullBatch, pullFlags, waitMs)
+}
+
+// pop waits for messages of any queue, acknowledges each, and pops again.
+func (c *rocketConsumer) pop() {
+	handle := func(a *answer) error {
+		if err := a.unless("pop", answerOK, answerNotFound, answerPollingTimeout); err != nil {
+			return err
+		}
+		defer c.pop()
+		firstOffsets, popTime, reviveQueue := map[int]int{}, a.field("popTime"), a.field("reviveQid")
+		return eachRecord(a.body, func(queue, offset int, body []byte) {
+			if _, known := firstOffsets[queue]; !known {
+				firstOffsets[queue] = offset
+			}
+			c.tally.expect(1)
+			c.link.call(codeAck, nil, c.acknowledged, `"consumerGroup":"%s","topic":"%s","queueId":"%d",`+
+				`"offset":"%d","extraInfo":"%d %s %d %s 0 %s %[3]d %[4]d"`, c.group, c.o.topic, queue,
+				offset, firstOffsets[queue], popTime, invisibleMs, reviveQueue, c.leader.name)
+			c.arrived(body)
+		})
+	}
+	c.link.call(codePop, nil, handle, `"consumerGroup":"%s","topic":"%s","queueId":"-1","maxMsgNums":"%d",`+
+		`"invisibleTime":"%d","pollTime":"%d","bornTime":"%d","initMode":"0","expType":"TAG","exp":"*",`+
+		`"order":"false"`, c.group, c.o.topic, c.o.pullBatch, invisibleMs, waitMs, time.Now().UnixMilli())
+}
+
+func (c *rocketConsumer) acknowledged(a *answer) error {
+	if err := a.unless("acknowledgement", answerOK); err != nil {
+		return err
+	}
+	c.tally.expect(-1)
+	return nil
+}
+
+// unless returns an error that names the request, unless the response has one of the codes.
+func (a *answer) unless(request string, codes ...int) error {
+	if slices.Contains(codes, a.code) {
+		return nil
+	}
+	return fmt.Errorf("%s: %s", request, a.remark())
+}
+
+var errHalfRecord = errors.New("half a record")
+
+// eachRecord calls `visit` with the queue, the queue offset and the body of each record.
+func eachRecord(records []byte, visit func(queue, offset int, body []byte)) error {
+	for len(records) > 0 {
+		if len(records) < recordLeast {
+			return errHalfRecord
+		}
+		size := int(binary.BigEndian.Uint32(records))
+		bodySize := int(binary.BigEndian.Uint32(records[recordBodySizeAt:]))
+		if size < recordLeast+bodySize || size > len(records) {
+			return errHalfRecord
+		}
+		queue := binary.BigEndian.Uint32(records[recordQueueAt:])
+		offset := binary.BigEndian.Uint64(records[recordOffsetAt:])
+		visit(int(queue), int(offset), records[recordBodySizeAt+4:][:bodySize])
+		records = records[size:]
+	}
+	return nil
+}
