@@ -11,13 +11,13 @@ from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.process.metrics import MetricsServer
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
 from ledgermq.remoting.tls.contexts import client_tls, server_tls
 
+from .config.access import initial_users, read_access
 from .config.fields import BrokerConfig
 from .config.machine import replace_marker_folders
 from .delivery.services import DeliveryServices
@@ -84,7 +84,7 @@ class BrokerApp:
         self.config = config
         self._tls = client_tls(config.tls)
         self.failed: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
-        self.access = Access.read(config.file, enabled=config.acl_enable)
+        self.access = read_access(config)
         events = ReplicaEvents(
             on_role=self._on_role,
             on_ready=self._on_ready,
@@ -101,6 +101,7 @@ class BrokerApp:
         )
         self.engine = self.mode.engine
         self.metadata = self.engine.metadata
+        self.access.users.stored = self.metadata.users
         self.stats = self.engine.stats
         self.node = self.engine.node
         self.reader = self.engine.reader
@@ -233,6 +234,8 @@ class BrokerApp:
         await self.engine.join()
         self.registrar.start()
         await self.mode.start(self.registrar)
+        if self.config.is_slave:  # it never becomes ready
+            self._create_initial_users()
         if self.config.metrics_exporter_type == "PROM":
             port = self.config.metrics_prom_exporter_port
             host = self.config.metrics_prom_exporter_host or self.config.bind_address
@@ -289,6 +292,7 @@ class BrokerApp:
 
     async def _stop_services(self) -> None:
         """Answer the held pops, and append nothing more on this node's own account."""
+        self.requests.user_changes.stop_creating()
         self.requests.waiting_pops.close()
         self.requests.waiting_notifications.close()
         await self.delivery.close()
@@ -353,7 +357,11 @@ class BrokerApp:
         if ready:
             self.requests.recent.take_over(self.mode.unanswered())
             self.gate.release()
+            self._create_initial_users()
         self.registrar.changed()
+
+    def _create_initial_users(self) -> None:
+        self.requests.user_changes.create_missing(initial_users(self.config, self.access))
 
     def _on_applied(self, _index: int, arrivals: Arrivals | None) -> None:
         self.mode.grown(arrivals or {})
@@ -367,6 +375,8 @@ class BrokerApp:
         return await self.delivery.store_again(pos)
 
     def _on_change(self, change: Change) -> None:
+        if change.kind is ChangeKind.USER:
+            self.requests.user_changed(change.name)
         if (self.node.ready or self.config.is_slave) and change.kind in (
             ChangeKind.TOPIC_CREATED,
             ChangeKind.TOPIC_UPDATED,

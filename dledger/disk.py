@@ -23,6 +23,8 @@ _RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 # lock excludes it, and belongs to the descriptor as a flock does. Only Linux has OFD locks; other
 # systems use flock.
 _SET_LOCK: int | None = getattr(fcntl, "F_OFD_SETLK", None) if sys.platform == "linux" else None
+# Only the owner can read a file that has this suffix anywhere in its name.
+PRIVATE_SUFFIX = ".secret"
 _NO_NOWAIT = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 # Ranges of a log: each starts with its position and its size in bytes.
@@ -168,7 +170,8 @@ class OsDisk:
         self.can_ask_cache = _RWF_NOWAIT != 0
 
     def open(self, path: Path, *, create: bool = False) -> int:
-        return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), 0o644)
+        mode = 0o600 if PRIVATE_SUFFIX in path.name else 0o644
+        return os.open(path, os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0), mode)
 
     def pread_cached(self, fd: int, size: int, offset: int) -> bytes | None:
         if not self.can_ask_cache:

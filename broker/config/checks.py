@@ -337,9 +337,11 @@ def _combination_warnings(config: BrokerConfig, place: Place) -> list[str]:
 
 
 def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
-    """Warnings about ports that stay open to strangers although `aclEnable` keeps them out."""
-    if not config.acl_enable:
+    """Warnings about ports that stay open to strangers although accounts keep them out."""
+    if not (config.acl_enable or config.authentication_enabled):
         return []
+    where = place(config.access_field)
+    switch = "authenticationEnabled" if config.authentication_enabled else "aclEnable"
     warnings = []
     if config.in_group:
         key, host, port = "dLegerPeers", config.raft_bind_address, config.raft_address[1]
@@ -349,14 +351,14 @@ def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
         harm = "copy all messages"
     if not (config.is_slave or is_loopback(host) or _peers_prove_themselves(config)):
         warnings.append(
-            f"{place('acl_enable')}: aclEnable=true does not protect port {port} ({key}): whoever"
+            f"{where}: {switch}=true does not protect port {port} ({key}): whoever"
             f" reaches it can {harm}. Set peerSecretFile on all brokers named {config.broker_name}"
             " (docs/security.md), or let only them reach the port"
         )
     host = config.metrics_prom_exporter_host or config.bind_address
     if config.metrics_exporter_type == "PROM" and not is_loopback(host):
         warnings.append(
-            f"{place('acl_enable')}: {open_to_all(config.metrics_prom_exporter_port)}, or set"
+            f"{where}: {open_to_all(config.metrics_prom_exporter_port)}, or set"
             " metricsPromExporterHost=127.0.0.1"
         )
     return warnings

@@ -13,6 +13,7 @@ from ledgermq.remoting.process.configuration import ServerConfig
 from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.process.properties import DEFAULT, NO_EFFECT
 from ledgermq.remoting.process.restrictions import RESTRICTIONS
+from ledgermq.remoting.process.user_keys import OPTIONAL_READERS
 
 from .inert_keys import INERT
 from .own_address import own_address
@@ -36,7 +37,7 @@ class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
     INERT = INERT
     MAY_BE_EMPTY = (
         v.addresses, v.client_host, v.command, v.group_address, v.metrics_host, v.name, v.names,
-        v.peer_id, v.peer_ids, v.peers, v.text, path_of,
+        v.peer_id, v.peer_ids, v.peers, v.text, path_of, *OPTIONAL_READERS,
     )  # fmt: skip
 
     inert: Mapping[str, str] = field(default_factory=dict)
@@ -56,6 +57,12 @@ class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
         servers = [address[0] for text in self.namesrv_addr if (address := split_address(text))]
         peers = [host for host, _ in self.dleger_peers.values()] if self.in_group else []
         return (*servers, *peers)
+
+    @property
+    def access_field(self) -> str:
+        """The field that messages about access control point to."""
+        has_users = self.authentication_enabled or self.authorization_enabled
+        return "authentication_enabled" if has_users else "acl_enable"
 
     @property
     def in_group(self) -> bool:

@@ -49,7 +49,6 @@ _HISTORY = Inert(
     standalone="no history of consumer offsets is kept; see flushConsumerOffsetInterval",
 )
 _NAMESRV = _in_both("every registration sends the full topic table, uncompressed")
-_USERS = _in_both("accounts are in plain_acl.yml; see aclEnable")
 _BUFFERS = _in_both("the operating system sizes socket buffers")
 _CLIENT = _in_both("the limits of connections to name servers are fixed")
 _COMMERCIAL = _in_both("there are no commercial statistics")
@@ -60,8 +59,6 @@ _STATS = _in_both("the statistics are fixed; those of a name end after a day wit
 # Keys of that kind whose values are secret: getBrokerConfig does not show them.
 SECRET = frozenset(
     {
-        "initAuthenticationUser",
-        "innerClientAuthenticationCredentials",
         "metricsGrpcExporterHeader",
         "objectStoreAccessKey",
         "objectStoreSecretKey",
@@ -70,15 +67,7 @@ SECRET = frozenset(
 INERT: dict[str, Inert] = {
     "adminBrokerThreadPoolNums": _THREADS,
     "asyncSendEnable": _THREADS,
-    "authConfigPath": _USERS,
-    "authenticationMetadataProvider": _USERS,
-    "authenticationProvider": _USERS,
-    "authenticationStrategy": _USERS,
-    "authenticationWhitelist": _USERS,
-    "authorizationMetadataProvider": _USERS,
-    "authorizationProvider": _USERS,
-    "authorizationStrategy": _USERS,
-    "authorizationWhitelist": _USERS,
+    "authConfigPath": _in_both("users are stored with the topics, not in RocksDB"),
     "autoDeleteUnusedStats": _STATS,
     "bitMapLengthConsumeQueueExt": _FILTER,
     "brokerFastFailureEnable": _FAST_FAILURE,
@@ -156,8 +145,6 @@ INERT: dict[str, Inert] = {
     "heartbeatThreadPoolNums": _THREADS,
     "heartbeatThreadPoolQueueCapacity": _QUEUES,
     "highSpeedMode": _in_both("there is one speed"),
-    "initAuthenticationUser": _USERS,
-    "innerClientAuthenticationCredentials": _USERS,
     "isolateLogEnable": _in_both("there is one log file; see ROCKETMQ_LOG_HOME"),
     "litePullMessageThreadPoolNums": _THREADS,
     "mappedFileSizeConsumeQueueExt": _FILTER,
@@ -166,7 +153,6 @@ INERT: dict[str, Inert] = {
     "maxLmqConsumeQueueNum": _LMQ,
     "messageIndexSafe": _in_both("a damaged index is always rebuilt from the log"),
     "messageStorePlugIn": _in_both("no class can be loaded into the broker"),
-    "migrateAuthFromV1Enabled": _USERS,
     "msgTraceTopicName": _in_both("the trace topic is RMQ_SYS_TRACE_TOPIC"),
     "offsetCheckInSlave": _in_both(
         "followers and slaves never respond 'offset moved' for a message they do not have yet"

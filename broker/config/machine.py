@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from ledgermq.dledger.disk import OsDisk
-from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.listening import is_closing, port_trouble
 from ledgermq.remoting.process.keys import keys_of
@@ -17,6 +16,7 @@ from ledgermq.remoting.process.port_users import users_of
 from ledgermq.remoting.process.reading import NOT_SET, Place
 from ledgermq.remoting.tls.certificates import warn_of_end
 
+from .access import read_access
 from .checks import listeners
 from .fields import BrokerConfig
 from .peer_security import peer_security
@@ -123,9 +123,9 @@ def _check_security(config: BrokerConfig, found: Findings) -> None:
 
 def _check_access(config: BrokerConfig, place: Place, found: Findings) -> None:
     try:
-        Access.read(config.file, enabled=config.acl_enable)
+        read_access(config)
     except CallerError as e:
-        found.problems.append(f"{place('acl_enable')}: {e}")
+        found.problems.append(f"{place(config.access_field)}: {e}")
 
 
 def check_in_use(config: BrokerConfig, place: Place, machine: Machine) -> Findings:

@@ -1,21 +1,32 @@
-"""Keys for whom a broker trusts: the other nodes of its group, slaves, and load balancers."""
+"""Keys for whom a broker trusts: users, the nodes of its group, slaves, and load balancers."""
 
 # ruff: noqa: RUF009 (a call of key() makes a field)
 
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.process import values as v
 from ledgermq.remoting.process.keys import key
 from ledgermq.remoting.process.paths import path_of
+from ledgermq.remoting.process.user_keys import UserKeys, initial_user
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 
 
 @dataclass(frozen=True, kw_only=True)
-class SecurityKeys:
+class SecurityKeys(UserKeys):
     """A part of `BrokerConfig`."""
 
+    init_authentication_user: Credentials | None = key(
+        "initAuthenticationUser", initial_user, None,
+        '`{"username":"…","password":"…"}`: a Super user that a master or a new leader creates if'
+        " it is missing",
+    )  # fmt: skip
+    migrate_auth_from_v1_enabled: bool = key(
+        "migrateAuthFromV1Enabled", v.boolean, False,
+        "A master or a new leader creates a user for each account of plain_acl.yml that has none",
+    )  # fmt: skip
     peer_secret_file: Path | None = key(
         "peerSecretFile", path_of, None,
         "File with a secret that all nodes of a group, or a master and its slaves, must know; at"

@@ -32,6 +32,8 @@ from ledgermq.broker.state.metadata import (
     TopicCreate,
     TopicDelete,
     TopicPut,
+    UserDelete,
+    UserPut,
 )
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.service import Event, Service
@@ -40,6 +42,7 @@ from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.membership import Members
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -290,6 +293,12 @@ class Node(BrokerNode):
             return
         self.pending.forget_topic(name)
         self._offsets.drop_topic(name)
+
+    @override
+    async def put_user(self, name: str, user: User | None) -> None:
+        # Without its lease this node cannot know that the user is unchanged.
+        if self.metadata.users.get(name) != user or not self.leads_surely:
+            await self._change(UserDelete(name) if user is None else UserPut(user))
 
     @override
     async def put_group(self, config: SubscriptionGroupConfig) -> None:

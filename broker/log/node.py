@@ -18,6 +18,7 @@ from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.service import ServiceState
 from ledgermq.broker.state.stats import BrokerStats
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -258,6 +259,10 @@ class BrokerNode(ABC):
     @abstractmethod
     async def delete_topic(self, name: str) -> None:
         """Delete the topic, which takes no more messages, and every group's offsets in it."""
+
+    @abstractmethod
+    async def put_user(self, name: str, user: User | None) -> None:
+        """Create or replace a user; None deletes it. A disk that refuses sends still takes this."""
 
     @abstractmethod
     async def put_group(self, config: SubscriptionGroupConfig) -> None:

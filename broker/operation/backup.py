@@ -16,7 +16,7 @@ from typing import Final
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
 from ledgermq.broker.standalone.recovery import open_commit_log
-from ledgermq.dledger.disk import OsDisk, ensure_folder
+from ledgermq.dledger.disk import PRIVATE_SUFFIX, OsDisk, ensure_folder
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.store.hard_state import HardState
@@ -198,6 +198,8 @@ def _copy(source: Path, target: Path) -> None:
     except FileNotFoundError:
         return
     with old, target.open("wb") as new:
+        if PRIVATE_SUFFIX in source.name:
+            os.fchmod(new.fileno(), 0o600)
         while data := old.read(_PART_BYTES):
             if data == _ZEROS:
                 new.seek(_PART_BYTES, os.SEEK_CUR)

@@ -21,6 +21,7 @@ from ledgermq.broker.queues.consume_queue import unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state import config_json, topics
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_ops import UserPut, decode_op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.dledger.disk import OsDisk, ensure_folder, replace_file
 from ledgermq.dledger.errors import CallerError
@@ -32,7 +33,9 @@ from ledgermq.dledger.store.recovery import open_ledger
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable
+from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.message.record import decode_record
 from ledgermq.remoting.message.types import SysFlag
 
 from .backup import Report, back_up, stopped
@@ -47,6 +50,7 @@ _OWN_TOPICS: Final = frozenset(
 )
 # Last byte of a record's system flag. Source: docs/reference/message-format.md §1.
 _FLAG_AT: Final = 39
+_BODY_CRC_AT: Final = 8
 _APPEND_COUNT: Final = 1000
 # `config/timercheck`; see `delivery/java_timer.py`.
 _TIMER: Final = struct.Struct(">4q")
@@ -112,6 +116,11 @@ def _convert(config: BrokerConfig, copy: Path, report: Report) -> None:
         waiting = Waiting(log)
         ends = _convert_log(config, ledger, log, waiting)
         last = ledger.end_index
+        if count := len(log.metadata.users):
+            report(
+                f"{count} users are not exported: Java stores them in RocksDB. Copy them from a"
+                " running ledgermq broker with mqadmin copyUser and copyAcl"
+            )
     finally:
         ledger.abandon()
     state = HardState(copy)
@@ -134,8 +143,11 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
     """Mark unneeded messages as rolled back, append pending ones; return the queues' ends."""
     ends: Ends = {}
     unneeded: list[bytes] = []
+    internal: list[bytes] = []
     for part in log.parts():
         waiting.add(part)
+        if part.queue[0] == topics.INTERNAL_TOPIC:
+            internal.append(part.batch.units)
         if part.queue[0] in _OWN_TOPICS or not log.holds(part):
             unneeded.append(part.batch.units)
         else:
@@ -149,8 +161,20 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
     for pos, _, _ in chain.from_iterable(map(unpack_units, unneeded)):
         flag = ledger.data.read(pos + _FLAG_AT, 1)[0] | SysFlag.TRANSACTION_ROLLBACK
         ledger.data.write(pos + _FLAG_AT, bytes([flag]))
+    for pos, size, _ in chain.from_iterable(map(unpack_units, internal)):
+        _erase_password(ledger, pos, size)
     ledger.sync()
     return ends
+
+
+def _erase_password(ledger: Ledger, pos: int, size: int) -> None:
+    """Zero the body of a record that stores a user: Java serves any record by its offset."""
+    record = ledger.data.read(pos, size)
+    body = decode_record(record).body
+    if isinstance(decode_op(NONE, body), UserPut):
+        zeros = bytes(len(body))
+        ledger.data.write(pos + record.index(body), zeros)
+        ledger.data.write(pos + _BODY_CRC_AT, (crc32(zeros) & 0x7FFFFFFF).to_bytes(4))
 
 
 def _append(

@@ -1,7 +1,9 @@
 """What the request handlers of a broker use."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
@@ -26,10 +28,12 @@ from .recent_sends import RecentSends
 from .send_answers import SendAnswers
 from .send_appender import SendAppender
 from .topic_creation import TopicCreation
+from .user_changes import UserChanges
 from .waiting_pops import WaitingPops
 
 # Takes the members to add, at most one, and the id of the one to remove.
 Advance = Callable[[dict[str, Address], str | None], tuple[str, str]]
+_CHECK_AGAIN_S = 1.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -113,6 +117,7 @@ class Broker:
         self.recent = RecentSends(engine.reader.read_record)
         self.appender = SendAppender(engine.node, self.answers, self.recent)
         self.new_topics = TopicCreation(engine.node, config)
+        self.user_changes = UserChanges(engine.node, access)
         self.leader_hint = LeaderHint(config.dleger_self_id)
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
@@ -126,6 +131,24 @@ class Broker:
             self.waiting_pops.wake_all()
             self.waiting_notifications.wake_all()
             self.locks.clear()
+            self.user_changes.stop_creating()
+
+    def user_changed(self, name: str) -> None:
+        """Apply a change of a user to its held requests and its connected clients."""
+        if self.access.users.authenticates:
+            self._check_again(name)
+            # A request that passed the guard just before the change may be held a moment later.
+            asyncio.get_running_loop().call_later(_CHECK_AGAIN_S, self._check_again, name)
+
+    def _check_again(self, name: str) -> None:
+        for held in (self.polling, self.waiting_pops, self.waiting_notifications):
+            held.reject(partial(self.access.rejection, name))
+        account = self.access.find(name)
+        if account is None or not account.enabled:
+            # Otherwise its consumers would keep their share of the queues until they expire.
+            for connection in self.clients.connections():
+                if connection.account == name:
+                    self.manager.connection_closed(connection)
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run held pulls and pops for new messages; None: run all."""

@@ -53,9 +53,9 @@ def _read(item: Property, config: BrokerConfig) -> tuple[str, object]:
     Raises:
         PeerError: the key is not live or has no effect, or the value cannot be read.
     """
-    if problem := why_refused(item.key, item.value):
-        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
     name = FIELD_OF.get(item.key)
+    if name is None and (problem := why_refused(item.key, item.value)):
+        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
     if reason := inert_keys(in_group=config.in_group).get(item.key):
         raise PeerError(
             ResponseCode.NO_PERMISSION, f"{item.key} has no effect here: {reason}. Nothing changed"

@@ -1,7 +1,7 @@
 """The table of all requests that a broker serves.
 
-A new request is a function in this folder and a row here; `remoting/acl/needs.py` says who may send
-it.
+A new request is a function in this folder and a row here; `needs.py` and `operator_needs.py` in
+`remoting/acl/` say who may send it.
 """
 
 from collections.abc import Callable
@@ -10,11 +10,12 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from ledgermq.broker.group.forward import Gate
+from ledgermq.broker.state.features import Feature
 from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.connection import Connection, FastPath, HandlerResult
+from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from . import (
@@ -41,6 +42,7 @@ from . import (
     send_back,
     topics,
     transactions,
+    users,
 )
 from .broker import Broker
 from .send_batcher import SendBatcher
@@ -57,11 +59,17 @@ class Where(Enum):
 
 
 class Row(NamedTuple):
-    """A request and its handler."""
+    """A request and its handler.
+
+    Attributes:
+        feature: the request is part of it. A follower then checks the feature gate too, because an
+            older leader would respond only that it does not know the request.
+    """
 
     code: Code
     handle: Callable[[Broker, Connection, RemotingCommand], HandlerResult]
     where: Where
+    feature: Feature | None = None
 
 
 ANY, LEADER, SLAVE = Where.ANY, Where.LEADER, Where.SLAVE
@@ -137,6 +145,17 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.QUERY_TOPIC_CONSUME_BY_WHO, groups.consumed_by, SLAVE),
     Row(Code.GET_CONSUMER_RUNNING_INFO, ask_consumer.running_info, ANY),
     Row(Code.CONSUME_MESSAGE_DIRECTLY, ask_consumer.consume_directly, ANY),
+    # Users. Every node has a copy; a slave has its own.
+    Row(Code.AUTH_CREATE_USER, users.create_user, SLAVE, Feature.USERS),
+    Row(Code.AUTH_UPDATE_USER, users.update_user, SLAVE, Feature.USERS),
+    Row(Code.AUTH_DELETE_USER, users.delete_user, SLAVE, Feature.USERS),
+    Row(Code.AUTH_CREATE_ACL, users.put_rules, SLAVE, Feature.USERS),
+    Row(Code.AUTH_UPDATE_ACL, users.put_rules, SLAVE, Feature.USERS),
+    Row(Code.AUTH_DELETE_ACL, users.delete_rules, SLAVE, Feature.USERS),
+    Row(Code.AUTH_GET_USER, users.get_user, ANY),
+    Row(Code.AUTH_LIST_USER, users.list_users, ANY),
+    Row(Code.AUTH_GET_ACL, users.get_rules, ANY),
+    Row(Code.AUTH_LIST_ACL, users.list_rules, ANY),
     # The broker itself. The leader decides which log files its group removes.
     Row(Code.GET_BROKER_CONFIG, broker_info.broker_config, ANY),
     Row(Code.UPDATE_BROKER_CONFIG, change_config.update_config, ANY),
@@ -157,9 +176,11 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
     config, access = broker.config, broker.access
     registry = ProcessorRegistry()
     everywhere = {ANY, SLAVE} if config.is_slave else {ANY}
-    for code, handle, where in REQUESTS:
-        handler = partial(handle, broker)
-        registry.add(code, handler if where in everywhere else gate.wrap(code, handler))
+    for code, handle, where, feature in REQUESTS:
+        handler: Handler = partial(handle, broker)
+        if where not in everywhere:
+            handler = gate.wrap(code, handler)
+        registry.add(code, handler if feature is None else _requiring(feature, broker, handler))
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     registry.fast_path = _make_fast_path(broker, gate)
     return access.guarded(registry)
@@ -176,6 +197,15 @@ def _make_fast_path(broker: Broker, gate: Gate) -> FastPath:
     return SendBatcher(
         broker.node, config, answers, recent, fast_path, is_open=gate.is_open, admits=admits
     )
+
+
+def _requiring(feature: Feature, broker: Broker, handler: Handler) -> Handler:
+    def checked(connection: Connection, command: RemotingCommand) -> HandlerResult:
+        if not feature.is_in_use(broker.metadata):
+            broker.node.require(feature)
+        return handler(connection, command)
+
+    return checked
 
 
 def _place(broker: Broker) -> acl.Place:

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection
 
 MAX_HELD = 100_000
 _SWEEP_MS = 100
@@ -19,6 +21,8 @@ _CLOSED_EVERY = 10
 # Pulls that are run again in one loop iteration.
 _MAX_WOKEN = 256
 _Queue = tuple[str, int]
+# Returns the error response for a held request that is no longer allowed.
+Rejection = Callable[[Connection, RemotingCommand], RemotingCommand | None]
 
 
 @dataclass(slots=True, eq=False)
@@ -29,6 +33,7 @@ class HeldPull:
         codes: tags codes that its filter accepts; None for all.
         wake: runs it again; its argument: whether the deadline has passed.
         group: its consumer group.
+        request: for `LongPolling.reject`.
     """
 
     deadline_ms: int
@@ -36,6 +41,7 @@ class HeldPull:
     wake: Callable[[bool], None]
     is_closed: Callable[[], bool]
     group: str = ""
+    request: tuple[Connection, RemotingCommand] | None = None
 
 
 class LongPolling:
@@ -110,6 +116,22 @@ class LongPolling:
                     return True
         return False
 
+    def reject(self, rejection: Rejection) -> None:
+        """Respond to the held pulls for which `rejection` returns an error, and remove them."""
+        for pull, key in self._all():
+            if pull.request is not None and (error := rejection(*pull.request)) is not None:
+                self._remove(pull, key)
+                connection, command = pull.request
+                connection.reply(command, error)
+
+    def _remove(self, pull: HeldPull, key: _Queue) -> None:
+        held = self.held[key]
+        del held[pull]
+        if not held:
+            del self.held[key]
+        del self._by_deadline[pull.deadline_ms // _SWEEP_MS][pull]
+        self._count -= 1
+
     def wake_all(self) -> None:
         """Run every waiting pull again: the node stops, or its role changed."""
         self._release(self._all(), time_is_over=True)
@@ -123,14 +145,9 @@ class LongPolling:
         """Take pulls out and run them; of many, the rest in the next loop iterations."""
         woken = 0
         for pull, key in pulls:
-            held = self.held.get(key, {})
-            if pull not in held:
+            if pull not in self.held.get(key, ()):
                 continue
-            del held[pull]
-            if not held:
-                del self.held[key]
-            del self._by_deadline[pull.deadline_ms // _SWEEP_MS][pull]
-            self._count -= 1
+            self._remove(pull, key)
             if woken < _MAX_WOKEN:
                 woken += 1
                 _run(pull, time_is_over)

@@ -140,7 +140,9 @@ def _hold(
 
     again = partial(_run, broker, connection, command, header, deadline_ms)
     timeout = _reply(p, ResponseCode.POLLING_TIMEOUT)
-    held = HeldPull(deadline_ms, p.codes, wake, lambda: connection.closed)
+    held = HeldPull(
+        deadline_ms, p.codes, wake, lambda: connection.closed, request=(connection, command)
+    )
     if not waiting.hold(header.consumer_group, header.topic, header.queue_id, held):
         return _reply(p, ResponseCode.POLLING_FULL)
     has_arrived = any(broker.reader.max_offset(*q[1:]) > end for q, end in p.read_to.items())

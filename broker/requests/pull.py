@@ -208,7 +208,12 @@ class Pull:
             self._deadline_ms = mono_ms() + wait_ms
         self._offset, self._has_room = found.next_offset, False
         held = HeldPull(
-            self._deadline_ms, self._codes, self._wake, self._is_closed, header.consumer_group
+            self._deadline_ms,
+            self._codes,
+            self._wake,
+            self._is_closed,
+            header.consumer_group,
+            (self._connection, command),
         )
         return broker.polling.hold(header.topic, header.queue_id, held)
 

@@ -76,7 +76,7 @@ async def view_message(
             ResponseCode.SYSTEM_ERROR, f"no message begins at commitlog offset {header.offset}"
         )
     topic = _topic_of(record)
-    if not broker.access.allows(connection, command, Need.topic(topic, Perm.SUB)):
+    if not broker.access.allows(connection, command, Need.topic(topic, Perm.SUB | Perm.GET)):
         raise PeerError(
             ResponseCode.NO_PERMISSION,
             f"AclException: No permission to read this message: it needs SUB of topic {topic}",

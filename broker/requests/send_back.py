@@ -73,7 +73,7 @@ async def send_back(
 
 def _check_topic(broker: Broker, header: SendBackRequest, message: OutgoingRecord) -> None:
     """Refuse a message of another topic: with access control, only that one was checked."""
-    if not broker.config.acl_enable:
+    if not broker.access.enabled:
         return
     properties = decode_properties(message.properties)
     if header.origin_topic not in {message.topic, properties.get(PropertyName.RETRY_TOPIC)}:

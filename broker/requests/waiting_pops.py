@@ -9,7 +9,7 @@ from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.state.topics import is_retry, pop_retry_topic
 
-from .long_polling import HeldPull, LongPolling
+from .long_polling import HeldPull, LongPolling, Rejection
 
 ANY_QUEUE: Final = -1
 
@@ -73,6 +73,10 @@ class WaitingPops:
             return
         for queue_id in (queue.queue_id, ANY_QUEUE):
             self.wake_next(queue.group, queue.topic, queue_id)
+
+    def reject(self, rejection: Rejection) -> None:
+        """See `LongPolling.reject`."""
+        self._polling.reject(rejection)
 
     def wake_all(self) -> None:
         """Wake all pops, because the node stops, or its role changed."""

@@ -24,6 +24,8 @@ from ledgermq.broker.state.metadata import (
     TopicCreate,
     TopicDelete,
     TopicPut,
+    UserDelete,
+    UserPut,
     encode_op,
 )
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -32,6 +34,7 @@ from ledgermq.broker.state.service import Event
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import check_new_topic
 from ledgermq.dledger.errors import DiskFullError
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -273,6 +276,12 @@ class StandaloneNode(BrokerNode):
         if clean_offsets:
             await self._saved(self._tables.save_offsets())
 
+    @override
+    async def put_user(self, name: str, user: User | None) -> None:
+        # Slaves store their own users. On a full disk the change applies, and is saved later.
+        self._apply(UserDelete(name) if user is None else UserPut(user))
+        await self._saved(self._tables.users.save())
+
     def _require_ready(self) -> None:
         if not self.ready:
             raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this broker stops")
@@ -302,7 +311,9 @@ class StandaloneNode(BrokerNode):
         tables = self._tables
         # A deletion saves the same tables in another order.
         async with self._topics_lock:
-            await self._try(tables.save_offsets, tables.save_topics, tables.save_groups)
+            await self._try(
+                tables.users.save, tables.save_offsets, tables.save_topics, tables.save_groups
+            )
 
     async def _try(self, *savings: Callable[[], Awaitable[None]]) -> None:
         """Save in the background; after a full disk, try again later."""
@@ -312,7 +323,7 @@ class StandaloneNode(BrokerNode):
             self._told_full = False
         except DiskFullError as e:
             if not self._told_full:
-                log.error("topics, groups or consumer offsets are in memory only: %s", e)
+                log.error("topics, groups, users or consumer offsets are in memory only: %s", e)
             self._told_full = True
             self._save_later()
         except LedgerMQError as e:

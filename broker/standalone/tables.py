@@ -26,6 +26,8 @@ from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.errors import shortened
 
+from .user_file import UserFile
+
 Rows = TypeVar("Rows", bound=dict[str, Any])
 Numbers = TypeVar("Numbers", dict[int, int], dict[str, int])
 Row = TypeVar("Row", TopicConfig, SubscriptionGroupConfig)
@@ -61,6 +63,7 @@ class Tables:
     Attributes:
         deleted: name of a deleted topic -> end of the log at that time; older records of that name
             are not dispatched.
+        users: the file of the users.
         unplaced: loaded consumer offsets in topics that do not exist.
         for_master: offsets that clients have committed at this slave and its master lacks.
     """
@@ -87,6 +90,7 @@ class Tables:
         self._disk = disk
         self._now_ms = now_ms
         self._files = metadata_files(folder, metadata, disk, threads)
+        self.users = UserFile(folder, metadata, disk, threads)
         # A backup copies files in the order of their names: these before the tables.
         self._new_topics = RowJournal(folder / "changedTopics.log", disk, threads)
         self._new_groups = RowJournal(folder / "changedGroups.log", disk, threads)
@@ -140,6 +144,7 @@ class Tables:
             StorageError: the disk failed.
         """
         warnings: list[str] = []
+        self.users.load()
         files = self._files
         topics, topic_version, files.topics.more = self._read(files.topics, _topics, warnings)
         groups, group_version, files.groups.more = self._read(files.groups, _groups, warnings)

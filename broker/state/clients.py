@@ -176,6 +176,10 @@ class ClientTable(Generic[C]):
         """The newest connection of a client with a producer; None when it is not connected."""
         return self._producer_clients.get(client_id)
 
+    def connections(self) -> list[C]:
+        """The connections that have joined a group."""
+        return list(self._joined)
+
     def has_member(self, connection: C) -> bool:
         """Whether a client of the connection is in a group."""
         for name in self._joined.get(connection, ()):

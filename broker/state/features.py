@@ -39,6 +39,7 @@ class Feature(Enum):
 
     MEMBER_LISTS = "lists", "changes of members", lambda m: m.members is not None
     RETRY_QUEUES = "rq", "several queues in a retry topic", _has_retry_queues
+    USERS = "users", "users and rules", lambda m: bool(m.users)
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

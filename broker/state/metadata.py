@@ -1,4 +1,4 @@
-"""Topics, consumer groups and consumer offsets, as a state machine.
+"""Topics, consumer groups, consumer offsets and users, as a state machine.
 
 The leader writes changes as records of the internal topic; each replica applies them after their
 commit, in the order of the log. To keep replicas equal, applying must not depend on clocks, random
@@ -11,6 +11,7 @@ from enum import Enum
 from typing import assert_never
 
 from ledgermq.dledger.membership import MemberList
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
     SubscriptionGroupConfig,
@@ -43,6 +44,8 @@ from .metadata_ops import (
     TopicCreate,
     TopicDelete,
     TopicPut,
+    UserDelete,
+    UserPut,
     decode_op,
     encode_op,
 )
@@ -66,6 +69,8 @@ __all__ = [
     "TopicCreate",
     "TopicDelete",
     "TopicPut",
+    "UserDelete",
+    "UserPut",
     "encode_op",
 ]
 
@@ -82,6 +87,7 @@ class ChangeKind(Enum):
     NOOP = "noop"
     LOG_BEGIN = "log begin"
     MEMBERS = "members"
+    USER = "user"
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +96,7 @@ class Change:
 
     Attributes:
         kind: its effect.
-        name: topic or group; the leader's id for a no-op; else "".
+        name: topic, group or user; the leader's id for a no-op; else "".
     """
 
     kind: ChangeKind
@@ -103,6 +109,7 @@ class Metadata:
     Attributes:
         topics: settings by name. Only `apply` may change them.
         groups: settings by name, without the predefined groups. Only `apply` may change them.
+        users: by name. The dict is never replaced, because the access guard reads it.
         topic_version: number of changes of topics.
         group_version: number of changes of groups.
         offset_version: number of records that changed offsets.
@@ -119,6 +126,7 @@ class Metadata:
     def __init__(self) -> None:
         self.topics: dict[str, TopicConfig] = {}
         self.groups: dict[str, SubscriptionGroupConfig] = {}
+        self.users: dict[str, User] = {}
         self.topic_version = 0
         self.group_version = 0
         self.offset_version = 0
@@ -191,7 +199,7 @@ class Metadata:
         self.applied_term = term
         return change
 
-    def _change(self, op: Op, index: int, term: int) -> Change | None:  # noqa: C901 - a case each
+    def _change(self, op: Op, index: int, term: int) -> Change | None:  # noqa: C901, PLR0911
         match op:
             case Noop():
                 self.leader = op.leader
@@ -217,6 +225,11 @@ class Metadata:
             case MembersPut():
                 self.members = MemberList(index, term, op.members)
                 return Change(ChangeKind.MEMBERS)
+            case UserPut():
+                self.users[op.user.name] = op.user
+                return Change(ChangeKind.USER, op.user.name)
+            case UserDelete():
+                return Change(ChangeKind.USER, op.name) if self.users.pop(op.name, None) else None
             case _:  # pragma: no cover
                 assert_never(op)
 
@@ -311,6 +324,7 @@ class Metadata:
             leader=self.leader,
             log_begin=self.log_begin,
             members=self.members,
+            users=list(self.users.values()),
         )
 
     def restore(self, data: bytes) -> None:
@@ -327,6 +341,8 @@ class Metadata:
         self.leader = state.leader
         self.log_begin = state.log_begin
         self.members = state.members
+        self.users.clear()
+        self.users.update((user.name, user) for user in state.users)
         self._created_at = {config.topic_name: created for created, config in state.topics}
         self._offsets = state.offsets
 

@@ -4,20 +4,21 @@ The parts let the event loop serve requests between two of them.
 """
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
 from ledgermq.dledger.membership import MemberList
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.base import plain
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import StorageError
 
 DUMP_VERSION: Final = 1
-# Most topics, groups, or topics with offsets in one part.
+# Most topics, groups, users, or topics with offsets in one part.
 _SLICE = 200
 # First byte of a MessagePack array whose length has four bytes.
 _ARRAY_32 = 0xDD
@@ -41,6 +42,7 @@ class State(NamedTuple):
     leader: str
     log_begin: int
     members: MemberList | None
+    users: Sequence[User] = ()
 
 
 class _Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -71,13 +73,24 @@ class _Members(_Part, frozen=True, tag="members"):
     newest: MemberList
 
 
+class _Users(_Part, frozen=True, tag="users"):
+    """Only present if there are users: older releases cannot read it."""
+
+    rows: list[User]
+
+
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(list[_Head | _Topics | _Groups | _Offsets | _Members])
+_decoder = msgspec.msgpack.Decoder(list[_Head | _Topics | _Groups | _Offsets | _Members | _Users])
 
 
 def encode_state(state: State) -> Iterator[bytes]:
     """Encode part by part; `state` must not change meanwhile."""
-    counts = [len(state.topics), len(state.groups), *map(len, state.offsets.values())]
+    counts = [
+        len(state.topics),
+        len(state.groups),
+        len(state.users),
+        *map(len, state.offsets.values()),
+    ]
     parts = 1 + sum(-(-count // _SLICE) for count in counts) + (state.members is not None)
     yield bytes((DUMP_VERSION,)) + array_head(parts)
     yield _encoder.encode(_Head(state.versions, state.applied, state.leader, state.log_begin))
@@ -87,6 +100,8 @@ def encode_state(state: State) -> Iterator[bytes]:
         yield _encoder.encode(_Topics(topics))
     for groups in slices(state.groups):
         yield _encoder.encode(_Groups(groups))
+    for users in slices(list(state.users)):
+        yield _encoder.encode(_Users(users))
     for group, offsets in state.offsets.items():
         rest = iter(offsets.items())
         while some := dict(islice(rest, _SLICE)):
@@ -111,7 +126,10 @@ def decode_state(data: bytes) -> State:
     if not isinstance(head, _Head):
         raise _damaged("its head is missing")
     members = next((part.newest for part in parts if isinstance(part, _Members)), None)
-    state = State([], [], {}, head.versions, head.applied, head.leader, head.log_begin, members)
+    users = [user for part in parts if isinstance(part, _Users) for user in part.rows]
+    state = State(
+        [], [], {}, head.versions, head.applied, head.leader, head.log_begin, members, users
+    )
     for part in parts:
         if isinstance(part, _Topics):
             state.topics.extend(part.rows)
@@ -133,6 +151,7 @@ def state_hash(state: State) -> str:
         state.versions,
         (*state.applied, state.leader, state.log_begin),
         state.members,
+        *sorted(state.users, key=lambda user: user.name),
     )
     return hashlib.sha256(_encoder.encode(content)).hexdigest()
 

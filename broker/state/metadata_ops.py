@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from ledgermq.dledger.membership import Members
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 
@@ -83,6 +84,18 @@ class MembersPut(_Op, frozen=True, tag="members"):
     members: Members
 
 
+class UserPut(_Op, frozen=True, tag="user.put"):
+    """Create a user or replace it, with all its rules; see `Feature.USERS`."""
+
+    user: User
+
+
+class UserDelete(_Op, frozen=True, tag="user.delete"):
+    """Delete a user and its rules."""
+
+    name: str
+
+
 Op = (
     Noop
     | TopicPut
@@ -94,6 +107,8 @@ Op = (
     | OffsetsPut
     | LogBegin
     | MembersPut
+    | UserPut
+    | UserDelete
 )
 
 _encoder = msgspec.msgpack.Encoder()

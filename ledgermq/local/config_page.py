@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from ledgermq.broker.config.load import KEYS, inert_keys
+from ledgermq.broker.config.load import FIELD_OF, KEYS, inert_keys
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.process.keys import Key, keys_of
 from ledgermq.remoting.process.restrictions import RESTRICTIONS
@@ -78,7 +78,9 @@ def _inert_rows() -> Iterator[str]:
 
 def _refused_rows() -> Iterator[str]:
     for name, (harmless, means, instead) in sorted(RESTRICTIONS.items()):
-        yield f"| `{name}` | {f'`{harmless}`' if harmless else 'none'} | {means} | {instead} |\n"
+        if name not in FIELD_OF:
+            accepted = f"`{harmless}`" if harmless else "none"
+            yield f"| `{name}` | {accepted} | {means} | {instead} |\n"
 
 
 if __name__ == "__main__":

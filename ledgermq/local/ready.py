@@ -3,12 +3,13 @@
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
 from ledgermq.proxy.config import parse as parse_proxy
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NODE, WAITING_FOR, KVTable
 from ledgermq.remoting.codes import RequestCode
@@ -17,6 +18,7 @@ from ledgermq.remoting.errors import CallerError, LedgerMQError
 from ledgermq.remoting.listening import EVERY_ADDRESS
 from ledgermq.remoting.process.daemon import DaemonParser, apply_java_opt
 from ledgermq.remoting.process.properties import decode, parse_all
+from ledgermq.remoting.process.user_keys import initial_user, inner_credentials
 from ledgermq.remoting.tls import settings as tls_settings
 from ledgermq.remoting.tls.contexts import ClientTls, client_tls
 
@@ -54,7 +56,7 @@ def states(*, alive: bool = False) -> Iterator[tuple[str, str]]:
                 path, values = _configuration(kind, pid)
                 address = _address(kind, values)
                 server += f" {address}"
-                keys = Access.read(path, enabled=False).rules.any_account
+                keys = _keys(path, values)
                 found = trouble(address, partial(NameServer, tls=_tls(values), keys=keys))
             except CallerError as e:
                 found = f"has settings that cannot be used: {e}"
@@ -72,6 +74,16 @@ def _configuration(kind: str, pid: int) -> tuple[Path | None, Mapping[str, str]]
     text, _ = decode(path.read_bytes(), str(path))
     found, _ = (parse_proxy if kind == "proxy" else parse_all)(text, str(path))
     return path, {p.key: p.value for p in found}
+
+
+def _keys(path: Path | None, values: Mapping[str, str]) -> Credentials | None:
+    """Return keys that the server accepts, from its own files."""
+    if values.get("authenticationEnabled", "").lower() == "true":
+        with suppress(ValueError):
+            return inner_credentials(values.get("innerClientAuthenticationCredentials", ""))
+        with suppress(ValueError):
+            return initial_user(values.get("initAuthenticationUser", ""))
+    return Access.read(path, enabled=False).rules.any_account
 
 
 def _tls(values: Mapping[str, str]) -> ClientTls | None:

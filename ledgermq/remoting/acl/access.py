@@ -1,4 +1,4 @@
-"""The access control of one name server or broker: `aclEnable` and the rules beside it."""
+"""The access control of one server: its users, and the accounts of its plain_acl.yml."""
 
 import logging
 import os
@@ -6,43 +6,59 @@ from pathlib import Path
 
 from ledgermq.remoting.addresses import is_loopback, split_address
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, client_address
 from ledgermq.remoting.registry import ProcessorRegistry
 
-from .credentials import ACCESS_KEY
+from .credentials import ACCESS_KEY, Credentials, is_signed
+from .file_accounts import SAMPLE_SECRETS
 from .guard import AccessGuard
 from .rule_files import FILE, RuleFiles, find_folder
-from .rules import SAMPLE_SECRETS, Need, Perm, Rules
+from .rules import Account, Need, Perm, Rules
+from .user_table import UserTable
 
 log = logging.getLogger(__name__)
 
 # RocketMQ's option for another file with rules; `apply_java_opt` makes it a variable.
 _FILE_OPTION = "rocketmq.acl.plain.file"
+_NO_RULES = Rules()
 _CONFIGURING = frozenset({RequestCode.UPDATE_BROKER_CONFIG, RequestCode.UPDATE_NAMESRV_CONFIG})
 
 
 class Access:
-    """Signs what this server sends, and checks what it receives if `aclEnable=true`.
+    """Signs what this server sends, and checks what it receives.
 
-    It signs as soon as there are rules: so all nodes can sign before the first one checks.
+    It signs as soon as it has keys, so all nodes can sign before the first one checks.
 
     Attributes:
-        enabled: `aclEnable`.
-        files: the rules; None: there are none.
+        files: plain_acl.yml and the files beside it; None: there are none.
+        checks_files: `aclEnable`.
+        users: the users; they count with `authenticationEnabled`.
+        enabled: whether either key is set.
         guard: checks requests; None: nothing is checked.
     """
 
-    def __init__(self, files: RuleFiles | None = None, *, enabled: bool = False) -> None:
-        """Use these rules; without any, nothing is signed."""
+    def __init__(
+        self,
+        files: RuleFiles | None = None,
+        *,
+        enabled: bool = False,
+        users: UserTable | None = None,
+    ) -> None:
+        """Use the accounts of `files` if `enabled`, and `users` if they are authenticated."""
         self.files = files
-        self.enabled = enabled
-        self.guard = AccessGuard(lambda: self.rules) if enabled else None
+        self.checks_files = enabled
+        self.users = users or UserTable()
+        self.enabled = enabled or self.users.authenticates
+        self.guard: AccessGuard | None = None
+        if self.enabled:
+            rules = (lambda: self.rules) if enabled else (lambda: _NO_RULES)
+            self.guard = AccessGuard(rules, self.users if self.users.authenticates else None)
 
     @classmethod
-    def read(cls, conf: Path | None, *, enabled: bool) -> "Access":
+    def read(cls, conf: Path | None, *, enabled: bool, users: UserTable | None = None) -> "Access":
         """Read the rules in $ROCKETMQ_HOME/conf, or beside the configuration file `conf`.
 
         Raises:
@@ -59,39 +75,58 @@ class Access:
         try:
             folder = find_folder(conf, home)
             if folder is not None:
-                return cls(RuleFiles(folder), enabled=enabled)
+                return cls(RuleFiles(folder), enabled=enabled, users=users)
         except CallerError as e:
             if enabled:
                 raise
-            log.warning("this server does not sign its requests: %s", e)
-            return cls()
+            log.warning("this server does not use plain_acl.yml: %s", e)
+            return cls(users=users)
         if enabled:
             place = conf.parent if conf else Path(home or "") / "conf"
             raise CallerError(
                 f"aclEnable=true needs accounts, and {place / FILE} does not exist. Write it as"
                 " docs/security.md shows"
             )
-        return cls()
+        return cls(users=users)
 
     @property
     def rules(self) -> Rules:
-        """Those that apply now."""
-        return self.files.rules if self.files else Rules()
+        """The accounts in the files; only with `checks_files` may clients use them."""
+        return self.files.rules if self.files else _NO_RULES
+
+    @property
+    def own_keys(self) -> Credentials | None:
+        """With what this server signs its own requests.
+
+        While the files count, their administrator comes first: the other servers may not have the
+        inner credentials yet.
+        """
+        of_file, inner = self.rules.node, self.users.inner
+        return (of_file or inner) if self.checks_files else (inner or of_file)
+
+    def configured(self, name: str) -> Account | None:
+        """Return the account that overrides a user of this name: the file's, or the inner one."""
+        of_file = self.rules.accounts.get(name) if self.checks_files else None
+        return of_file or self.users.inner_accounts.get(name)
+
+    def find(self, name: str) -> Account | None:
+        """Return the account that has an access key here."""
+        return self.configured(name) or self.users.find(name)
 
     def warnings(self, host: str, port: int) -> list[str]:
         """Warnings for the start of a server that listens there: who could get in."""
         found = [
             f"the account {name} has the secretKey of RocketMQ's sample file, which everybody knows"
-            for name, account in self.rules.accounts.items()
+            for name, account in ({**self.rules.accounts, **self.users.inner_accounts}).items()
             if account.credentials.secret_key in SAMPLE_SECRETS
         ]
         if not self.enabled and not is_loopback(host):
             found = [
                 f"everybody who reaches port {port} can read and change everything: set"
-                " aclEnable=true and write accounts (docs/security.md), or bindAddress=127.0.0.1 if"
-                " only this machine needs it"
+                " up accounts (docs/security.md; aclEnable=true on name servers), or set"
+                " bindAddress=127.0.0.1 if only this machine needs it"
             ]
-        if self.files is not None and self.rules.node is None:
+        if self.files is not None and self.own_keys is None:
             found.append(
                 f"{self.files.folder / FILE}: no account has `admin: true` without topicPerms and"
                 " groupPerms, so this server cannot sign its own requests. Others with"
@@ -125,25 +160,51 @@ class Access:
         need = Need.topic(topic, Perm.PUB)
         return self.guard is None or self.guard.allows(account, remote, need)
 
-    def allows(self, connection: Connection, command: RemotingCommand, need: Need) -> bool:
+    def allows(self, connection: Connection, command: RemotingCommand, need: Need | None) -> bool:
         """Whether the sender of a request, perhaps forwarded, has a permission.
 
         For requests that do not name their topic, so that the handler must find it.
         """
-        name = command.ext.get(ACCOUNT_FIELD) or command.ext.get(ACCESS_KEY, "")
         remote = client_address(connection, command)
-        return self.guard is None or self.guard.allows(name, remote, need)
+        return self.guard is None or self.guard.allows(_sender(command), remote, need)
+
+    def rejection(
+        self, name: str, connection: Connection, command: RemotingCommand
+    ) -> RemotingCommand | None:
+        """Check a request again if the account `name` has sent it; return the error, if any."""
+        if self.guard is not None and _sender(command) == name:
+            try:
+                self.guard.check(connection.remote, command)
+            except PeerError as e:
+                return response(e.code, e.remark)
+        return None
+
+    def is_super(self, connection: Connection, command: RemotingCommand) -> bool:
+        """Whether the sender of a request, perhaps forwarded, may do everything."""
+        return self.allows(connection, command, None)
+
+    def is_signed_by_super(self, command: RemotingCommand) -> bool:
+        """Whether a Super user has signed a request, even if this server checks nothing else."""
+        account = self.find(command.ext.get(ACCESS_KEY, ""))
+        if account is None or not (account.enabled and account.may_everything):
+            return False
+        return is_signed(account.credentials.secret_key, command.ext, command.body)
 
     def sign(self, command: RemotingCommand) -> None:
         """Sign a request of this server itself."""
-        if (node := self.rules.node) is not None:
-            node.sign(command)
+        if (keys := self.own_keys) is not None:
+            keys.sign(command)
 
     def vouch(self, command: RemotingCommand) -> None:
         """Sign a client's request that this server has checked and forwards."""
         if self.enabled:
             command.ext[ACCOUNT_FIELD] = command.ext.get(ACCESS_KEY, "")
             self.sign(command)
+
+
+def _sender(command: RemotingCommand) -> str:
+    """The access key of the client that sent a request, which a follower may have forwarded."""
+    return command.ext.get(ACCOUNT_FIELD) or command.ext.get(ACCESS_KEY, "")
 
 
 def _only_here(handler: Handler) -> Handler:
@@ -155,8 +216,8 @@ def _only_here(handler: Handler) -> Handler:
             return handler(connection, command)
         raise PeerError(
             ResponseCode.NO_PERMISSION,
-            "without aclEnable=true the configuration can be changed only on the server's own"
-            " machine: run mqadmin there, or change its file. This request came from"
+            "without aclEnable=true or users, the configuration can be changed only on the server's"
+            " own machine: run mqadmin there, or change its file. This request came from"
             f" {connection.remote}",
         )
 

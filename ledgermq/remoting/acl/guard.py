@@ -1,10 +1,11 @@
-"""Checks who sends a request, and whether they may, before its handler runs."""
+"""Authenticates and authorizes each request before its handler runs."""
 
 import logging
 from collections.abc import Callable
 
 import msgspec
 
+from ledgermq.remoting.addresses import without_brackets
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
@@ -14,15 +15,17 @@ from ledgermq.remoting.forwarding import ACCOUNT_FIELD, CLIENT_FIELD, FORWARDING
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .credentials import ACCESS_KEY, decode_head, is_signed
-from .needs import needs_of
+from .needs import READING, needs_of
+from .operator_needs import operator_needs
 from .rules import Account, Need, Perm, Rules
+from .user_table import UserTable
 
 log = logging.getLogger(__name__)
 
-# Refusals of one host and kind of request are logged once in this time.
+# Rejections of one host and kind of request are logged once in this time.
 _LOG_AGAIN_MS = 60_000
 _MAX_LOGGED = 1000
-# Administrators' requests that brokers repeat by themselves; the log does not name them.
+# Administrators' requests that brokers and proxies repeat by themselves; they are not logged.
 _OF_NODES = frozenset(
     {
         RequestCode.REGISTER_BROKER,
@@ -34,20 +37,24 @@ _OF_NODES = frozenset(
         RequestCode.GET_KNOWN_CONSUMERS,
         RequestCode.GET_HELD_PULLS,
         RequestCode.NOTIFY_CONSUMER_IDS_CHANGED,
+        RequestCode.AUTH_GET_USER,
+        RequestCode.AUTH_GET_ACL,
     }
 )
 
 
 class AccessGuard:
-    """Refuses requests with NO_PERMISSION; the remark says why, and what to do.
+    """Rejects requests with NO_PERMISSION; the remark says why.
 
-    A request that a follower forwards was checked there. The follower signs it with the account of
-    the nodes, an administrator, so that no client can claim to be forwarded.
+    A follower checks a request before it forwards it, and signs it with the nodes' account, so that
+    no client can claim to be forwarded. The leader checks the forwarded user again, because the
+    follower may lack the newest changes.
     """
 
-    def __init__(self, rules: Callable[[], Rules]) -> None:
-        """`rules` returns those that apply now."""
+    def __init__(self, rules: Callable[[], Rules], users: UserTable | None = None) -> None:
+        """`rules` returns the file's accounts that apply now; `users` count too, if given."""
         self._rules = rules
+        self._users = users
         self._logged: dict[tuple[str, int], int] = {}
 
     def guard(self, registry: ProcessorRegistry) -> ProcessorRegistry:
@@ -63,7 +70,7 @@ class AccessGuard:
             try:
                 self.check(connection.remote, command)
             except PeerError as e:
-                self._log_refusal(connection.remote, command.code, e.remark)
+                self._log_rejection(connection.remote, command.code, e.remark)
                 raise
             if command.code == RequestCode.HEART_BEAT:
                 connection.account = command.ext.get(ACCESS_KEY, "")
@@ -90,40 +97,97 @@ class AccessGuard:
         """Check a request from the address `remote`.
 
         Raises:
-            PeerError: it is refused.
+            PeerError: it is rejected.
         """
-        rules, ext = self._rules(), command.ext
-        host = remote.rpartition(":")[0]
-        if host in rules.white:
-            return
-        name = ext.get(ACCESS_KEY)
-        if name is None:
-            raise _refusal(
-                f"No accessKey is configured in this client ({host}). Give it the accessKey and"
-                " secretKey of an account"
-            )
-        account = rules.accounts.get(name)
+        ext, host = command.ext, remote.rpartition(":")[0]
+        account = self._identify(ext.get(ACCESS_KEY), host)
         if account is None:
-            raise _refusal(f"No acl config for {name}. Add the account to plain_acl.yml")
-        if host in account.white:
             return
         if not is_signed(account.credentials.secret_key, ext, command.body):
             _check_forwarded(account, command)
-        elif not (account.may_everything or FORWARDING_FIELDS.isdisjoint(ext)):
-            raise _refusal(f"{name} sends fields of forwarded requests, which only brokers may")
-        _check_permission(account, command, remote)
+        elif not FORWARDING_FIELDS.isdisjoint(ext):
+            if not account.may_everything:
+                name = account.credentials.access_key
+                raise _rejection(
+                    f"{name} sends fields of forwarded requests, which only brokers may"
+                )
+            if self._users is not None and ACCOUNT_FIELD in ext:
+                remote = ext.get(CLIENT_FIELD, remote)
+                host = remote.rpartition(":")[0]
+                account = self._identify(ext[ACCOUNT_FIELD], host)
+                if account is None:
+                    return
+        self._authorize(account, command, remote, host)
 
-    def allows(self, name: str, remote: str, need: Need) -> bool:
-        """Whether the account `name`, or any client at `remote`, has a permission."""
-        rules, host = self._rules(), remote.rpartition(":")[0]
-        if host in rules.white:
-            return True
-        account = rules.accounts.get(name)
-        if account is None:
+    def allows(self, name: str, remote: str, need: Need | None) -> bool:
+        """Whether the account `name` at `remote` has a permission; None: is a Super user."""
+        host = remote.rpartition(":")[0]
+        try:
+            account = self._identify(name, host)
+        except PeerError:
             return False
-        return host in account.white or not account.lacks([need])
+        if account is None:
+            return True
+        if need is None:
+            return account.enabled and account.may_everything
+        return account.enabled and not (self._has_rules(account) and account.lacks([need], host))
 
-    def _log_refusal(self, remote: str, code: int, remark: str) -> None:
+    def _identify(self, name: str | None, host: str) -> Account | None:
+        """Return the account that a client names; None if its address needs no account.
+
+        Raises:
+            PeerError: there is no such account.
+        """
+        rules, users = self._rules(), self._users
+        if host in rules.white:
+            return None
+        if not name:
+            raise _rejection(
+                f"No accessKey is configured in this client ({host}). Give it the accessKey and"
+                " secretKey of an account",
+                "username cannot be null." if users else "",
+            )
+        account = rules.accounts.get(name)
+        if account is not None:
+            return None if host in account.white else account
+        account = users.find(name) if users else None
+        if account is None:
+            raise _rejection(
+                f"No acl config for {name}. Add the account to plain_acl.yml",
+                f"User:{name} is not found." if users else "",
+            )
+        return account
+
+    def _has_rules(self, account: Account) -> bool:
+        """Whether the rules of an account are enforced; see authorizationEnabled."""
+        return self._users is None or self._users.authorizes or account.is_from_file
+
+    def _authorize(
+        self, account: Account, command: RemotingCommand, remote: str, host: str
+    ) -> None:
+        name = account.credentials.access_key
+        if not account.enabled:
+            raise PeerError(ResponseCode.NO_PERMISSION, f"User:{name} is disabled.")
+        needs = needs_of(command)
+        is_logged = needs is None and command.code not in _OF_NODES
+        is_of_operators = needs is None or command.code in READING
+        if is_of_operators and self._users is not None and not account.is_from_file:
+            needs = operator_needs(command, self._users.cluster)
+        if needs is None and not account.admin:
+            raise _rejection(
+                f"Need admin permission for request {command.code}, and {name} has none",
+                ""
+                if account.is_from_file
+                else f"User:{name} has no permission for request {command.code} from"
+                f" {without_brackets(host)}, it needs a Super user.",
+            )
+        if needs and (lacking := account.lacks(needs, host)) and self._has_rules(account):
+            raise _no_permission(account, lacking, host)
+        if is_logged:
+            who, where = command.ext.get(ACCOUNT_FIELD, name), command.ext.get(CLIENT_FIELD, remote)
+            log.info("request %d of administrator %s at %s", command.code, who, where)
+
+    def _log_rejection(self, remote: str, code: int, remark: str) -> None:
         now_ms, key = mono_ms(), (remote.rpartition(":")[0], code)
         if now_ms - self._logged.get(key, -_LOG_AGAIN_MS) < _LOG_AGAIN_MS:
             return
@@ -136,7 +200,7 @@ class AccessGuard:
 def _check_forwarded(account: Account, command: RemotingCommand) -> None:
     """Check the client's own signature, which a node that checks nothing yet has forwarded.
 
-    Nobody vouches for the fields that it added: the address and name of the client are dropped.
+    The fields that the node added are not signed, so the client's address and name are dropped.
 
     Raises:
         PeerError: the signature is wrong.
@@ -145,27 +209,29 @@ def _check_forwarded(account: Account, command: RemotingCommand) -> None:
     own = {key: value for key, value in ext.items() if key not in FORWARDING_FIELDS}
     secret = account.credentials.secret_key
     if len(own) == len(ext) or not is_signed(secret, own, command.body):
-        raise _refusal(f"Check signature failed for {name}: its secretKey is another one here")
+        raise _rejection(
+            f"Check signature failed for {name}: its secretKey is another one here",
+            "" if account.is_from_file else "check signature failed.",
+        )
     for field in (CLIENT_FIELD, ACCOUNT_FIELD):
         ext.pop(field, None)
 
 
-def _check_permission(account: Account, command: RemotingCommand, remote: str) -> None:
-    needs, name = needs_of(command), account.credentials.access_key
-    if needs is None:
-        if not account.admin:
-            raise _refusal(f"Need admin permission for request {command.code}, and {name} has none")
-        if command.code not in _OF_NODES:
-            who, where = command.ext.get(ACCOUNT_FIELD, name), command.ext.get(CLIENT_FIELD, remote)
-            log.info("request %d of administrator %s at %s", command.code, who, where)
-        return
-    lacking = account.lacks(needs)
-    if lacking is not None:
-        kind = "group" if lacking.is_group else "topic"
-        resource = f"{kind} {lacking.name}" if lacking.name else "topics by default"
-        perm = "PUB" if lacking.perm == Perm.PUB else "SUB"
-        raise _refusal(f"No permission for {name}: it needs {perm} of {resource}")
+def _no_permission(account: Account, need: Need, host: str) -> PeerError:
+    name = account.credentials.access_key
+    if account.is_from_file:
+        resource = f"{need.kind.lower()} {need.name}" if need.name else "topics by default"
+        perm = "PUB" if need.perm == Perm.PUB else "SUB"
+        return _rejection(f"No permission for {name}: it needs {perm} of {resource}")
+    is_denied = account.policy is not None and account.policy.decide(need, host) is not None
+    reason = "the decision is deny" if is_denied else "no matched policies"
+    return PeerError(
+        ResponseCode.NO_PERMISSION,
+        f"User:{name} has no permission to access {need.kind}:{need.name} from"
+        f" {without_brackets(host)}, {reason}.",
+    )
 
 
-def _refusal(reason: str) -> PeerError:
-    return PeerError(ResponseCode.NO_PERMISSION, f"AclException: {reason}")
+def _rejection(for_file: str, for_users: str = "") -> PeerError:
+    """Return an error with RocketMQ 5's remark if there is one, else with that of RocketMQ 4.9."""
+    return PeerError(ResponseCode.NO_PERMISSION, for_users or f"AclException: {for_file}")

@@ -1,8 +1,7 @@
-"""What each request needs, as in RocketMQ 4.9's PlainAccessValidator. No I/O.
+"""What the requests of producers and consumers need. No I/O.
 
-Upstream asks nothing of many requests. Here a change that only operators make needs an
-administrator, and pops, batches, locks and offsets need what sends and pulls need. A new request
-is an administrator's until it is listed here.
+For the other requests, users need what `operator_needs.py` says, and accounts of plain_acl.yml must
+be administrators unless the request is in `READING`. So a new request is denied until it is listed.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,7 +15,7 @@ from ledgermq.remoting.command import RemotingCommand
 
 from .rules import RETRY_PREFIX, TRACE_TOPIC, Need, Perm
 
-# Any account may ask for these.
+# Any account of plain_acl.yml may send these.
 READING: Final[frozenset[int]] = frozenset(
     {
         # Name servers
@@ -70,6 +69,14 @@ _READ: Final[dict[int, tuple[str, str]]] = {
     Code.CONSUMER_SEND_MSG_BACK: ("originTopic", "group"),
     Code.QUERY_MESSAGE: ("topic", ""),
 }
+# A further action that allows the request; no account of plain_acl.yml has it.
+_OR_PERM: Final[dict[int, int]] = {
+    Code.QUERY_CONSUMER_OFFSET: Perm.GET,
+    Code.GET_CONSUMER_LIST_BY_GROUP: Perm.GET,
+    Code.QUERY_MESSAGE: Perm.GET,
+    Code.POLLING_INFO: Perm.GET,
+    Code.UPDATE_CONSUMER_OFFSET: Perm.UPDATE,
+}
 # For a message that was popped before, they name the retry topic of this group and topic.
 _OF_POPPED: Final = frozenset({Code.ACK_MESSAGE, Code.CHANGE_MESSAGE_INVISIBLETIME})
 
@@ -82,7 +89,10 @@ def _heartbeat(body: bytes) -> Iterable[Need]:
 
 
 def _lock(body: bytes) -> Iterable[Need]:
-    yield Need.group(LockBatchBody.decode(body).consumer_group)
+    locked = LockBatchBody.decode(body)
+    yield Need.group(locked.consumer_group)
+    for topic in dict.fromkeys(queue.topic for queue in locked.mq_set):
+        yield Need.topic(topic, Perm.SUB)
 
 
 def _acknowledgements(body: bytes) -> Iterable[Need]:
@@ -117,8 +127,9 @@ def needs_of(command: RemotingCommand) -> list[Need] | None:
         topic, group = ext.get(topic_field, ""), ext.get(group_field)
         if code in _OF_POPPED:
             topic = topic.removeprefix(f"{RETRY_PREFIX}{group}_")
-        needs = [Need.topic(topic, Perm.SUB)] if topic_field else []
-        return [*needs, Need.group(group)] if group else needs
+        perm = Perm.SUB | _OR_PERM.get(code, 0)
+        needs = [Need.topic(topic, perm)] if topic_field else []
+        return [*needs, Need.group(group, perm)] if group else needs
     if code in _BODIES:
         return list(_BODIES[code](command.body))
     return [] if code in READING else None

@@ -56,10 +56,11 @@ class RuleService:
             PeerError: nothing was changed; the remark says why.
         """
         files = self._access.files
-        if files is None or not self._access.enabled:
+        if files is None or not self._access.checks_files:
             raise PeerError(
                 ResponseCode.ILLEGAL_OPERATION,
-                "this server has no access control: set aclEnable=true in its file and restart it",
+                "this server does not use plain_acl.yml: set aclEnable=true in its file and restart"
+                " it",
             )
         async with self._turn:
             try:

@@ -13,7 +13,8 @@ from typing import Any, Final
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.errors import CallerError, why_unreadable
 
-from .rules import Account, AccountLines, Rules, read_account
+from .file_accounts import AccountLines, read_account
+from .rules import Account, Rules
 from .white_addresses import WhiteAddresses
 from .yaml_file import read_yaml, write_yaml
 

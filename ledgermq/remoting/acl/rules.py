@@ -1,22 +1,34 @@
-"""The accounts of a plain_acl.yml: who they are, and what they may do. No I/O."""
+"""Accounts, their rules, and the decision whether the rules allow a request. No I/O.
 
-from collections.abc import Iterable, Mapping
+Users and the accounts of plain_acl.yml both become an `Account`.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Any, Final, NamedTuple
+from functools import cached_property, lru_cache
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import Final, NamedTuple
 
 import msgspec
 
 from .credentials import Credentials
-from .white_addresses import WhiteAddresses
+from .white_addresses import WhiteAddresses, read_host
 
-# Upstream refuses shorter keys.
-MIN_KEY_CHARS: Final = 7
-# Of the files that RocketMQ's packages contain.
-SAMPLE_SECRETS: Final = frozenset({"12345678", "1234567890"})
+# Resource types, decisions and policy types, in upstream's spelling.
+TOPIC: Final = "Topic"
+GROUP: Final = "Group"
+CLUSTER: Final = "Cluster"
+ALLOW: Final = "Allow"
+DENY: Final = "Deny"
+CUSTOM: Final = "Custom"
+DEFAULT: Final = "Default"
+
+# Longest name in a rule; no topic or group has a longer one.
+MAX_RESOURCE_CHARS: Final = 255
+RETRY_PREFIX: Final = "%RETRY%"
 # Producers report there what happened to their messages.
 TRACE_TOPIC: Final = "RMQ_SYS_TRACE_TOPIC"
-# Messages of all topics wait there, so that an account needs a permission of its own.
+# Messages of all topics wait there, so only a rule with the exact name gives access to them.
 _SHARED_TOPICS: Final = frozenset(
     {
         "SCHEDULE_TOPIC_XXXX",
@@ -26,92 +38,178 @@ _SHARED_TOPICS: Final = frozenset(
         "TRANS_CHECK_MAX_TIME_TOPIC",
     }
 )
-RETRY_PREFIX: Final = "%RETRY%"
-# Other words of YAML for them.
-_BOOLEANS: Final = {"yes": True, "on": True, "no": False, "off": False}
+# Decisions that the process caches, for all accounts together.
+_CACHED_DECISIONS: Final = 8192
 
 
 class Perm:
-    """What an account may do with a topic or a consumer group; plain numbers, for their speed."""
+    """The actions as bits; plain numbers, for their speed."""
 
-    DENY: Final = 0
     PUB: Final = 1
     SUB: Final = 2
-    by_name: Final = {"DENY": DENY, "PUB": PUB, "SUB": SUB}
+    CREATE: Final = 4
+    UPDATE: Final = 8
+    DELETE: Final = 16
+    GET: Final = 32
+    LIST: Final = 64
+
+
+ACTIONS: Final = {
+    "Pub": Perm.PUB,
+    "Sub": Perm.SUB,
+    "Create": Perm.CREATE,
+    "Update": Perm.UPDATE,
+    "Delete": Perm.DELETE,
+    "Get": Perm.GET,
+    "List": Perm.LIST,
+    "All": -1,
+}
 
 
 class Need(NamedTuple):
-    """A permission that a request needs."""
+    """A permission that a request needs: any one of the actions in `perm`, on one resource."""
 
     name: str
     perm: int
-    is_group: bool = False
+    kind: str = TOPIC
 
     @classmethod
     def topic(cls, name: str, perm: int) -> "Need":
-        """For a topic; a retry topic belongs to the consumers of its group."""
+        """For a topic. A retry topic counts as its group, whose consumers also send to it."""
         if name.startswith(RETRY_PREFIX):
-            return cls.group(name.removeprefix(RETRY_PREFIX))
+            perm = perm & ~Perm.PUB | Perm.SUB if perm & Perm.PUB else perm
+            return cls(name.removeprefix(RETRY_PREFIX), perm, GROUP)
         return cls(name, perm)
 
     @classmethod
-    def group(cls, name: str) -> "Need":
-        """To consume as a member of a group."""
-        return cls(name, Perm.SUB, is_group=True)
+    def group(cls, name: str, perm: int = Perm.SUB) -> "Need":
+        """For a consumer group; by default, to consume as its member."""
+        return cls(name, perm, GROUP)
+
+    @property
+    def is_group(self) -> bool:
+        """Whether the resource is a consumer group."""
+        return self.kind == GROUP
 
 
-class AccountLines(msgspec.Struct, kw_only=True, rename="camel"):
-    """An account as the file has it."""
+class Rule(msgspec.Struct, frozen=True, array_like=True):
+    """Allows or denies a user some actions on a resource.
 
-    access_key: str = ""
-    secret_key: str = ""
-    white_remote_address: str = ""
-    admin: bool = False
-    default_topic_perm: str = "DENY"
-    default_group_perm: str = "DENY"
-    topic_perms: list[str] = []
-    group_perms: list[str] = []
+    Example:
+        await admin.set_rules("shop", [Rule("Topic:shop*", ["Pub", "Sub"])])
+
+    Attributes:
+        resource: "Topic:", "Group:", "Cluster:" or "Namespace:", then a name, a prefix and "*", or
+            "*"; or "*" alone.
+        actions: any of "Pub", "Sub", "Create", "Update", "Delete", "Get", "List", "All".
+        decision: "Allow" or "Deny".
+        source_ips: the rule applies only to clients at these addresses or CIDR ranges, if any.
+        policy_type: "Custom", or "Default" for a rule that counts only if no Custom rule matches.
+    """
+
+    resource: str
+    actions: Sequence[str]
+    decision: str = ALLOW
+    source_ips: Sequence[str] = []
+    policy_type: str = CUSTOM
+
+
+class _Entry(NamedTuple):
+    """A rule, parsed for `Policy.decide`."""
+
+    perm: int
+    networks: list[IPv4Network | IPv6Network]
+    decision: str
+
+    def applies(self, perm: int, host: str) -> bool:
+        if not self.perm & perm:
+            return False
+        if not self.networks:
+            return True
+        address = read_host(host)
+        return address is not None and any(address in network for network in self.networks)
+
+
+class Policy:
+    """The rules of one account, indexed by policy type and resource."""
+
+    def __init__(self, rules: Sequence[Rule]) -> None:
+        """Index valid rules; see `users.checked_rule`."""
+        self.rules = rules
+        self._entries: dict[tuple[str, str], list[_Entry]] = {}
+        for rule in sorted(rules, key=lambda rule: rule.decision != DENY):
+            perm = 0
+            for action in rule.actions:
+                perm |= ACTIONS[action]
+            networks = [ip_network(text, strict=False) for text in rule.source_ips]
+            entries = self._entries.setdefault((rule.policy_type, rule.resource), [])
+            entries.append(_Entry(perm, networks, rule.decision))
+        names = (rule.resource.partition(":")[2] for rule in rules)
+        self._prefix_lengths = sorted({len(n) - 1 for n in names if n.endswith("*")}, reverse=True)
+
+    def decide(self, need: Need, host: str) -> str | None:
+        """Return the decision of the most specific rule that matches; None if no rule does.
+
+        Custom rules come before Default ones, and among equally specific rules Deny wins.
+        """
+        for policy_type in (CUSTOM, DEFAULT):
+            for resource in self._resources(need):
+                for entry in self._entries.get((policy_type, resource), ()):
+                    if entry.applies(need.perm, host):
+                        return entry.decision
+        return None
+
+    def _resources(self, need: Need) -> Iterator[str]:
+        """Yield the resources under which a matching rule may be stored, most specific first."""
+        name, perm, kind = need
+        yield f"{kind}:{name}"
+        if kind != TOPIC or name not in _SHARED_TOPICS or not perm & (Perm.PUB | Perm.SUB):
+            yield from (f"{kind}:{name[:n]}*" for n in self._prefix_lengths if n <= len(name))
+            yield "*"
+
+
+# A change of rules creates a new `Policy`, so a cached decision never becomes wrong.
+_decide_cached: Final = lru_cache(_CACHED_DECISIONS)(Policy.decide)
 
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """An account.
+    """An identity that can sign requests.
 
     Attributes:
         credentials: its keys.
-        admin: it may change topics, groups and configuration.
+        policy: its rules; None: it may do everything.
+        admin: it may send the requests that no rule can allow.
+        enabled: False for a disabled user.
         white: addresses from which its requests need neither signature nor permission.
-        perms: by name, then whether that is a group.
+        is_from_file: it is an account of plain_acl.yml, whose rules cover only messages.
     """
 
     credentials: Credentials
+    policy: Policy | None
     admin: bool = False
+    enabled: bool = True
     white: WhiteAddresses = field(default_factory=WhiteAddresses)
-    default_topic_perm: int = Perm.DENY
-    default_group_perm: int = Perm.DENY
-    perms: Mapping[tuple[str, bool], int] = field(default_factory=dict)
+    is_from_file: bool = False
 
     @property
     def may_everything(self) -> bool:
-        """Whether it is an administrator without restrictions."""
-        return self.admin and not self.perms
+        """Whether it is a Super user, or an administrator without restrictions."""
+        return self.policy is None
 
-    def lacks(self, needs: Iterable[Need]) -> Need | None:
-        """Return the first permission that the account does not have; None: it has all."""
-        if self.may_everything:
-            return None
-        for need in needs:
-            default = self.default_group_perm if need.is_group else self.default_topic_perm
-            if need.name in _SHARED_TOPICS:
-                default = Perm.DENY
-            if not self.perms.get((need.name, need.is_group), default) & need.perm:
-                return need
+    def lacks(self, needs: Iterable[Need], host: str = "") -> Need | None:
+        """Return the first permission that a client at `host` does not have; None: it has all."""
+        if self.policy is not None:
+            for need in needs:
+                decide = _decide_cached if len(need.name) <= MAX_RESOURCE_CHARS else Policy.decide
+                if decide(self.policy, need, host) != ALLOW:
+                    return need
         return None
 
 
 @dataclass(frozen=True)
 class Rules:
-    """All accounts, by access key, and the addresses that need none."""
+    """The accounts of plain_acl.yml, by access key, and the addresses that need none."""
 
     accounts: Mapping[str, Account] = field(default_factory=dict)
     white: WhiteAddresses = field(default_factory=WhiteAddresses)
@@ -125,55 +223,3 @@ class Rules:
     def any_account(self) -> Credentials | None:
         """With what tools on a server's machine ask for its state, which any account may read."""
         return self.node or next((a.credentials for a in self.accounts.values()), None)
-
-
-def read_account(lines: Mapping[str, Any]) -> Account:
-    """Read an account of a file.
-
-    Raises:
-        ValueError: a value is wrong; the text has no secret.
-    """
-    known = {name: value for name, value in lines.items() if value not in ("", None)}
-    admin = str(known.get("admin", False)).lower()
-    known["admin"] = _BOOLEANS.get(admin, admin)
-    try:
-        found = msgspec.convert(known, AccountLines, strict=False)
-    except msgspec.ValidationError as e:
-        problem, _, line = str(e).partition(" - at `$.")
-        raise ValueError(f"account {known.get('accessKey')!r}: {line[:-1]}: {problem}") from None
-    name = found.access_key
-    if len(name) < MIN_KEY_CHARS or len(found.secret_key) < MIN_KEY_CHARS:
-        raise ValueError(
-            f"account {name!r}: accessKey and secretKey need at least {MIN_KEY_CHARS} characters"
-        )
-    try:
-        perms = [(_perm_of(text), False) for text in found.topic_perms]
-        perms += [(_perm_of(text), True) for text in found.group_perms]
-        return Account(
-            Credentials(name, found.secret_key),
-            found.admin,
-            WhiteAddresses([found.white_remote_address]),
-            _read_perm(found.default_topic_perm),
-            _read_perm(found.default_group_perm),
-            {(resource, is_group): perm for (resource, perm), is_group in perms},
-        )
-    except ValueError as e:
-        raise ValueError(f"account {name!r}: {e}") from None
-
-
-def _perm_of(text: str) -> tuple[str, int]:
-    name, equals, perm = text.partition("=")
-    if not equals or not name.strip():
-        raise ValueError(f"{text!r}: write NAME=PUB, NAME=SUB, NAME=PUB|SUB or NAME=DENY")
-    return name.strip(), _read_perm(perm)
-
-
-def _read_perm(text: str) -> int:
-    found = 0
-    words = [word.strip() for word in text.split("|")]
-    if words != ["DENY"]:
-        for word in words:
-            if word not in {"PUB", "SUB"}:
-                raise ValueError(f"{text.strip()!r} is no permission: PUB, SUB, PUB|SUB or DENY")
-            found |= Perm.by_name[word]
-    return found

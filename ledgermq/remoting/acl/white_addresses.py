@@ -5,7 +5,7 @@ IPv6 addresses; `*` for all.
 """
 
 from collections.abc import Iterable
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from ledgermq.remoting.addresses import without_brackets
 
@@ -54,18 +54,21 @@ class WhiteAddresses:
         )
 
 
-def _parts(host: str) -> tuple[int, ...]:
-    """The numbers in an address; () for other texts. IPv4 clients of an IPv6 port have 4, too."""
+def read_host(host: str) -> IPv4Address | IPv6Address | None:
+    """Parse a client's address; None for other texts. IPv4 clients of an IPv6 port are IPv4."""
     try:
         address = ip_address(without_brackets(host).partition("%")[0])
     except ValueError:
-        return ()
+        return None
+    return address.ipv4_mapped or address if isinstance(address, IPv6Address) else address
+
+
+def _parts(host: str) -> tuple[int, ...]:
+    """The numbers in an address; () for other texts."""
+    address = read_host(host)
     if isinstance(address, IPv6Address):
-        if address.ipv4_mapped is None:
-            data = address.packed
-            return tuple(int.from_bytes(data[at : at + 2]) for at in range(0, 16, 2))
-        address = address.ipv4_mapped
-    return tuple(address.packed)
+        return tuple(int.from_bytes(address.packed[at : at + 2]) for at in range(0, 16, 2))
+    return tuple(address.packed) if address is not None else ()
 
 
 def _read(text: str) -> Iterable[_Pattern]:

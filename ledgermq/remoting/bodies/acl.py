@@ -22,3 +22,38 @@ class RulesBody(Body):
 
     global_white_addrs: list[str] = []
     plain_access_configs: list[AccountInfo] = []
+
+
+class UserInfo(Body):
+    """Body of 3001 and 3002, where None leaves a value as it is; response of 3004 and 3005."""
+
+    username: str = ""
+    password: str | None = None
+    user_type: str | None = None
+    user_status: str | None = None
+
+    def __repr__(self) -> str:
+        return f"UserInfo({self.username!r})"
+
+
+class PolicyEntry(Body):
+    """One rule; see `acl.rules.Rule`."""
+
+    resource: str = ""
+    actions: list[str] = []
+    source_ips: list[str] | None = None
+    decision: str = ""
+
+
+class PolicyInfo(Body):
+    """The rules of one policy type."""
+
+    policy_type: str | None = None
+    entries: list[PolicyEntry] = []
+
+
+class AclInfo(Body):
+    """The rules of one user: body of 3006 and 3007, response of 3009 and 3010."""
+
+    subject: str = ""
+    policies: list[PolicyInfo] = []

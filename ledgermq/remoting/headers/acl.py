@@ -52,3 +52,35 @@ class RulesVersionResponse(Header):
     broker_name: str
     broker_addr: str
     cluster_name: str
+
+
+class UserRequest(Header):
+    """Codes 3001 to 3004."""
+
+    username: str = ""
+
+
+class ListUsersRequest(Header):
+    """Code 3005; `filter` is a part of the name."""
+
+    filter: str | None = None
+
+
+class AclRequest(Header):
+    """Codes 3006 to 3009.
+
+    Attributes:
+        subject: "User:NAME".
+        policy_type, resource: select the rules that 3008 deletes; without a resource, all.
+    """
+
+    subject: str = ""
+    policy_type: str | None = None
+    resource: str | None = None
+
+
+class ListAclRequest(Header):
+    """Code 3010; the filters are parts of the subject and of the resource."""
+
+    subject_filter: str | None = None
+    resource_filter: str | None = None

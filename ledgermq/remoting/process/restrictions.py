@@ -1,4 +1,4 @@
-"""RocketMQ's keys that limit who may do what, or how much, and that no server here obeys.
+"""RocketMQ's keys that limit who may do what, or how much, and that a server here does not obey.
 
 A server that ignored one would serve those whom its operator has shut out. So it refuses to start
 with such a key, unless the value limits nothing.
@@ -28,12 +28,16 @@ _ACCOUNTS: Final = (
     "Write aclEnable=true and the accounts into plain_acl.yml (docs/security.md), then remove this"
     " line"
 )
+_NO_USERS: Final = f"Only brokers and mqproxy have users. {_ACCOUNTS}"
+_NO_EXCEPTIONS: Final = "Every request is checked: give its clients a user, and remove the line"
 _CERTIFICATE: Final = "Write the key {} (docs/security.md)"
 _NO_SUBSTITUTE: Final = "Nothing here replaces it: remove the line if the broker may run without"
 
 RESTRICTIONS: Final[dict[str, Restriction]] = {
-    "authenticationEnabled": Restriction("false", "only known users are served", _ACCOUNTS),
-    "authorizationEnabled": Restriction("false", "users need permissions", _ACCOUNTS),
+    "authenticationEnabled": Restriction("false", "only known users are served", _NO_USERS),
+    "authenticationWhitelist": Restriction("", "some requests need no user", _NO_EXCEPTIONS),
+    "authorizationEnabled": Restriction("false", "users need permissions", _NO_USERS),
+    "authorizationWhitelist": Restriction("", "some requests need no rule", _NO_EXCEPTIONS),
     "coldDataFlowControlEnable": Restriction(
         "false", "consumers that read old messages are slowed down", _NO_SUBSTITUTE
     ),

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from difflib import get_close_matches
 from ipaddress import ip_address
 
+from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.addresses import (
     checked_address,
     is_host,
@@ -268,7 +269,9 @@ def hours(value: str) -> tuple[str, ...]:
 
 
 def show(value: object) -> str:
-    """The text of a typed value in a configuration file."""
+    """The text of a typed value in a configuration file; asterisks for a secret."""
+    if isinstance(value, Credentials):
+        return "***"
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, Mapping):

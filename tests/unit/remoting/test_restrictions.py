@@ -11,6 +11,8 @@ from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.process.restrictions import RESTRICTIONS, why_refused
 from tests.unit.broker.config.config_files import read_standalone
 
+# Brokers obey them, name servers do not.
+OF_BROKERS = {"authenticationEnabled", "authorizationEnabled"}
 LIMITING = {
     "minInSyncReplicas": "2",
     "startAcceptSendRequestTimeStamp": "4102444800000",
@@ -26,8 +28,8 @@ LIMITING = {
 @pytest.mark.parametrize("key", RESTRICTIONS)
 def test_a_limit_that_nobody_obeys_stops_the_start(tmp_path: Path, key: str) -> None:
     text = f"{key}={LIMITING.get(key, 'true')}\n"
-    [problem] = read_standalone(tmp_path, text).problems
-    assert f"broker.conf:1: {key} is" in problem
+    problems = read_standalone(tmp_path, text).problems
+    assert [f"broker.conf:1: {key} is" in p for p in problems] == [True] * (key not in OF_BROKERS)
     with pytest.raises(CallerError, match=f"broker.conf:1: {key} is"):
         namesrv.read_config(tmp_path / "broker.conf").checked()
 
@@ -66,7 +68,7 @@ def test_the_error_names_the_key_to_use() -> None:
 def test_a_key_is_in_one_table_only() -> None:
     assert not RESTRICTIONS.keys() & {
         *INERT,
-        *FIELD_OF,
+        *FIELD_OF.keys() - OF_BROKERS,
         *namesrv.NamesrvConfig.known_keys(),
         *namesrv.INERT,
     }

@@ -9,6 +9,7 @@ from ledgermq.remoting.acl import rule_files
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.acl.rule_files import RuleFiles, find_folder
+from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.errors import CallerError
 from tests.support.access import ADMIN, APP, RULES, write_rules
 
@@ -130,7 +131,9 @@ def test_operators_change_accounts(tmp_path: Path) -> None:
     for found in (files.rules, again.rules):
         assert list(found.accounts) == ["operator", "orders-app", "newcomer"]
         assert found.accounts["orders-app"].credentials == APP
-        assert len(found.accounts["orders-app"].perms) == 2
+        policy = found.accounts["orders-app"].policy
+        assert policy is not None
+        assert policy.rules == [Rule("Topic:Orders", ["Sub"]), Rule("Group:orders", ["Sub"])]
     assert not files.reload()
     (version,) = files.versions().values()
     assert version["counter"] == 4

@@ -4,8 +4,9 @@ import pytest
 
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, is_signed, signature
+from ledgermq.remoting.acl.file_accounts import read_account
 from ledgermq.remoting.acl.needs import needs_of
-from ledgermq.remoting.acl.rules import Need, Perm, read_account
+from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request

@@ -1,0 +1,52 @@
+"""The access control that a broker's configuration asks for."""
+
+import logging
+
+from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.acl.users import User, user_of
+from ledgermq.remoting.errors import CallerError, PeerError
+
+from .fields import BrokerConfig
+
+log = logging.getLogger(__name__)
+
+_INNER_KEY = "innerClientAuthenticationCredentials"
+
+
+def read_access(config: BrokerConfig) -> Access:
+    """Return the broker's access control, without the stored users.
+
+    Raises:
+        CallerError: the keys contradict each other, or plain_acl.yml is missing or wrong.
+    """
+    users = config.user_table(config.broker_cluster_name)
+    access = Access.read(config.file, enabled=config.acl_enable, users=users)
+    inner, first = users.inner, config.init_authentication_user
+    if inner and first and inner.access_key == first.access_key and inner != first:
+        raise CallerError(
+            f"initAuthenticationUser and {_INNER_KEY} give {inner.access_key} two different"
+            " passwords. Use one password, or two names"
+        )
+    can_sign = inner or (config.acl_enable and access.rules.node)
+    if users.authenticates and (config.in_group or config.is_slave) and not can_sign:
+        raise CallerError(
+            "authenticationEnabled=true needs credentials with which the brokers named"
+            f" {config.broker_name} sign their requests to each other. Write the same line for all"
+            f' of them: {_INNER_KEY}={{"accessKey":"NAME","secretKey":"SECRET"}}'
+        )
+    if config.migrate_auth_from_v1_enabled and access.files is None:
+        log.warning("migrateAuthFromV1Enabled=true, but there is no usable plain_acl.yml")
+    return access
+
+
+def initial_users(config: BrokerConfig, access: Access) -> list[User]:
+    """Return the users that a new leader, a master or a slave creates if they are missing."""
+    first = config.init_authentication_user
+    users = [User(first.access_key, first.secret_key, is_super=True)] if first else []
+    if config.migrate_auth_from_v1_enabled:
+        for name, account in access.rules.accounts.items():
+            try:
+                users.append(user_of(account))
+            except PeerError as e:
+                log.warning("account %s of plain_acl.yml cannot become a user: %s", name, e.remark)
+    return users

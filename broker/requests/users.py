@@ -1,0 +1,193 @@
+"""Users and their rules: 3001 to 3010.
+
+Java's tools send each change to every address of a broker name, and followers forward it. So every
+change succeeds when it is repeated.
+"""
+
+import logging
+from collections.abc import Iterable, Iterator
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from ledgermq.remoting.acl import users
+from ledgermq.remoting.acl.users import User, invalid
+from ledgermq.remoting.bodies.acl import AclInfo, UserInfo
+from ledgermq.remoting.bodies.base import Body
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.acl import (
+    AclRequest,
+    ListAclRequest,
+    ListUsersRequest,
+    UserRequest,
+)
+
+from .broker import Broker
+from .user_changes import Edit
+
+log = logging.getLogger(__name__)
+
+B = TypeVar("B", bound=Body)
+# Fits the most rules that a user can have, and bounds the time to decode a request.
+_MAX_BODY_BYTES = 4 << 20
+
+
+async def create_user(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3001: create a user; one that exists with the same values is not an error."""
+    new = users.new_user(_username(command), _body(UserInfo, command))
+
+    def create(known: User | None) -> User:
+        if known is not None and replace(known, rules=[]) != new:
+            raise invalid("The user is existed with other values. Change it with updateUser")
+        return known or new
+
+    return await _change(broker, connection, command, new.name, create)
+
+
+async def update_user(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3002: change the fields that the body has."""
+    name, info = _username(command), _body(UserInfo, command)
+
+    def update(known: User | None) -> User:
+        if known is None:
+            raise invalid("The user is not exist. Create it with createUser")
+        return users.changed_user(known, info)
+
+    return await _change(broker, connection, command, name, update)
+
+
+async def delete_user(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3003: delete a user and its rules; an unknown one is not an error."""
+    return await _change(broker, connection, command, _username(command), lambda _known: None)
+
+
+def get_user(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
+    """3004: one user, with its password only if a Super user has signed the request."""
+    user = broker.metadata.users.get(_username(command))
+    if user is None:
+        return response(ResponseCode.SUCCESS)
+    info = user.info(with_password=broker.access.is_signed_by_super(command))
+    return response(ResponseCode.SUCCESS, body=info.encode())
+
+
+async def list_users(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3005: the users whose name contains the filter, without passwords."""
+    part = ListUsersRequest.of(command).filter or ""
+    found = (user.info() for user in _sorted_users(broker) if part in user.name)
+    return await connection.answer_parts(_json_array(found))
+
+
+async def put_rules(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3006, 3007: add rules; each replaces those of the same resource and policy type."""
+    acl = _body(AclInfo, command)
+    name = users.name_in(acl.subject or AclRequest.of(command).subject)
+    given = users.rules_in(acl)
+    if not 0 < len(given) <= users.MAX_RULES_PER_USER:
+        raise invalid(f"the request has {len(given)} rules: give 1 to {users.MAX_RULES_PER_USER}")
+    rules = [users.checked_rule(rule) for rule in given]
+
+    def merge(known: User | None) -> User:
+        return users.with_rules(_existing(name, known), rules)
+
+    return await _change(broker, connection, command, name, merge)
+
+
+async def delete_rules(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3008: delete a user's rules for one resource, or all of them."""
+    header = AclRequest.of(command)
+    name = users.name_in(header.subject)
+
+    def delete(known: User | None) -> User:
+        return users.without_rules(_existing(name, known), header.resource, header.policy_type)
+
+    return await _change(broker, connection, command, name, delete)
+
+
+def get_rules(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
+    """3009: the rules of one user; no body if it has none."""
+    name = users.name_in(AclRequest.of(command).subject)
+    rules = _existing(name, broker.metadata.users.get(name)).rules
+    return response(ResponseCode.SUCCESS, body=users.acl_of(name, rules).encode() if rules else b"")
+
+
+async def list_rules(
+    broker: Broker, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """3010: the rules whose subject and resource contain the filters."""
+    header = ListAclRequest.of(command)
+    subject, resource = header.subject_filter or "", header.resource_filter or ""
+    found = (
+        users.acl_of(user.name, rules)
+        for user in _sorted_users(broker)
+        if subject in users.subject_of(user.name)
+        and (rules := [rule for rule in user.rules if resource in rule.resource])
+    )
+    return await connection.answer_parts(_json_array(found))
+
+
+async def _change(
+    broker: Broker, connection: Connection, command: RemotingCommand, name: str, edit: Edit
+) -> RemotingCommand:
+    def check_super(user: User | None) -> User | None:
+        if user is not None and user.is_super and not broker.access.is_super(connection, command):
+            raise invalid("only a Super user may create, change or delete a Super user")
+        return user
+
+    await broker.user_changes.change(name, lambda known: check_super(edit(check_super(known))))
+    log.info("user %r: request %d is stored", name, command.code)
+    return response(ResponseCode.SUCCESS)
+
+
+def _username(command: RemotingCommand) -> str:
+    name = UserRequest.of(command).username
+    if not name.strip():
+        raise PeerError(ResponseCode.INVALID_PARAMETER, "The username is blank")
+    return name
+
+
+def _body(cls: type[B], command: RemotingCommand) -> B:
+    if len(command.body) > _MAX_BODY_BYTES:
+        raise invalid(f"the body has {len(command.body)} bytes; the maximum is {_MAX_BODY_BYTES}")
+    try:
+        return cls.decode(command.body)
+    except PeerError:
+        # The decoder's message may quote a password.
+        fields = ", ".join(cls.__struct_encode_fields__)
+        raise invalid(f"the body must be a JSON object with valid values of {fields}") from None
+
+
+def _existing(name: str, known: User | None) -> User:
+    if known is None:
+        raise invalid(
+            f"The subject of {users.subject_of(name)} is not exist. Create it with createUser"
+        )
+    return known
+
+
+def _sorted_users(broker: Broker) -> list[User]:
+    return sorted(broker.metadata.users.values(), key=lambda user: user.name)
+
+
+def _json_array(rows: Iterable[Body]) -> Iterator[bytes]:
+    """Encode an array row by row; as in upstream, an empty one is no body."""
+    separator = b"["
+    for row in rows:
+        yield separator + row.encode()
+        separator = b","
+    if separator == b",":
+        yield b"]"

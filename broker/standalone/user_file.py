@@ -1,0 +1,85 @@
+"""Stores the users of a broker without a group in config/users.secret.
+
+The file has passwords, so only its owner can read it, and its name differs from those of the tables
+that operators pass around. It has no backup file: an older version could enable a user again.
+"""
+
+import asyncio
+from concurrent.futures import Executor
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.dledger.disk import PRIVATE_SUFFIX, Disk, ensure_folder, read_file, replace_file
+from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.store.segments import translated_errors
+from ledgermq.remoting.acl.users import User
+from ledgermq.remoting.checksum import crc32
+from ledgermq.remoting.shared_runs import SharedRuns
+
+_VERSION: Final = 1
+_CRC_BYTES: Final = 4
+
+
+class UserFile:
+    """The file: a version byte, the users in MessagePack, and the CRC-32 of both."""
+
+    def __init__(self, folder: Path, metadata: Metadata, disk: Disk, threads: Executor) -> None:
+        self._path = folder / f"users{PRIVATE_SUFFIX}"
+        self._metadata = metadata
+        self._disk = disk
+        self._threads = threads
+        self._saved: list[User] = []
+        self._saves = SharedRuns(self._save)
+
+    def load(self) -> None:
+        """Load the users, if there is a file.
+
+        Raises:
+            CallerError: the file is damaged, or from a newer program.
+            StorageError: the disk failed.
+        """
+        with translated_errors(self._path, "read"):
+            data = read_file(self._disk, self._path)
+        if data is None:
+            return
+        content = data[:-_CRC_BYTES]
+        if not content or data != _with_crc(content):
+            raise CallerError(
+                f"{self._path} is damaged. Restore a copy, or remove it and create the users again"
+                " (mqadmin copyUser and copyAcl take them from another broker)"
+            )
+        if content[0] != _VERSION:
+            raise CallerError(
+                f"{self._path} has version {content[0]}; this program knows version {_VERSION}."
+                " Install the newer ledgermq that wrote it"
+            )
+        self._saved = msgspec.msgpack.decode(content[1:], type=list[User])
+        self._metadata.users.update((user.name, user) for user in self._saved)
+
+    async def save(self) -> None:
+        """Write the users if they have changed.
+
+        Raises:
+            DiskFullError: the file is unchanged.
+            StorageError: the disk failed.
+        """
+        await self._saves.run()
+
+    async def _save(self) -> None:
+        users = list(self._metadata.users.values())
+        if users != self._saved:
+            await asyncio.get_running_loop().run_in_executor(self._threads, self._write, users)
+            self._saved = users
+
+    def _write(self, users: list[User]) -> None:
+        with translated_errors(self._path, "write"):
+            ensure_folder(self._disk, self._path.parent)
+            content = bytes((_VERSION,)) + msgspec.msgpack.encode(users)
+            replace_file(self._disk, self._path, _with_crc(content))
+
+
+def _with_crc(content: bytes) -> bytes:
+    return content + crc32(content).to_bytes(_CRC_BYTES)

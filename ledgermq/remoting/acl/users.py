@@ -1,0 +1,256 @@
+"""The users of RocketMQ 5 (ACL 2.0): their stored form, validation, and changes. No I/O.
+
+Invalid input raises `PeerError` with upstream's code; no error text contains a password.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from functools import cached_property
+from ipaddress import ip_network
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ledgermq.remoting.bodies.acl import AclInfo, PolicyEntry, PolicyInfo, UserInfo
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.errors import PeerError, shortened
+
+from .credentials import Credentials
+from .rules import (
+    ACTIONS,
+    ALLOW,
+    CLUSTER,
+    CUSTOM,
+    DEFAULT,
+    DENY,
+    GROUP,
+    MAX_RESOURCE_CHARS,
+    TOPIC,
+    Account,
+    Policy,
+    Rule,
+)
+
+# Limits; docs/security.md states them.
+MAX_NAME_CHARS: Final = 128
+MAX_PASSWORD_CHARS: Final = 256
+MAX_USERS: Final = 20_000
+MAX_RULES_PER_USER: Final = 1000
+MAX_RULES: Final = 100_000
+MAX_SOURCE_IPS: Final = 64
+
+SUPER: Final = "Super"
+NORMAL: Final = "Normal"
+ENABLE: Final = "enable"
+DISABLE: Final = "disable"
+_SUBJECT_TYPE: Final = "User"
+_RESOURCE_TYPES: Final = (TOPIC, GROUP, CLUSTER, "Namespace")
+_MAX_ADDRESS_CHARS: Final = 49
+_QUOTED_CHARS: Final = 60
+
+
+class User(msgspec.Struct, frozen=True, array_like=True, dict=True):
+    """A user with its rules, as a broker stores it."""
+
+    name: str
+    password: str
+    is_super: bool = False
+    enabled: bool = True
+    rules: Sequence[Rule] = []
+
+    def __repr__(self) -> str:
+        return f"User({self.name!r})"
+
+    @cached_property
+    def account(self) -> Account:
+        """The user as the guard checks it; built when the user first signs a request."""
+        policy = None if self.is_super else Policy(self.rules)
+        keys = Credentials(self.name, self.password)
+        return Account(keys, policy, admin=self.is_super, enabled=self.enabled)
+
+    def info(self, *, with_password: bool = False) -> UserInfo:
+        """Return the user's wire form."""
+        return UserInfo(
+            username=self.name,
+            password=self.password if with_password else None,
+            user_type=SUPER if self.is_super else NORMAL,
+            user_status=ENABLE if self.enabled else DISABLE,
+        )
+
+
+def invalid(reason: str) -> PeerError:
+    """Return the error for invalid input; upstream responds to it with NO_PERMISSION."""
+    return PeerError(ResponseCode.NO_PERMISSION, reason)
+
+
+# --- users ----------------------------------------------------------------------------------------
+
+
+def new_user(name: str, info: UserInfo) -> User:
+    """Return a user without rules; by default it is Normal and enabled."""
+    if not name.isprintable() or name != name.strip() or not 0 < len(name) <= MAX_NAME_CHARS:
+        raise invalid(
+            f"the username {_quoted(name)} is invalid: use 1 to {MAX_NAME_CHARS} printable"
+            " characters, without a space at either end"
+        )
+    if not (info.password or "").strip():
+        raise invalid("password can not be blank")
+    return changed_user(User(name, ""), info)
+
+
+def changed_user(user: User, info: UserInfo) -> User:
+    """Return the user with the fields that `info` sets; blank fields change nothing."""
+    if info.password and info.password.strip():
+        if len(info.password) > MAX_PASSWORD_CHARS or not info.password.isprintable():
+            raise invalid(f"the password must have 1 to {MAX_PASSWORD_CHARS} printable characters")
+        user = replace(user, password=info.password)
+    if info.user_type:
+        user = replace(user, is_super=_word("userType", info.user_type, (SUPER, NORMAL)) == SUPER)
+    if info.user_status:
+        status = _word("userStatus", info.user_status, (ENABLE, DISABLE))
+        user = replace(user, enabled=status == ENABLE)
+    return user
+
+
+def user_of(account: Account) -> User:
+    """Return the user that replaces an account of plain_acl.yml; it has no allow-listed address."""
+    keys = account.credentials
+    user = new_user(keys.access_key, UserInfo(password=keys.secret_key))
+    if account.admin or account.policy is None:
+        return replace(user, is_super=True)
+    return with_rules(user, [checked_rule(rule) for rule in account.policy.rules])
+
+
+def check_totals(user: User, known: User | None, users: Collection[User]) -> None:
+    """Check that a broker with `users` has room for `user` in the place of `known`."""
+    if known is None and len(users) >= MAX_USERS:
+        raise invalid(f"this broker has {MAX_USERS} users, which is the maximum. Delete some first")
+    added = len(user.rules) - (len(known.rules) if known else 0)
+    if added > 0 and sum(len(other.rules) for other in users) + added > MAX_RULES:
+        raise invalid(
+            f"all users together would have more than {MAX_RULES} rules, which is the maximum."
+            " Replace some by a prefix rule, such as Topic:shop*"
+        )
+
+
+# --- rules ----------------------------------------------------------------------------------------
+
+
+def with_rules(user: User, rules: Sequence[Rule]) -> User:
+    """Return the user with these rules in the place of those of the same resource and type."""
+    replaced = {(rule.policy_type, rule.resource) for rule in rules}
+    merged = [r for r in user.rules if (r.policy_type, r.resource) not in replaced]
+    merged += {msgspec.json.encode(rule): rule for rule in rules}.values()
+    if len(merged) > MAX_RULES_PER_USER:
+        raise invalid(
+            f"{subject_of(user.name)} would have {len(merged)} rules; the maximum is"
+            f" {MAX_RULES_PER_USER}. Replace some by a prefix rule, such as Topic:shop*"
+        )
+    return replace(user, rules=merged)
+
+
+def without_rules(user: User, resource: str | None, policy_type: str | None) -> User:
+    """Return the user without its rules for a resource; without a resource, without any rule."""
+    kind = _policy_type(policy_type)
+    if not resource:
+        return replace(user, rules=[])
+    removed = kind, _resource(resource)
+    return replace(user, rules=[r for r in user.rules if (r.policy_type, r.resource) != removed])
+
+
+def checked_rule(rule: Rule) -> Rule:
+    """Validate a rule, and return it in upstream's spelling."""
+    resource = _resource(rule.resource)
+    if not rule.actions:
+        raise invalid(f"the rule for {resource} has no actions: give some of {', '.join(ACTIONS)}")
+    if len(rule.source_ips) > MAX_SOURCE_IPS:
+        raise invalid(
+            f"the rule for {resource} has {len(rule.source_ips)} source IPs; the maximum is"
+            f" {MAX_SOURCE_IPS}. Use CIDR ranges"
+        )
+    return Rule(
+        resource,
+        list(dict.fromkeys(_word("action", action, ACTIONS) for action in rule.actions)),
+        _word("decision", rule.decision, (ALLOW, DENY)),
+        [_source_ip(text.strip()) for text in rule.source_ips],
+        _policy_type(rule.policy_type),
+    )
+
+
+def rules_in(acl: AclInfo) -> list[Rule]:
+    """Return the rules of their wire form, not validated."""
+    return [
+        Rule(e.resource, e.actions, e.decision, e.source_ips or [], policy.policy_type or CUSTOM)
+        for policy in acl.policies
+        for e in policy.entries
+    ]
+
+
+def acl_of(name: str, rules: Iterable[Rule]) -> AclInfo:
+    """Return the wire form of a user's rules."""
+    entries: dict[str, list[PolicyEntry]] = {}
+    for rule in rules:
+        entry = PolicyEntry(
+            resource=rule.resource,
+            actions=list(rule.actions),
+            source_ips=list(rule.source_ips) or None,
+            decision=rule.decision,
+        )
+        entries.setdefault(rule.policy_type, []).append(entry)
+    policies = [PolicyInfo(policy_type=kind, entries=found) for kind, found in entries.items()]
+    return AclInfo(subject=subject_of(name), policies=policies)
+
+
+def subject_of(name: str) -> str:
+    """Return a user's name as requests about rules have it."""
+    return f"{_SUBJECT_TYPE}:{name}"
+
+
+def name_in(subject: str) -> str:
+    """Return the user's name in a subject."""
+    kind, _, name = subject.partition(":")
+    if kind.lower() != _SUBJECT_TYPE.lower() or not name:
+        raise invalid(f"the subject {_quoted(subject)} is invalid: write User:NAME")
+    return name
+
+
+def _resource(text: str) -> str:
+    if text.strip() == "*":
+        return "*"
+    kind, colon, name = text.strip().partition(":")
+    is_name = name.isprintable() and " " not in name and "*" not in name[:-1]
+    if not colon or not is_name or not 0 < len(name) <= MAX_RESOURCE_CHARS:
+        raise invalid(
+            f"the resource {_quoted(text)} is invalid: write TYPE:NAME, TYPE:PREFIX*, TYPE:* or *,"
+            f" such as Topic:shop*; a name has at most {MAX_RESOURCE_CHARS} characters"
+        )
+    return f"{_word('resource type', kind, _RESOURCE_TYPES)}:{name}"
+
+
+def _policy_type(text: str | None) -> str:
+    return _word("policyType", text or CUSTOM, (CUSTOM, DEFAULT))
+
+
+def _source_ip(text: str) -> str:
+    try:
+        if len(text) <= _MAX_ADDRESS_CHARS and "%" not in text:
+            ip_network(text, strict=False)
+            return text
+    except ValueError:
+        pass
+    raise invalid(
+        f"the source IP {_quoted(text)} is invalid: write an address or a CIDR range, such as"
+        " 10.0.0.0/8"
+    )
+
+
+def _word(what: str, text: str, words: Collection[str]) -> str:
+    """Return the one of `words` that equals the text, ignoring case."""
+    for word in words:
+        if word.lower() == text.strip().lower():
+            return word
+    raise invalid(f"the {what} {_quoted(text)} is unknown: write one of {', '.join(words)}")
+
+
+def _quoted(text: str) -> str:
+    return repr(shortened(text, _QUOTED_CHARS))
