@@ -1,6 +1,6 @@
-"""Notices that the wall clock was set while messages wait.
+"""Detects steps of the wall clock while messages wait.
 
-A delay is stored as the time of its end, by the wall clock, because the next leader or process must
+A delay is stored as its due time on the wall clock, because the next leader or process must
 know it. When that clock is corrected by an hour, the delay must neither end an hour later nor
 earlier. A new leader does not know which messages were stored before the steps of the past;
 `delay_rules.py`, `invisible.py` and `ordered_leases.py` have bounds for that case.
@@ -24,7 +24,7 @@ class ClockSteps:
         end_pos: Callable[[], int],
         steady_ms: Callable[[], int] = lease_ms,
     ) -> None:
-        """`end_pos` returns the end of the log, `steady_ms` a clock that is never set."""
+        """`end_pos` returns the end of the log, `steady_ms` is a monotonic clock."""
         self._wall_ms = wall_ms
         self._end_pos = end_pos
         self._steady_ms = steady_ms
@@ -33,14 +33,14 @@ class ClockSteps:
         self.lead()
 
     def lead(self) -> None:
-        """Begin to note steps; call it when this node becomes the leader.
+        """Start detecting steps; call it when this node becomes the leader.
 
-        Its clock may have been set long before. The last leader has stored messages since then.
+        Earlier steps of this node's clock do not concern messages that another leader has stored.
         """
         self._offset_ms = self._wall_ms() - self._steady_ms()
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970; notes a step of the clock.
+        """Return the time, ms since 1970, and record a step of the clock if there was one.
 
         Call it for each time that is stored, so that the messages before a step are known.
         """
@@ -57,9 +57,9 @@ class ClockSteps:
         return len(self._steps)
 
     def after(self, count: int) -> int:
-        """How far the clock was set in all steps after the first `count`, ms."""
+        """Return the sum of all steps after the first `count`, ms."""
         return sum(step_ms for step_ms, _ in self._steps[count:])
 
     def since(self, pos: int) -> int:
-        """How far the clock was set since the message at a byte of the log was stored, ms."""
-        return sum(step_ms for step_ms, end in self._steps if pos < end)
+        """Return the sum of the steps since the message at a log position was stored, ms."""
+        return sum(step_ms for step_ms, end in self._steps if pos < end) if self._steps else 0

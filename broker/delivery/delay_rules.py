@@ -2,12 +2,12 @@
 
 A delayed message is stored as a message of an internal topic. Its property `HELD_UNTIL` has two
 times: when it may leave this queue, and when it is due. The messages of a queue leave it in their
-order, so it is enough to look at the first one.
+order, so only the first one must be checked.
 
-- `SCHEDULE_TOPIC_XXXX` has one queue for each delay level, as upstream stores them.
+- `SCHEDULE_TOPIC_XXXX` has one queue for each delay level, as in RocketMQ.
 - `WHEEL_TOPIC` is a timer wheel for any other time. Each of its queues has the messages of one span
-  of time. The spans are 100 ms long for messages that are due within some 10 s, else 10 s or
-  1000 s. When a long span begins, its messages move to the queue of a shorter one.
+  of time. The spans are 100 ms long for messages that are due within about 10 s, else 10 s or
+  1000 s. When a long span starts, its messages move to the queue of a shorter one.
 - `rmq_sys_wheel_timer` has the messages that the timer of a Java broker has left. They move to the
   wheel at once.
 
@@ -15,11 +15,11 @@ No message waits in a queue for more than half of `fileReservedTime`, so retenti
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.stored_message import copy_to
 from ledgermq.broker.state.topics import (
     INTERNAL_TOPIC,
     RECALL_TOPIC,
@@ -30,24 +30,27 @@ from ledgermq.broker.state.topics import (
 )
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError, shortened
-from ledgermq.remoting.message.properties import PropertyName, decode_properties, join_properties
+from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 
 from .java_timer import NO_JAVA_TIMER, JavaTimer
 
 HELD_UNTIL: Final = "HELD_UNTIL"
-_TIMERS: Final = ("TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS")
+# The properties of a timer, by precedence: two delays with their units, and a delivery time.
+_DELAY_UNITS_MS: Final = {"TIMER_DELAY_SEC": 1000, "TIMER_DELAY_MS": 1}
+_TIMERS: Final = (*_DELAY_UNITS_MS, "TIMER_DELIVER_MS")
 TIMER_OUT: Final = "TIMER_OUT_MS"
 # Property of a recall; its value is the `recall_key` of the recalled message.
 RECALLS: Final = "TIMER_DEL_UNIQKEY"
-# Part of the names of all properties that delay a message.
+# Part of the names of all properties that delay a message, and of all timer properties.
 _MARK: Final = b"DEL"
+_TIMER_MARK: Final = b"TIMER_"
 
 _SPAN_MS: Final = (100, 10_000, 1_000_000)
 # Number of queues, for each length of span, that hold messages of the future. The others are a
 # reserve: they keep each queue's messages in order when the clocks of two leaders differ.
 _REACH: Final = WHEEL_SPANS - 18
-# Upstream's timer has a precision of 1 s, and stores the second before the one of the delivery.
+# RocketMQ's timer has a precision of 1 s, and stores the second before the one of the delivery.
 _JAVA_TICK_MS: Final = 1000
 _DAY_MS: Final = 86_400_000
 _HOUR_MS: Final = 3_600_000
@@ -95,56 +98,60 @@ class DelayRules:
         Source: HookUtils.handleScheduleMessage of RocketMQ 5.
 
         Raises:
-            PeerError: 13, the delay is no number or too long; 1, timer messages are disabled.
+            PeerError: 13, the delay is not a number or is too long; 1, timer messages are disabled.
         """
         if _MARK not in message.properties:
             return message
         properties = decode_properties(message.properties)
         level = _number(properties, PropertyName.DELAY)
         if level > 0:
-            return self.hold_level(message, level)
+            return self._hold_level(message, properties, level)
         now_ms = self.now_ms()
         due_ms = self._timer_due_ms(properties, now_ms)
         if due_ms <= now_ms:
             return message
         properties[TIMER_OUT] = str(due_ms)
-        held = _for_later(message, properties)
+        _save_address(message, properties)
         if RECALLS in properties:
-            return _addressed(held, properties, (RECALL_TOPIC, 0))
-        return self._hold_until(held, properties, due_ms, now_ms)
+            return copy_to(message, RECALL_TOPIC, 0, properties)
+        return self._hold_until(message, properties, due_ms, now_ms)
 
     def hold_level(self, message: OutgoingRecord, level: int) -> OutgoingRecord:
-        """Address a message to the queue of a delay level, 1 or higher; above the last: the last.
+        """Address a message to the queue of a delay level, from 1 up to the highest level.
 
-        The level replaces any other delay of the message.
+        A higher level counts as the highest. The level replaces any other delay of the message.
         """
-        properties = decode_properties(message.properties)
-        for name in (*_TIMERS, TIMER_OUT):
-            properties.pop(name, None)
+        return self._hold_level(message, decode_properties(message.properties), level)
+
+    def _hold_level(
+        self, message: OutgoingRecord, properties: dict[str, str], level: int
+    ) -> OutgoingRecord:
+        if _TIMER_MARK in message.properties:
+            for name in (*_TIMERS, TIMER_OUT):
+                properties.pop(name, None)
         level = min(level, len(self._levels_ms))
         now_ms = self.now_ms()
         due_ms = now_ms + self._levels_ms[level - 1]
         properties[PropertyName.DELAY] = str(level)
-        held = _for_later(message, properties)
-        wake_ms = min(due_ms, now_ms + self._longest_ms)
-        return _placed(held, properties, (SCHEDULE_TOPIC, level - 1), wake_ms, due_ms)
+        _save_address(message, properties)
+        properties[HELD_UNTIL] = f"{min(due_ms, now_ms + self._longest_ms)},{due_ms}"
+        return copy_to(message, SCHEDULE_TOPIC, level - 1, properties)
 
     def _timer_due_ms(self, properties: Mapping[str, str], now_ms: int) -> int:
-        """When a timer message is due, ms since 1970; 0 if the message has no timer."""
-        name = next((name for name in _TIMERS if name in properties), None)
-        if name is None or TIMER_OUT in properties:
+        """Return when a timer message is due, ms since 1970; 0 if the message has no timer."""
+        for name in _TIMERS:
+            if name in properties and TIMER_OUT not in properties:
+                break
+        else:
             return 0
         if not self._timer_enable:
             raise PeerError(
                 ResponseCode.SYSTEM_ERROR,
-                f"the message has {name}, and this broker takes no timer messages"
+                f"the message has {name}, and this broker accepts no timer messages"
                 " (timerWheelEnable=false)",
             )
         value = _number(properties, name)
-        factor, begin_ms = {"TIMER_DELIVER_MS": (1, 0), "TIMER_DELAY_MS": (1, now_ms)}.get(
-            name, (1000, now_ms)
-        )
-        due_ms = begin_ms + value * factor
+        due_ms = now_ms + value * _DELAY_UNITS_MS[name] if name in _DELAY_UNITS_MS else value
         if due_ms - now_ms > self._config.timer_max_delay_sec * 1000:
             raise PeerError(
                 ResponseCode.MESSAGE_ILLEGAL,
@@ -158,7 +165,8 @@ class DelayRules:
     ) -> OutgoingRecord:
         """Address a message to the queue of the wheel where it waits next."""
         queue_id, wake_ms = wheel_place(min(due_ms, now_ms + self._longest_ms), now_ms)
-        return _placed(message, properties, (WHEEL_TOPIC, queue_id), wake_ms, due_ms)
+        properties[HELD_UNTIL] = f"{wake_ms},{due_ms}"
+        return copy_to(message, WHEEL_TOPIC, queue_id, properties)
 
     # --- waiting messages ---------------------------------------------------------------------
 
@@ -177,7 +185,7 @@ class DelayRules:
             message: as it was read from its queue.
             offset: its queue offset.
             store_ms: its store time, ms since 1970.
-            step_ms: how far the clock was set since then.
+            step_ms: the sum of the clock steps since then.
             must_leave: it cannot stay, because its log file will be removed.
 
         Returns:
@@ -197,28 +205,26 @@ class DelayRules:
             if due_ms > now_ms + delay_ms:
                 # An earlier leader's clock was ahead: the message waits as if it was sent now.
                 due_ms, must_leave = now_ms + delay_ms, True
-        longest_ms = self._longest_wait_ms(topic, queue_id)
-        if now_ms < wake_ms <= now_ms + longest_ms and not must_leave:
+        is_early = now_ms < wake_ms <= now_ms + self._longest_wait_ms(topic, queue_id)
+        if is_early and not must_leave:
             return wake_ms
-        copy = replace(
-            message,
-            # A field that clients cannot set. Otherwise only committed half messages use it.
-            prepared_transaction_offset=pack_source(topic, queue_id, offset),
-            sys_flag=message.sys_flag & ~SysFlag.TRANSACTION_MASK,
-        )
         if RECALLS in properties:
-            return _addressed(copy, properties, (RECALL_TOPIC, 0))
-        if due_ms > now_ms:
-            return self._hold_until(copy, properties, due_ms, now_ms)
-        copy.topic, copy.queue_id = real_topic, max(_number(properties, PropertyName.REAL_QID), 0)
-        if properties.pop(HELD_UNTIL, None) is not None:
-            copy.properties = join_properties(properties).encode()
+            copy = copy_to(message, RECALL_TOPIC, 0, properties)
+        elif due_ms > now_ms:
+            copy = self._hold_until(message, properties, due_ms, now_ms)
+        else:
+            real_id = max(_number(properties, PropertyName.REAL_QID), 0)
+            is_changed = properties.pop(HELD_UNTIL, None) is not None
+            copy = copy_to(message, real_topic, real_id, properties if is_changed else None)
+        # Clients cannot set this field. Its only other use is in committed half messages.
+        copy.prepared_transaction_offset = pack_source(topic, queue_id, offset)
+        copy.sys_flag &= ~SysFlag.TRANSACTION_MASK
         return copy
 
     def _times(
         self, topic: str, queue_id: int, offset: int, properties: Mapping[str, str], store_ms: int
     ) -> tuple[int, int] | None:
-        """When the wait in this queue ends, and when the message is due; None: Java delivered it.
+        """Return the end of the wait in this queue, and the due time; None: Java delivered it.
 
         Messages from a Java broker have no `HELD_UNTIL`.
         """
@@ -236,26 +242,26 @@ class DelayRules:
         return 0, out_ms + _JAVA_TICK_MS
 
     def _delay_ms(self, properties: Mapping[str, str]) -> int | None:
-        """The delay of a message; None: it has a time instead."""
+        """Return the delay of a message; None: it has a delivery time instead."""
         level = _number(properties, PropertyName.DELAY)
         if level > 0:
             return self._levels_ms[min(level, len(self._levels_ms)) - 1]
-        for name, unit_ms in (("TIMER_DELAY_SEC", 1000), ("TIMER_DELAY_MS", 1)):
+        for name, unit_ms in _DELAY_UNITS_MS.items():
             if name in properties:
                 return _number(properties, name) * unit_ms
         return None
 
     def _longest_wait_ms(self, topic: str, queue_id: int) -> int:
-        """The longest time that a message can wait in a queue."""
+        """Return the maximum time that a message can wait in a queue."""
         if topic == SCHEDULE_TOPIC:
             return self._levels_ms[min(queue_id, len(self._levels_ms) - 1)]
         return _SPAN_MS[min(queue_id // WHEEL_SPANS, len(_SPAN_MS) - 1)] * (_REACH + 1)
 
 
 def wheel_place(until_ms: int, now_ms: int) -> tuple[int, int]:
-    """The queue of the wheel for a message that waits until a time, and the end of the wait there.
+    """Return the wheel queue for a message that waits until a time, and the end of its wait there.
 
-    Beyond the reach of the wheel, some 30 hours, the message waits in the last queue first.
+    Beyond the reach of the wheel, about 30 hours, the message waits in the last queue first.
     """
     first_queue = 0
     for span_ms in _SPAN_MS:
@@ -267,17 +273,18 @@ def wheel_place(until_ms: int, now_ms: int) -> tuple[int, int]:
 
 
 def for_java_timer(message: OutgoingRecord) -> OutgoingRecord:
-    """A message of the wheel as the timer of a Java 5 broker takes it."""
+    """Convert a message of the wheel for the timer of a Java 5 broker."""
     properties = decode_properties(message.properties)
     due_ms = int(properties.pop(HELD_UNTIL).partition(",")[2])
     properties.pop(PropertyName.DELAY, None)
     properties[TIMER_OUT] = str((due_ms - 1) // _JAVA_TICK_MS * _JAVA_TICK_MS)
-    copy = replace(message, prepared_transaction_offset=0)
-    return _addressed(copy, properties, (TIMER_TOPIC, 0))
+    copy = copy_to(message, TIMER_TOPIC, 0, properties)
+    copy.prepared_transaction_offset = 0
+    return copy
 
 
 def recall_key(properties: Mapping[str, str]) -> str:
-    """The name of a delayed message in its recall. Source: TimerMessageStore.buildDeleteKey."""
+    """Return a message's name in its recall. Source: TimerMessageStore.buildDeleteKey."""
     topic, unique = properties.get(PropertyName.REAL_TOPIC), properties.get(PropertyName.UNIQ_KEY)
     return f"{topic}+{unique}"
 
@@ -300,7 +307,7 @@ def unpack_source(number: int, sys_flag: int) -> tuple[str, int, int] | None:
 
 
 def _rolled_ms(out_ms: int, store_ms: int) -> int:
-    """When Java's timer processed a message; it stores messages due in over 2 days again.
+    """Return when Java's timer processed a message; it copies those due in over 2 days.
 
     Source: TimerMessageStore.doEnqueue.
     """
@@ -310,36 +317,17 @@ def _rolled_ms(out_ms: int, store_ms: int) -> int:
     return store_ms + (_DAY_MS if rest_ms < 2 * _DAY_MS // 3 else 2 * _DAY_MS)
 
 
-def _for_later(message: OutgoingRecord, properties: dict[str, str]) -> OutgoingRecord:
-    """Copy the message, and store its topic and queue in `properties`."""
+def _save_address(message: OutgoingRecord, properties: dict[str, str]) -> None:
+    """Store the topic and the queue of a message in `properties`."""
     properties[PropertyName.REAL_TOPIC] = message.topic
     properties[PropertyName.REAL_QID] = str(message.queue_id)
-    return replace(message)
-
-
-def _placed(
-    message: OutgoingRecord,
-    properties: dict[str, str],
-    queue: QueueKey,
-    wake_ms: int,
-    due_ms: int,
-) -> OutgoingRecord:
-    """Address the message to the queue where it waits, with its two times."""
-    properties[HELD_UNTIL] = f"{wake_ms},{due_ms}"
-    return _addressed(message, properties, queue)
-
-
-def _addressed(
-    message: OutgoingRecord, properties: dict[str, str], queue: QueueKey
-) -> OutgoingRecord:
-    message.topic, message.queue_id = queue
-    message.properties = join_properties(properties).encode()
-    return message
 
 
 def _number(properties: Mapping[str, str], name: str) -> int:
-    """The value of a property that has a number; 0 without the property."""
-    text = properties.get(name, "0")
+    """Return the number in a property; 0 without the property."""
+    text = properties.get(name)
+    if text is None:
+        return 0
     try:
         return int(text)
     except ValueError:

@@ -1,7 +1,7 @@
 """Delivers delayed messages when they are due; runs on the ready leader, or on a master.
 
 A delayed message waits in an internal queue; `delay_rules.py` decides in which one. For each queue
-only one time is in memory: when to look at its first message. The consumer offsets of
+only one time is in memory: when to read its first message. The consumer offsets of
 `SCHEDULE_GROUP` store how far each queue is delivered.
 
 Each message is delivered once, also after a crash: the delivered copy names the queue and the
@@ -10,7 +10,6 @@ offset at which the message has waited, see `internal_queues.py`.
 
 import asyncio
 import logging
-from contextlib import suppress
 from typing import Final
 
 from msgspec import structs
@@ -18,14 +17,14 @@ from msgspec import structs
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.stored_message import read_stored
+from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC, queue_now
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey, unpack_source
-from .internal_queues import InternalQueues, NotStoredError, Stored
+from .internal_queues import InternalQueues, NotStoredError
 from .leader_service import LeaderService
 from .recalls import Recalls, read_recall
 
@@ -33,11 +32,13 @@ log = logging.getLogger(__name__)
 
 DELAY_TOPICS: Final = frozenset({SCHEDULE_TOPIC, WHEEL_TOPIC, TIMER_TOPIC})
 _PAUSE_MS: Final = 20
-# Longest sleep: an operator may change the clock meanwhile.
-_LONGEST_SLEEP_S: Final = 1.0
-# Longest time for which the removal of a log file waits until its messages are stored again.
+# Maximum number of messages that are read from a queue and delivered with one append.
+_MAX_BATCH: Final = 512
+# Maximum sleep, because an operator may set the clock in the meantime.
+_MAX_SLEEP_MS: Final = 1000
+# Maximum time for which the removal of a log file waits until its messages are stored again.
 _STORE_AGAIN_S: Final = 30.0
-# Largest difference between the clocks of two leaders that recalls allow for. Without a limit, one
+# Maximum difference between the clocks of two leaders that recalls allow for. Without a limit, one
 # clock that was far ahead would prevent all recalls: store times never decrease.
 _MAX_SKEW_MS: Final = 60_000
 
@@ -53,14 +54,14 @@ class DelayedMessages(LeaderService):
         reader: MessageReader,
         steps: ClockSteps,
     ) -> None:
-        """Nothing happens before `lead`.
+        """Create the service; `lead` starts it.
 
         Args:
             rules: decide in which queue a message waits, and until when.
             node: has the topics; changes the number of queues.
             queues: the internal queues of `SCHEDULE_GROUP`.
-            reader: knows the bounds of the queues.
-            steps: those of the clock.
+            reader: has the bounds of the queues.
+            steps: the steps of the wall clock.
         """
         super().__init__("delayed messages cannot be delivered", "delayed messages")
         self._rules = rules
@@ -70,10 +71,12 @@ class DelayedMessages(LeaderService):
         self._reader = reader
         self._recalls = Recalls(queues, reader)
         self._steps = steps
-        # Number of steps that `_wake_ms` takes into account.
+        # Number of clock steps that are applied to `_wake_ms`.
         self._known_steps = 0
-        # When to look at the first message of each queue that has one, ms since 1970.
+        # When to read the first message of each non-empty queue, ms since 1970.
         self._wake_ms: dict[QueueKey, int] = {}
+        # How many messages to read next from the queues whose last batch had due messages.
+        self._batch_sizes: dict[QueueKey, int] = {}
         # Messages before this position of the log must move, because their file will be removed.
         self._removal_pos = 0
         # Set while `store_again` waits; its result is why some messages have not moved, or None.
@@ -85,7 +88,7 @@ class DelayedMessages(LeaderService):
         return self._is_ready.is_set() and not self._wake_ms
 
     def arrived(self, arrivals: Arrivals | None) -> None:
-        """Note the queues that got delayed messages; cheap, because it sees all messages."""
+        """Schedule the queues that have new delayed messages."""
         if not self._tasks or arrivals is None:
             return
         for queue in arrivals:
@@ -94,7 +97,7 @@ class DelayedMessages(LeaderService):
                 self._changed.set()
 
     async def store_again(self, pos: int) -> None:
-        """Append the delayed messages before a position again: their log file will be removed.
+        """Copy the delayed messages before a log position, because their file will be removed.
 
         This happens only when the disk is almost full. Otherwise the files of waiting messages are
         too young to be removed.
@@ -118,8 +121,8 @@ class DelayedMessages(LeaderService):
         """
         try:
             await self._queues.keep_position()
-            # No other task runs between this look at the clock and the append. So the message is
-            # either due already, or `_move` finds the recall pending.
+            # No other task runs between this reading of the clock and the append. So the message
+            # is either due already, or `_move` finds the recall pending.
             held = self._rules.hold(recall)
             if held is recall or self._was_due(held):
                 return False
@@ -170,12 +173,10 @@ class DelayedMessages(LeaderService):
         self._recalls.forget(now_ms)
         if self._emptied is None:
             self._changed.clear()
-        sleep_s = None
+        sleep_ms = None
         if self._wake_ms:
-            sleep_s = min((min(self._wake_ms.values()) - now_ms) / 1000, _LONGEST_SLEEP_S)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(sleep_s):
-                await self._changed.wait()
+            sleep_ms = min(min(self._wake_ms.values()) - now_ms, _MAX_SLEEP_MS)
+        await self._wait_for_change(sleep_ms)
 
     async def _empty_old_files(self) -> None:
         """Move the messages before `_removal_pos` to other queues, if `store_again` waits."""
@@ -198,25 +199,25 @@ class DelayedMessages(LeaderService):
     async def _deliver_from(self, queue: QueueKey, *, only_old: bool = False) -> int:
         """Deliver the first messages of a queue if they are due, up to a limit.
 
-        With `only_old` nothing happens unless the first one is before `_removal_pos`: a full disk
-        rejects the others, and that must not prevent the removal.
+        With `only_old`, nothing happens unless the first message is before `_removal_pos`. A full
+        disk rejects the others, and that must not prevent the removal.
 
         Returns:
             The position in the log of the first message that still waits, or of one before it.
         """
         offset = self._next_offset(queue)
-        found = await self._queues.read(queue, offset)
+        found = await self._queues.read(queue, offset, self._batch_sizes.pop(queue, _MAX_BATCH))
         if not found:
             if self._next_offset(queue) >= self._reader.max_offset(*queue):
                 self._wake_ms.pop(queue, None)
             return self._removal_pos
-        if only_old and found[0].peek.physical_offset >= self._removal_pos:
+        if only_old and found[0].pos >= self._removal_pos:
             return self._removal_pos
         await self._recalls.read()
-        # Also when nothing is due yet, so that the stored position never gets too old. No other
+        # Do this even if nothing is due, so that the stored position never gets too old. No other
         # task runs from here to the append, so no recall is accepted in between.
         await self._queues.keep_position()
-        run: list[OutgoingRecord] = []
+        batch: list[OutgoingRecord] = []
         wake_ms, stays = 0, found[-1]
         for stored in found:
             moved = self._move(stored)
@@ -224,25 +225,27 @@ class DelayedMessages(LeaderService):
                 wake_ms, stays = moved, stored
                 break
             if moved is not None:
-                run.append(moved)
+                batch.append(moved)
             offset = stored.offset + 1
-        if run:
-            makes_room = found[0].peek.physical_offset < self._removal_pos
+        if batch:
+            makes_room = found[0].pos < self._removal_pos
             if makes_room:
                 self._queues.check_room()
-            await self._queues.append(run, reserve=makes_room)
+            await self._queues.append(batch, reserve=makes_room)
         if offset > found[0].offset:
             self._queues.store(queue, offset)
+            # A message that is read too early is read again, so read little more than is due.
+            self._batch_sizes[queue] = min(2 * (offset - found[0].offset + 1), _MAX_BATCH)
         self._wake_ms[queue] = wake_ms
-        return stays.peek.physical_offset
+        return stays.pos
 
     def _move(self, stored: Stored) -> OutgoingRecord | int | None:
         """Apply `DelayRules.move`; None also for a recalled message, or one of a deleted topic."""
-        pos, store_ms = stored.peek.physical_offset, stored.peek.store_timestamp_ms
+        offset, pos, store_ms, message = stored
         try:
             moved = self._rules.move(
-                read_stored(stored.record),
-                stored.offset,
+                message,
+                offset,
                 store_ms,
                 step_ms=self._steps.since(pos),
                 must_leave=pos < self._removal_pos,
@@ -273,15 +276,15 @@ class DelayedMessages(LeaderService):
     # --- offsets ------------------------------------------------------------------------------
 
     def _next_offset(self, queue: QueueKey) -> int:
-        """Queue offset of the first message that is not delivered."""
-        offset, begin = self._queues.offset(queue), self._reader.min_offset(*queue)
-        if offset < begin:
+        """Return the queue offset of the first undelivered message."""
+        offset, start = self._queues.offset(queue), self._reader.min_offset(*queue)
+        if offset < start:
             log.error(
                 "%d delayed messages were removed before they were due: the disk was too full",
-                begin - offset,
+                start - offset,
             )
-            self._queues.store(queue, begin)
-        return max(offset, begin)
+            self._queues.store(queue, start)
+        return max(offset, start)
 
     async def _add_queues(self) -> None:
         """Give each delay level a queue, if the configuration has more levels than before."""
@@ -291,7 +294,7 @@ class DelayedMessages(LeaderService):
             await self._node.put_topic(wanted)
 
     async def _correct_offsets(self) -> None:
-        """Raise the offsets that an earlier leader, or a killed process, had not stored yet."""
+        """Advance the offsets that an earlier leader, or a killed process, had not stored yet."""
         found: dict[QueueKey, int] = {}
         async for copy in self._queues.uncounted():
             source = unpack_source(copy.prepared_transaction_offset, copy.sys_flag)

@@ -2,15 +2,15 @@
 
 A service delivers the messages of its internal queues as copies. It stores its offsets a little
 later than the copies, so after a crash the offsets may be too low. Therefore a new leader, or a
-restarted master, first looks for such copies at the end of the log (`uncounted`). It begins at a
-position that is stored with the offsets: they include all copies before it. The position is renewed
-so often that there are never more than `SCAN_BYTES` to read.
+restarted master, first scans the end of the log for such copies (`uncounted`). The scan starts at a
+position that is stored with the offsets, which include all copies before that position. The service
+renews the position often enough that the scan never reads more than `SCAN_BYTES`.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext
-from typing import Final, NamedTuple
+from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index.index_view import Feed
@@ -18,6 +18,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import DiskGauge
+from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.state.topics import LOG_POSITION_ID
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.errors import LedgerMQError, PeerError
@@ -39,19 +40,11 @@ OnWritten = Callable[[PeerError | None], None]
 
 
 class NotStoredError(LedgerMQError):
-    """The node takes no messages now; nothing was appended."""
+    """The node accepts no messages now; nothing was appended."""
 
 
 class NoRoomError(NotStoredError):
     """Nothing was appended, and nothing will be until the disk has more room."""
-
-
-class Stored(NamedTuple):
-    """A message of an internal queue, with its queue offset."""
-
-    offset: int
-    peek: RecordPeek
-    record: bytes
 
 
 class InternalQueues:
@@ -59,7 +52,7 @@ class InternalQueues:
 
     Attributes:
         end_pos: returns the position after the last visible record.
-        gauge: use of the disk.
+        gauge: the disk usage.
     """
 
     def __init__(
@@ -101,7 +94,7 @@ class InternalQueues:
             await asyncio.wait(self._running.values())
 
     def offset(self, queue: QueueKey) -> int:
-        """Offset of the first message that is not processed; may be below the queue's begin."""
+        """Return the offset of the first unprocessed message; may be below the queue's start."""
         return self._node.query_offset(self._group, *queue) or 0
 
     def store(self, queue: QueueKey, offset: int) -> None:
@@ -110,20 +103,17 @@ class InternalQueues:
         self.store_position()
 
     async def read(self, queue: QueueKey, offset: int, max_count: int = _MAX_COUNT) -> list[Stored]:
-        """Messages from `offset` on; none at the end, or if they were removed a moment ago."""
+        """Return the messages from `offset` on; none at the end, or if they were just removed.
+
+        This verifies their checksums. It suspends only if they are not in the page cache.
+        """
         found = await self._reader.find_later(
             *queue, offset, max_count=max_count, max_bytes=_MAX_BYTES, codes=None
         )
-        data = await self._reader.read(*queue, found) if found.units else None
-        messages: list[Stored] = []
-        if data is None:
-            return messages
-        at = 0
-        for its_offset in found.offsets:
-            peek = peek_record(data, at)
-            messages.append(Stored(its_offset, peek, data[at : at + peek.size]))
-            at += peek.size
-        return messages
+        if not found.units:
+            return []
+        records = self._reader.read_nowait(*queue, found) or await self._reader.read(*queue, found)
+        return unpack_messages(records) if records else []
 
     def check_room(self) -> None:
         """Measure the disk before messages are copied into its reserve.
@@ -137,10 +127,10 @@ class InternalQueues:
                 f" the consumers read the messages that {KEEP_UNREAD_FOR} keeps for them"
             )
 
-    async def append(self, run: list[OutgoingRecord], *, reserve: bool = False) -> None:
+    async def append(self, batch: list[OutgoingRecord], *, reserve: bool = False) -> None:
         """Append messages, all or none, and wait until they can be read.
 
-        Call `keep_position` before. No other task runs between this call and the append.
+        Call `keep_position` first; no other task may run between that call and this one.
         With `reserve`, the messages are appended even if the disk is too full for sends.
 
         Raises:
@@ -149,15 +139,15 @@ class InternalQueues:
         """
         done, settle = awaited()
         with self.gauge.reserve() if reserve else nullcontext():
-            placed = self._node.append_all(run, settle)
+            placed = self._node.append_all(batch, settle)
         if not placed:
             raise NotStoredError(str(done.exception()))
-        begin = placed[0].physical_offset
-        self._running[begin] = done
+        start = placed[0].physical_offset
+        self._running[start] = done
         try:
             await done
         finally:
-            del self._running[begin]
+            del self._running[start]
 
     def store_position(self) -> None:
         """Store the position up to which the offsets include all copies."""
@@ -168,11 +158,11 @@ class InternalQueues:
         """Renew the stored position if it is too old for further copies.
 
         Raises:
-            NotStoredError: this node takes no messages.
+            NotStoredError: this node accepts no messages.
         """
         while True:
             if not self._node.takes_appends:
-                raise NotStoredError("this node takes no messages now")
+                raise NotStoredError("this node accepts no messages now")
             stored = self._metadata.offset(self._group, self._topic, LOG_POSITION_ID)
             if stored is not None and self.end_pos() - stored <= _STORE_POSITION_BYTES:
                 return
@@ -181,7 +171,7 @@ class InternalQueues:
             await asyncio.sleep(_PAUSE_S)
 
     async def uncounted(self) -> AsyncIterator[RecordPeek]:
-        """The copies that the stored offsets may not include, in the order of the log."""
+        """Yield the copies that the stored offsets may not include, in log order."""
         pos = self._metadata.offset(self._group, self._topic, LOG_POSITION_ID)
         if pos is None:
             return
@@ -190,9 +180,9 @@ class InternalQueues:
             (data, places), following = await self._feed.records(pos, last_pos)
             if following <= pos:
                 return
-            for _, begin, _ in places:
-                peek = peek_record(data, begin)
+            for _, start, _ in places:
+                peek = peek_record(data, start)
                 if peek.prepared_transaction_offset:
                     yield peek
             pos = following
-            await asyncio.sleep(0)  # requests run in between
+            await asyncio.sleep(0)  # let requests run

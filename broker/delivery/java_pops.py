@@ -1,8 +1,8 @@
-"""Takes over what a Java 5 broker has popped: its messages become invisible here.
+"""Takes over the pops of a Java 5 broker: their messages become invisible here.
 
 Java stores a message for each pop, and one for each acknowledgement. Its timer delivers them to
-`rmq_sys_REVIVE_LOG_` and the cluster's name when the invisible time ends, the pop first. As this
-broker delivers what Java's timer has left, both arrive here in the same order.
+`rmq_sys_REVIVE_LOG_` and the cluster's name when the invisible time ends, the pop first. This
+broker delivers what Java's timer has left, so both arrive here in the same order.
 
 As in Java, the stored offset of such a queue is that of the last message that is processed.
 Source: PopReviveService of RocketMQ 5.3.
@@ -17,20 +17,19 @@ import msgspec
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.stored_message import read_stored
+from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import POP_GROUP, REVIVE_PREFIX
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.override import override
 
 from .delay_rules import QueueKey
-from .internal_queues import InternalQueues, NotStoredError, Stored
+from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Handle, Popped
 from .leader_service import LeaderService
 from .popped import PoppedMessages
 
 log = logging.getLogger(__name__)
 
-# How long after the arrival of a pop its acknowledgements are waited for.
+# How long the service waits for the acks of a pop after its arrival.
 _ACKS_MS: Final = 5000
 
 
@@ -64,7 +63,7 @@ class _JavaPop(msgspec.Struct):
         return Handle(GroupQueue(self.c, self.t, self.q), self.so, self.pt)
 
     def popped(self) -> list[int]:
-        """Queue offsets of the messages that are not acknowledged."""
+        """Return the queue offsets of the unacknowledged messages."""
         steps = self.d or range(self.n)
         return [self.so + step for bit, step in enumerate(steps) if not self.bm >> bit & 1]
 
@@ -85,7 +84,7 @@ class JavaPops(LeaderService):
         watch: Callable[[set[str]], None],
     ) -> None:
         """`queues`: those of `POP_GROUP`; `watch` gets the topics that `arrived` must see."""
-        super().__init__("messages that Java has popped cannot be delivered again", "Java's pops")
+        super().__init__("messages that Java has popped cannot be redelivered", "Java's pops")
         self._node = node
         self._metadata = node.metadata
         self._reader = reader
@@ -109,7 +108,7 @@ class JavaPops(LeaderService):
 
     @override
     async def store_again(self, pos: int) -> None:
-        """Copy nothing: what arrived is taken over at once."""
+        """Copy nothing, because the service takes pops over as soon as they arrive."""
         await self.ready()
         if self._waiting:
             raise NotStoredError("the pops of a Java broker are not taken over yet")
@@ -148,19 +147,18 @@ class JavaPops(LeaderService):
 
     async def _note_of(self, pop: _JavaPop) -> Popped | None:
         """Return the note of a pop; None: all is acknowledged, or the messages have expired."""
-        begin = self._reader.min_offset(pop.t, pop.q)
-        offsets = [offset for offset in pop.popped() if offset >= begin]
+        start = self._reader.min_offset(pop.t, pop.q)
+        offsets = [offset for offset in pop.popped() if offset >= start]
         first = await self._queues.read((pop.t, pop.q), offsets[0], 1) if offsets else []
         if not first:
             return None
         invisible_ms = self._popped.now_ms() - pop.pt + _ACKS_MS
-        return Popped(pop.handle, invisible_ms, offsets, first[0].peek.physical_offset)
+        return Popped(pop.handle, invisible_ms, offsets, first[0].pos)
 
 
 def _read(stored: Stored) -> _JavaPop | None:
     try:
-        return _decoder.decode(read_stored(stored.record).body)
-    except (msgspec.DecodeError, PeerError) as e:
-        pos = stored.peek.physical_offset
-        log.warning("the pop of a Java broker at byte %d is not taken over: %s", pos, e)
+        return _decoder.decode(stored.message.body)
+    except msgspec.DecodeError as e:
+        log.warning("the pop of a Java broker at byte %d is not taken over: %s", stored.pos, e)
         return None

@@ -61,6 +61,11 @@ class LeaderService(ABC):
     def is_idle(self) -> bool:
         """Whether the service has recovered its state, and no message waits in it."""
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether `ready` would return at once."""
+        return self._is_ready.is_set()
+
     @abstractmethod
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Handle new messages, which may be for this service; None: any queue may have some."""
@@ -97,6 +102,11 @@ class LeaderService(ABC):
     @abstractmethod
     async def _work(self) -> None:
         """Do one round, then wait until there may be more to do."""
+
+    def _recover_again(self) -> None:
+        """Stop serving, and recover the state in the next round: an append's outcome is unknown."""
+        self._is_ready.clear()
+        self._changed.set()
 
     async def _wait_for_change(self, timeout_ms: float | None) -> None:
         """Wait until `_changed` is set, or until the timeout; None: no timeout."""

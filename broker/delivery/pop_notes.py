@@ -9,7 +9,6 @@ import msgspec
 from ledgermq.broker.interfaces import OutgoingRecord, not_leader
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
@@ -44,9 +43,9 @@ class _Write(NamedTuple):
     on_done: OnWritten
 
 
-def read_notes(record: bytes) -> list[Note]:
+def read_notes(message: OutgoingRecord) -> list[Note]:
     """Decode the notes in a message of `POP_TOPIC`."""
-    return _decoder.decode(read_stored(record).body)
+    return _decoder.decode(message.body)
 
 
 class PopNotes:
@@ -212,6 +211,6 @@ class PopNotes:
         offset = max(self._queues.offset(_QUEUE), self._reader.min_offset(*_QUEUE))
         while messages := await self._queues.read(_QUEUE, offset):
             for stored in messages:
-                for note in read_notes(stored.record):
-                    yield note, stored.offset, stored.peek.physical_offset
+                for note in read_notes(stored.message):
+                    yield note, stored.offset, stored.pos
             offset = messages[-1].offset + 1

@@ -20,6 +20,7 @@ from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .internal_queues import InternalQueues, OnWritten
@@ -151,8 +152,8 @@ class PoppedMessages(LeaderService):
     # --- pops ---------------------------------------------------------------------------------
 
     @property
+    @override
     def is_ready(self) -> bool:
-        """Whether `ready` would return at once."""
         return self._is_ready.is_set() and len(self._notes.waiting) < _MAX_WRITES
 
     async def ready(self) -> None:

@@ -1,10 +1,10 @@
-"""Timer messages that their senders have recalled.
+"""The recalls of timer messages.
 
 A recall is stored as a message of `RECALL_TOPIC`. A recalled message is dropped when it would leave
-its queue. That is at most half of the retention later, so its recall is still in the log.
+its queue. That happens within half of the retention time, so its recall is still in the log.
 
-A sender may send the recalled message again, for another time, and its unique key stays the same.
-So a recall counts only for the second in which its message is due, as upstream.
+A sender may send the recalled message again, with another due time and the same unique key.
+So a recall applies only to the second in which its message is due, as in RocketMQ.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ RecallName = tuple[str, int]
 
 
 def read_recall(properties: bytes) -> tuple[RecallName, int] | None:
-    """What a message of `RECALL_TOPIC` recalls, and when that is due, ms since 1970."""
+    """Return the name and the due time (ms since 1970) of the message that a recall cancels."""
     recall = decode_properties(properties)
     due = recall.get(TIMER_OUT, "")
     if not due.isdecimal():
@@ -41,7 +41,7 @@ def read_recall(properties: bytes) -> tuple[RecallName, int] | None:
 
 
 def recall_name(properties: bytes) -> RecallName:
-    """The name under which a waiting message is recalled."""
+    """Return the name under which a waiting message is recalled."""
     waiting = decode_properties(properties)
     return recall_key(waiting), whole_number(waiting.get(TIMER_OUT, "")) // _SECOND_MS
 
@@ -61,7 +61,7 @@ class Recalls:
         self._pending: list[RecallName] = []
 
     async def clear(self) -> None:
-        """Forget all recalls; the next `read` begins at the oldest."""
+        """Forget all recalls; the next `read` starts at the oldest."""
         async with self._reading:
             self._found.clear()
             self._next = 0
@@ -92,7 +92,7 @@ class Recalls:
         self._next = max(self._next, self._queues.offset(_QUEUE), self._reader.min_offset(*_QUEUE))
         while messages := await self._queues.read(_QUEUE, self._next):
             for stored in messages:
-                if found := read_recall(stored.peek.properties):
+                if found := read_recall(stored.message.properties):
                     name, due_ms = found
                     self._found.setdefault(name, (stored.offset, due_ms))
             self._next = messages[-1].offset + 1

@@ -12,7 +12,6 @@ from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.state import topics
 from ledgermq.remoting.errors import PeerError
 
@@ -82,8 +81,8 @@ class Redelivery:
             count = min(offsets[-1] - offset + 1, _MAX_BATCH)
             for stored in await self._queues.read(handle.queue[1:], offset, count):
                 # Messages after the note belong to a later topic of the same name.
-                if stored.peek.physical_offset < invisible.note_pos and stored.offset in offsets:
-                    copy = to_retry(group, invisible.note, read_stored(stored.record))
+                if stored.pos < invisible.note_pos and stored.offset in offsets:
+                    copy = to_retry(group, invisible.note, stored.message)
                     if await prepare_copy(self._node, copy):
                         copies[stored.offset] = copy
         return copies

@@ -20,35 +20,36 @@ from ledgermq.remoting.clock import lease_ms
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules
 from .delayed import DELAY_TOPICS, DelayedMessages
+from .half_messages import as_half
 from .internal_queues import InternalQueues
 from .java_pops import JavaPops
 from .java_timer import find_java_timer, read_java_timer
 from .leader_service import LeaderService
 from .popped import PoppedMessages
 from .removals import Removals
-from .transactions import AskProducer, TransactionService, as_half
+from .transactions import SendCheck, TransactionService
 from .unread import UnreadMessages
 
-# Of a queue.
+# Returns the topic of a `QueueKey`.
 _topic_of = itemgetter(0)
 
 
 class DeliveryServices:
-    """The services that run while this node takes messages.
+    """The services that run while this node accepts messages.
 
     Attributes:
         rules: decide where delayed messages wait.
         delayed: delivers delayed messages.
         transactions: ends transactions.
-        popped: delivers popped messages again.
-        all: these services, and one for what a Java broker has popped.
+        popped: tracks and redelivers popped messages.
+        all: these services, and the one that takes over a Java broker's pops.
     """
 
     def __init__(
         self,
         config: BrokerConfig,
         engine: Engine,
-        ask: AskProducer,
+        send_check: SendCheck,
         steady_ms: Callable[[], int] = lease_ms,
     ) -> None:
         """Create the services.
@@ -56,8 +57,8 @@ class DeliveryServices:
         Args:
             config: of this broker.
             engine: the log.
-            ask: asks a producer for the outcome of a transaction.
-            steady_ms: a clock that is never set.
+            send_check: sends a transaction check to a producer.
+            steady_ms: a monotonic clock.
         """
         node, reader = engine.node, engine.reader
         in_file = None if config.in_group else read_java_timer(config.store_path_root_dir)
@@ -79,7 +80,7 @@ class DeliveryServices:
             reader,
             steps=steps,
             hold=self.rules.hold,
-            ask=ask,
+            send_check=send_check,
         )
         pop_queues = _queues(engine, POP_GROUP, POP_TOPIC)
         self.popped = PoppedMessages(
@@ -92,7 +93,7 @@ class DeliveryServices:
         self._unread = UnreadMessages(node, pop_queues, reader, self.popped)
         self._is_slave = config.is_slave
         self._removals = Removals(engine, config.mapped_file_size_commit_log, self._store_again)
-        # Those whose new messages some service must see.
+        # The topics whose new messages concern a service.
         self._topics = {HALF_TOPIC, *DELAY_TOPICS}
         self.all: tuple[LeaderService, ...] = (
             self.delayed,
@@ -102,33 +103,33 @@ class DeliveryServices:
         )
 
     def hold(self, message: OutgoingRecord) -> OutgoingRecord:
-        """A new message as it is stored: until its commit, until it is due, or unchanged."""
-        held = self.rules.hold(message)  # refuses what could not be committed, too
+        """Return a new message as it is stored: as a half message, delayed, or unchanged."""
+        held = self.rules.hold(message)  # also rejects an invalid delay before the commit
         return as_half(message) or held
 
     @property
     def undelivered(self) -> str:
-        """What waits to be delivered, as in "delayed messages, open transactions"."""
+        """Names what waits to be delivered, as in "delayed messages, open transactions"."""
         return ", ".join(service.state for service in self.all if not service.is_idle)
 
     def lead(self, ready: bool) -> None:
-        """Start when this node takes messages, and stop when it no longer does."""
+        """Start when this node accepts messages, and stop when it no longer does."""
         if ready:
             self._steps.lead()
         for service in self.all:
             service.lead(ready)
 
     def arrived(self, arrivals: Arrivals | None) -> None:
-        """Note new messages; cheap, because it sees all of them."""
+        """Pass new messages to the services. This sees every message, so it must be cheap."""
         if arrivals is None or not self._topics.isdisjoint(map(_topic_of, arrivals)):
             for service in self.all:
                 service.arrived(arrivals)
 
     async def store_again(self, pos: int) -> bool:
-        """Append the messages again that are still needed from the log before a position.
+        """Copy the messages before a log position that are still needed.
 
         Returns:
-            False: the log must stay for now, try again later.
+            False: the log must stay for now, retry later.
         """
         return self._is_slave or await self._removals.prepare(pos)
 

@@ -18,7 +18,7 @@ from msgspec import structs
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.log.stored_message import read_stored
+from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -26,7 +26,7 @@ from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_properties
 
-from .internal_queues import InternalQueues, NotStoredError, Stored
+from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Handle, Popped
 from .popped import PoppedMessages
 from .redelivery import prepare_copy
@@ -95,7 +95,7 @@ class UnreadMessages:
             offset = popped.position(queue)
             if old := await self._unread(queue, pos, _MAX_MOVED):
                 handle = Handle(queue, old[0].offset, popped.now_ms())
-                note = Popped(handle, 0, [], old[0].peek.physical_offset, failed=False)
+                note = Popped(handle, 0, [], old[0].pos, failed=False)
                 copies = await self._copies(topic, note, old)
                 await popped.ready()
                 if popped.position(queue) == offset:  # else a consumer has received some meanwhile
@@ -104,9 +104,9 @@ class UnreadMessages:
 
     async def _unread(self, queue: GroupQueue, pos: int, max_count: int) -> list[Stored]:
         """Return the first unread messages of a queue that are stored before `pos`."""
-        begin = max(self._popped.position(queue) or 0, self._reader.min_offset(*queue[1:]))
-        found = await self._queues.read(queue[1:], begin, max_count)
-        return [stored for stored in found if stored.peek.physical_offset < pos]
+        start = max(self._popped.position(queue) or 0, self._reader.min_offset(*queue[1:]))
+        found = await self._queues.read(queue[1:], start, max_count)
+        return [stored for stored in found if stored.pos < pos]
 
     async def _copies(
         self, topic: str, note: Popped, old: Sequence[Stored]
@@ -118,8 +118,8 @@ class UnreadMessages:
             group = SubscriptionGroupConfig(group_name=queue.group)
             await self._node.create_group(group)
         if own := own_copies(queue.topic, queue.group, groups):
-            old = [s for s in old if own.matches(decode_properties(s.peek.properties))]
-        made = (to_retry(group, note, read_stored(stored.record)) for stored in old)
+            old = [s for s in old if own.matches(decode_properties(s.message.properties))]
+        made = (to_retry(group, note, stored.message) for stored in old)
         copies = [copy for copy in made if await prepare_copy(self._node, copy)]
         if copies and queue.topic != topic and self._is_ordered(topic, group):
             queue_id = min(queue.queue_id + 1, _MAX_RETRY_QUEUES - 1)

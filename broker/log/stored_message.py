@@ -6,8 +6,10 @@ broker cannot read.
 
 import struct
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.message import (
     SysFlag,
     decode_properties,
@@ -29,29 +31,85 @@ _TAIL = struct.Struct(">iqi")  # reconsume times, prepared transaction offset, b
 _MAX_INT = (1 << 31) - 1
 
 
+class Stored(NamedTuple):
+    """A message in the log.
+
+    Attributes:
+        offset: its queue offset.
+        pos: its physical offset.
+        store_ms: its store time, ms since 1970.
+    """
+
+    offset: int
+    pos: int
+    store_ms: int
+    message: OutgoingRecord
+
+
 def read_stored(record: bytes) -> OutgoingRecord:
     """The message in a record.
 
     Raises:
         PeerError: `record` is not exactly one record.
     """
-    peek = peek_record(record)
-    born_host_end = _BORN_HOST_AT + _host_bytes(peek.sys_flag & SysFlag.BORN_HOST_V6)
+    return _message_at(record, 0, peek_record(record))
+
+
+def _message_at(data: bytes, at: int, peek: RecordPeek) -> OutgoingRecord:
+    born_host_end = at + _BORN_HOST_AT + _host_bytes(peek.sys_flag & SysFlag.BORN_HOST_V6)
     store_host_bytes = _host_bytes(peek.sys_flag & SysFlag.STORE_HOST_V6)
     tail_at = born_host_end + _STORE_TIME_BYTES + store_host_bytes
-    reconsume_times, prepared_offset, body_bytes = _TAIL.unpack_from(record, tail_at)
+    reconsume_times, prepared_offset, body_bytes = _TAIL.unpack_from(data, tail_at)
     body_at = tail_at + _TAIL.size
     return OutgoingRecord(
         topic=peek.topic.decode(),
         queue_id=peek.queue_id,
-        body=record[body_at : body_at + body_bytes],
+        body=data[body_at : body_at + body_bytes],
         properties=peek.properties,
-        flag=_FLAG.unpack_from(record, _FLAG_AT)[0],
+        flag=_FLAG.unpack_from(data, at + _FLAG_AT)[0],
         sys_flag=peek.sys_flag,
-        born_timestamp_ms=_BORN_TIME.unpack_from(record, _BORN_TIME_AT)[0],
-        born_host=record[_BORN_HOST_AT:born_host_end],
+        born_timestamp_ms=_BORN_TIME.unpack_from(data, at + _BORN_TIME_AT)[0],
+        born_host=data[at + _BORN_HOST_AT : born_host_end],
         reconsume_times=reconsume_times,
         prepared_transaction_offset=prepared_offset,
+    )
+
+
+@twin_in("_stored", OutgoingRecord=OutgoingRecord, Stored=Stored, peek_record=peek_record)
+def unpack_messages(records: bytes) -> list[Stored]:
+    """Return the messages in consecutive records; the caller has verified their checksums.
+
+    Raises:
+        PeerError: the bytes are not whole records.
+    """
+    found: list[Stored] = []
+    at = 0
+    while at < len(records):
+        peek = peek_record(records, at)
+        message = _message_at(records, at, peek)
+        found.append(
+            Stored(peek.queue_offset, peek.physical_offset, peek.store_timestamp_ms, message)
+        )
+        at += peek.size
+    return found
+
+
+def copy_to(
+    message: OutgoingRecord, topic: str, queue_id: int, properties: Mapping[str, str] | None = None
+) -> OutgoingRecord:
+    """Return a copy of a message for a queue; `properties`, if given, replace its own."""
+    # `dataclasses.replace` would take several times as long.
+    return OutgoingRecord(
+        topic,
+        queue_id,
+        message.body,
+        message.properties if properties is None else join_properties(properties).encode(),
+        message.flag,
+        message.sys_flag,
+        message.born_timestamp_ms,
+        message.born_host,
+        message.reconsume_times,
+        message.prepared_transaction_offset,
     )
 
 

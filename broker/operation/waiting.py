@@ -88,7 +88,7 @@ class Waiting:
 
     def _add_notes(self, unit: Unit, offset: int) -> None:
         counted_pos = self.offsets.get((POP_GROUP, POP_TOPIC, LOG_POSITION_ID), 0)
-        for note in read_notes(self._log.record(unit.physical_offset, unit.size)):
+        for note in read_notes(self._read(unit)):
             if isinstance(note, Popped):
                 self._invisible.add(note, offset, unit.physical_offset, note.handle.pop_ms)
                 if note.following is not None and unit.physical_offset >= counted_pos:

@@ -1,4 +1,4 @@
-"""Recalls of timer messages: 370. A send's answer has the handle that names the message."""
+"""Recalls of timer messages: 370. The response to a send has the handle that names the message."""
 
 from ledgermq.broker.delivery.delay_rules import RECALLS, recall_key
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -23,16 +23,16 @@ async def recall(
     """370: do not deliver a timer message. Source: RecallMessageProcessor of RocketMQ."""
     try:
         unique = await _recall(broker, connection, command)
-        answer = response(ResponseCode.SUCCESS, ext={"msgId": unique})
+        reply = response(ResponseCode.SUCCESS, ext={"msgId": unique})
     except PeerError as e:
-        answer = response(e.code, e.remark)
-    # Java clients trace a recall, also a refused one, only if its answer names the region.
-    answer.ext[PropertyName.MSG_REGION] = broker.config.region_id
-    return answer
+        reply = response(e.code, e.remark)
+    # Java clients trace a recall, even a rejected one, only if its response names the region.
+    reply.ext[PropertyName.MSG_REGION] = broker.config.region_id
+    return reply
 
 
 async def _recall(broker: Broker, connection: Connection, command: RemotingCommand) -> str:
-    """Store the recall; returns the unique key of the recalled message."""
+    """Store the recall; return the unique key of the recalled message."""
     config = broker.config
     if not config.recall_message_enable:
         raise PeerError(ResponseCode.NO_PERMISSION, "recall failed: recallMessageEnable=false")
@@ -49,9 +49,9 @@ async def _recall(broker: Broker, connection: Connection, command: RemotingComma
     try:
         topic, name, due, unique = RecallHandle.parse(header.recall_handle)
     except ValueError as e:
-        raise _refused(str(e)) from e
+        raise _invalid(str(e)) from e
     if (topic, name) != (header.topic, config.broker_name):
-        raise _refused(f"it is for topic {topic} of broker {name}")
+        raise _invalid(f"it is for topic {topic} of broker {name}")
     now_ms = wall_ms()
     properties = {
         PropertyName.TAGS: "_RECALL_TAG_",
@@ -70,9 +70,9 @@ async def _recall(broker: Broker, connection: Connection, command: RemotingComma
         pack_host(client_address(connection, command)),
     )
     if not await broker.delivery.delayed.recall(message):
-        raise _refused("the message was due already")
+        raise _invalid("the message was due already")
     return unique
 
 
-def _refused(reason: str) -> PeerError:
+def _invalid(reason: str) -> PeerError:
     return PeerError(ResponseCode.ILLEGAL_OPERATION, f"recall handle is invalid: {reason}")

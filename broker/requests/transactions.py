@@ -1,19 +1,20 @@
-"""Transactions: 37 ends one; 39 asks a producer for the outcome of one that is open.
+"""Transactions: request 37 ends one; request 39, a transaction check, asks for its outcome.
 
 With access control, only producers that may send to the message's topic take part.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from random import choice
 
+from ledgermq.broker.delivery.transaction_ends import EndRequest
 from ledgermq.broker.log.stored_message import offset_id, readdressed
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
-from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.transaction import (
     CheckTransactionStateRequest,
     EndTransactionRequest,
@@ -25,52 +26,47 @@ from ledgermq.remoting.message import (
     peek_record,
     whole_number,
 )
+from ledgermq.remoting.request_tasks import error_reply
 
 from .broker import Broker
 
 
-def end_transaction(
-    broker: Broker, connection: Connection, command: RemotingCommand
-) -> HandlerResult:
-    """37: commit or roll back; without a decision the producer is asked later."""
+def end_transaction(broker: Broker, connection: Connection, command: RemotingCommand) -> None:
+    """37: commit or roll back. Without a decision, the producer gets a transaction check later."""
     header = EndTransactionRequest.of(command)
-    if header.commit_or_rollback not in (
-        SysFlag.TRANSACTION_COMMIT,
-        SysFlag.TRANSACTION_ROLLBACK,
-    ):
-        return None
+    commit = header.commit_or_rollback == SysFlag.TRANSACTION_COMMIT
+    if not commit and header.commit_or_rollback != SysFlag.TRANSACTION_ROLLBACK:
+        return
 
     def may_end(topic: str) -> bool:
+        if broker.access.guard is None:
+            return True
         return broker.access.allows(connection, command, Need.topic(topic, Perm.PUB))
 
-    return _end(broker, header, may_end)
+    def respond(error: PeerError | None) -> None:
+        if error is not None:
+            connection.reply(command, error_reply(command, connection.remote, error))
+        elif not command.is_oneway:
+            connection.reply(command, response(ResponseCode.SUCCESS))
 
-
-async def _end(
-    broker: Broker, header: EndTransactionRequest, may_end: Callable[[str], bool]
-) -> RemotingCommand:
-    await broker.delivery.transactions.end(
-        header.producer_group,
-        header.tran_state_table_offset,
-        header.commit_log_offset,
-        commit=header.commit_or_rollback == SysFlag.TRANSACTION_COMMIT,
-        may_end=may_end,
-    )
-    return response(ResponseCode.SUCCESS)
+    offset, pos = header.tran_state_table_offset, header.commit_log_offset
+    end = EndRequest(header.producer_group, offset, pos, commit, may_end, respond)
+    broker.delivery.transactions.end(end)
 
 
 @dataclass(frozen=True, slots=True)
 class ProducerChecks:
-    """Asks producers about half messages."""
+    """Sends transaction checks to producers."""
 
     clients: ClientTable[Connection]
     broker_name: str
     access: Access
 
     def ask(self, group: str, record: bytes, number: int) -> bool:
-        """Ask one producer of the group for the `number`th time; False: none is connected.
+        """Send the `number`th check to one producer of the group; False: none is connected.
 
-        Its answer is a request 37. Source: AbstractTransactionalMessageCheckListener of RocketMQ.
+        The producer responds with a request 37.
+        Source: AbstractTransactionalMessageCheckListener of RocketMQ.
         """
         peek = peek_record(record)
         properties = decode_properties(peek.properties)

@@ -7,6 +7,7 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.errors import CallerError
 
 _NAME_END: Final = "\x01"
@@ -91,6 +92,7 @@ def encode_properties(properties: Mapping[str, str]) -> str:
     return join_properties(properties)
 
 
+@twin_in("_properties")
 def join_properties(properties: Mapping[str, str]) -> str:
     r"""Like `encode_properties`, but accept decoded properties, whose values may contain \x01."""
     parts: list[str] = []
@@ -100,6 +102,7 @@ def join_properties(properties: Mapping[str, str]) -> str:
     return "".join(parts)
 
 
+@twin_in("_properties")
 def decode_properties(text: str | bytes) -> dict[str, str]:
     r"""Decode properties that `encode_properties` or Java has written.
 

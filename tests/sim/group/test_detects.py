@@ -180,11 +180,11 @@ async def claim_success(self: object, *_: object) -> bool:
 
 
 def commit_always(real: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *args, commit, **more: real(*args, commit=True, **more)
+    return lambda service, request: real(service, request._replace(commit=True))
 
 
 def commit_never(real: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *args, commit, **more: real(*args, commit=False, **more)
+    return lambda service, request: real(service, request._replace(commit=False))
 
 
 LOSS = {"acknowledged_is_delivered", "pops_keep_order"}

@@ -3,7 +3,7 @@
 import os
 from array import array
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from random import Random
 from tempfile import TemporaryFile
@@ -17,7 +17,7 @@ from ledgermq.broker.group import member_changes
 from ledgermq.broker.group.record_check import count_usual_entries
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index import index_builder, record_keys
-from ledgermq.broker.log import record_builder
+from ledgermq.broker.log import record_builder, stored_message
 from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.tags_codes import TagsCodes
@@ -29,6 +29,7 @@ from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.remoting import checksum, clock, splitter
 from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
 from tests.support.fuzz import fuzzing
 
@@ -73,6 +74,7 @@ def test_every_twin_is_built() -> None:
         "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
         "read_record_batches", "read_record_keys", "split_frames", "start_following",
         "start_leading", "unpack_units",
+        "decode_properties", "join_properties", "unpack_messages",
     }  # fmt: skip
 
 
@@ -280,6 +282,24 @@ def test_encode_records_returns_the_same(
     same(record_builder.encode_records, messages, topics, places, offsets, store_ms, bytes(8))
     with pytest.raises(ValueError, match="zip"):
         record_builder.encode_records(messages, topics, places, offsets[1:], store_ms, bytes(8))
+
+
+@fuzzing(200)
+@given(PROPERTIES | st.text("a键\x01\x02", max_size=12), st.dictionaries(NAMES, WORDS))
+def test_properties_are_decoded_and_joined_the_same(text: Any, properties: dict[str, str]) -> None:
+    same(join_properties, same(decode_properties, text))
+    same(join_properties, properties)
+
+
+@fuzzing(200)
+@given(st.lists(fields(), max_size=4), FLIPS, CUT)
+def test_unpack_messages_returns_the_same(
+    many: list[dict[str, Any]], flips: list[tuple[int, int]], cut: int
+) -> None:
+    data = b"".join(message_record.encode_record(**values | {"queue_id": 1}) for values in many)
+    assert len(same(stored_message.unpack_messages, data)) == len(many)
+    with suppress(UnicodeDecodeError):  # of a damaged topic
+        same(stored_message.unpack_messages, spoiled(data, flips, cut))
 
 
 @st.composite

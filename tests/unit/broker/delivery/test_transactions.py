@@ -114,6 +114,28 @@ async def test_commit_and_rollback(tmp_path: Path) -> None:
         assert message.prepared_transaction_offset == int(kept["commitLogOffset"])
 
 
+async def test_invalid_requests_do_not_fail_the_others_of_their_batch(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
+        await broker.create_topic("T")
+        app = broker.app
+        a, b, c, d = [await producer.half(app, body) for body in (b"a", b"b", b"c", b"d")]
+        cases = [
+            (c, COMMIT, 0),
+            (b | {"commitLogOffset": a["commitLogOffset"]}, COMMIT, 1),
+            (b | {"tranStateTableOffset": "-1"}, COMMIT, 1),
+            (b | {"tranStateTableOffset": "4"}, COMMIT, 1),
+            (b | {"producerGroup": "other"}, COMMIT, 1),
+            (d, ROLLBACK, 0),
+            (d, COMMIT, 1),
+            (a, COMMIT, 0),
+            (a, COMMIT, 1),
+        ]
+        ends = (producer.end(app, half, outcome) for half, outcome, _ in cases)
+        assert await asyncio.gather(*ends) == [code for *_, code in cases]
+        assert await producer.end(app, b, COMMIT) == 0
+        assert await broker.bodies("T") == [b"c", b"a", b"b"]
+
+
 async def test_commit_to_a_topic_that_has_fewer_queues_by_now(tmp_path: Path) -> None:
     """No consumer reads the queue that is gone."""
     async with StandaloneBroker(tmp_path) as broker, producing() as producer:
@@ -141,7 +163,7 @@ async def test_only_accounts_that_may_send_take_part(tmp_path: Path) -> None:
         await owner.connect(app)
         for number in range(8):  # the broker chooses a producer for each
             await owner.half(app, b"%d" % number)
-        await until(lambda: len(owner.asked) >= 8, what="the questions")
+        await until(lambda: len(owner.asked) >= 8, what="the checks")
         assert not other.asked
 
 
@@ -178,7 +200,7 @@ async def test_producer_is_asked_for_the_outcome(tmp_path: Path, outcome: int) -
         half = await producer.half(broker.app, b"open", CHECK_IMMUNITY_TIME_IN_SECONDS="1")
         producer.outcome = outcome
         await producer.connect(broker.app)
-        await until(lambda: producer.asked, what="a question")
+        await until(lambda: producer.asked, what="a check")
         asked = producer.asked[0]
         assert (asked.topic, asked.body, asked.queue_id) == ("T", b"open", 0)
         assert asked.queue_offset == int(half["tranStateTableOffset"])
@@ -241,16 +263,16 @@ def test_blocking_python_client(tmp_path: Path) -> None:
     assert asyncio.run(run()) == [b"committed"]
 
 
-async def test_transaction_without_an_outcome_is_given_up(tmp_path: Path) -> None:
-    """Only questions that reach a producer count."""
+async def test_transaction_without_an_outcome_is_abandoned(tmp_path: Path) -> None:
+    """Only checks that reach a producer count."""
     more = FAST | {"transaction_check_max": 2}
     async with StandaloneBroker(tmp_path, **more) as broker, producing() as producer:
         await broker.create_topic("T")
         await producer.half(broker.app, b"open")
         producer.outcome = UNKNOWN
         await producer.connect(broker.app)
-        given_up = ("TRANS_CHECK_MAX_TIME_TOPIC", 0)
-        await until(lambda: broker.app.reader.max_offset(*given_up) == 1, what="the message")
+        abandoned = ("TRANS_CHECK_MAX_TIME_TOPIC", 0)
+        await until(lambda: broker.app.reader.max_offset(*abandoned) == 1, what="the message")
         assert numbers(producer) == ["1", "2"]
         assert await broker.bodies("T") == []
 
@@ -259,7 +281,7 @@ def numbers(producer: Producer) -> list[str]:
     return [m.properties["TRANSACTION_CHECK_TIMES"] for m in producer.asked]
 
 
-async def test_the_next_leader_goes_on_counting_the_questions(tmp_path: Path) -> None:
+async def test_the_next_leader_continues_the_count_of_checks(tmp_path: Path) -> None:
     """Listeners of producers read the number, and roll back when it is high."""
     async with Brokers(tmp_path, nodes=3, **FAST) as group, producing() as producer:
         await group.create_topic("T")
@@ -267,14 +289,14 @@ async def test_the_next_leader_goes_on_counting_the_questions(tmp_path: Path) ->
         producer.outcome = UNKNOWN
         half = await producer.half(leader, b"open")
         await producer.connect(leader)
-        await until(lambda: numbers(producer) == ["1", "2"], what="two questions")
+        await until(lambda: numbers(producer) == ["1", "2"], what="two checks")
         halves = ("RMQ_SYS_TRANS_HALF_TOPIC", 0)
         await until(lambda: leader.reader.max_offset(*halves) == 3, what="the number in the log")
         (name,) = (n for n, app in group.apps.items() if app is leader)
         await group.crash(name)
         other = await group.leader(other_than=leader)
         await producer.connect(other)
-        await until(lambda: len(producer.asked) >= 3, what="a question of the next leader")
+        await until(lambda: len(producer.asked) >= 3, what="a check of the next leader")
         assert numbers(producer)[:3] == ["1", "2", "3"]
         assert await producer.end(other, half, COMMIT) == 0
         assert [m.body for m in await pull_all(group, "T")] == [b"open"]
@@ -285,7 +307,6 @@ async def test_an_answer_while_the_half_message_is_stored_again(tmp_path: Path) 
         await broker.create_topic("T")
         halves = [await producer.half(broker.app, b"%d" % n) for n in range(40)]
         service = broker.app.delivery.transactions
-        await until(lambda: len(service._open) == 40, what="the open transactions")
         _, *codes = await asyncio.gather(
             service.store_again(broker.app.engine.end_pos),
             *(producer.end(broker.app, half, COMMIT) for half in halves),
@@ -303,21 +324,22 @@ async def test_rolled_back_transaction_stays_ended_while_the_log_is_read_again(
         await producer.half(broker.app, b"open")
         half = await producer.half(broker.app, b"rolled back")
         assert await producer.end(broker.app, half, ROLLBACK) == 0
-        service, has_halves = broker.app.delivery.transactions, asyncio.Event()
-        read_half, ends_since = service._read_half, service._ends_since
+        service, reader = broker.app.delivery.transactions, broker.app.reader
+        find, offset_by_time, has_halves = reader.find_later, reader.offset_by_time, asyncio.Event()
 
-        async def read_during_recovery(*args: Any) -> Any:
-            service._is_ready.clear()
+        async def read_during_recovery(*args: Any, **more: Any) -> Any:
+            monkeypatch.setattr(reader, "find_later", find)
+            service.lead(ready=True)
             await has_halves.wait()
-            return await read_half(*args)
+            return await find(*args, **more)
 
-        async def slow_ends(time_ms: int) -> set[int]:
+        async def find_end_markers_slowly(*args: Any, **more: Any) -> int:
             has_halves.set()
             await asyncio.sleep(0.1)
-            return await ends_since(time_ms)
+            return await offset_by_time(*args, **more)
 
-        monkeypatch.setattr(service, "_read_half", read_during_recovery)
-        monkeypatch.setattr(service, "_ends_since", slow_ends)
+        monkeypatch.setattr(reader, "find_later", read_during_recovery)
+        monkeypatch.setattr(reader, "offset_by_time", find_end_markers_slowly)
         assert await producer.end(broker.app, half, COMMIT) == 1
         assert await broker.bodies("T") == []
 
@@ -362,7 +384,6 @@ async def test_open_half_message_outlives_its_log_file(tmp_path: Path) -> None:
         await broker.create_topic("T")
         half = await producer.half(broker.app, b"open")
         halves = ("RMQ_SYS_TRANS_HALF_TOPIC", 0)
-        await until(lambda: broker.app.delivery.transactions._open, what="the open transaction")
         await broker.app.delivery.transactions.store_again(broker.app.engine.end_pos)
         assert broker.app.reader.max_offset(*halves) == 2
         await broker.restart(kill=True)
@@ -371,7 +392,7 @@ async def test_open_half_message_outlives_its_log_file(tmp_path: Path) -> None:
         assert await broker.bodies("T") == [b"open"]
 
 
-async def test_half_message_that_cannot_grow_is_given_up_before_its_file_is_removed(
+async def test_half_message_that_cannot_grow_is_abandoned_before_its_file_is_removed(
     tmp_path: Path,
 ) -> None:
     """Its properties leave no room for those of a copy."""
@@ -390,7 +411,6 @@ async def test_busy_broker_still_stores_half_messages_again(
         await broker.create_topic("T")
         halves = [await producer.half(broker.app, b"%d" % n) for n in range(2)]
         service, node = broker.app.delivery.transactions, broker.app.node
-        await until(lambda: len(service._open) == 2, what="the open transactions")
         append_all = node.append_all
 
         def refuse_once(_messages: object, on_done: Any) -> list[AppendResult]:
@@ -401,6 +421,8 @@ async def test_busy_broker_still_stores_half_messages_again(
         monkeypatch.setattr(node, "append_all", refuse_once)
         end = broker.app.engine.end_pos
         await service.store_again(end)
-        await service._find_halves()
-        assert all(half.pos >= end for half in service._open.values())
+        assert await broker.bodies("RMQ_SYS_TRANS_HALF_TOPIC") in (
+            [b"0", b"1", b"0", b"1"],
+            [b"0", b"1", b"1", b"0"],
+        )
         assert [await producer.end(broker.app, half, COMMIT) for half in halves] == [0, 0]

@@ -2,9 +2,9 @@
 
 import pytest
 
+from ledgermq.broker.delivery import transaction_ends
 from ledgermq.broker.group import forward
 from ledgermq.broker.state.service import Event
-from ledgermq.remoting import request_tasks
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support import until
@@ -57,10 +57,9 @@ async def test_sends_wait_while_too_many_are_held(tmp_path, monkeypatch):
         assert sorted(await stored(group)) == sorted(BODIES)
 
 
-@pytest.mark.parametrize("capacity", [4, 10_000], ids=["pending appends", "tasks"])
+@pytest.mark.parametrize("capacity", [4, 10_000], ids=["pending appends", "waiting requests"])
 async def test_commits_of_transactions_wait_for_room(tmp_path, monkeypatch, capacity):
-    monkeypatch.setattr(request_tasks, "MAX_TASKS", 16)
-    monkeypatch.setattr(request_tasks, "MAX_ONEWAY_TASKS", 16)
+    monkeypatch.setattr(transaction_ends, "_MAX_WAITING", 16)
     async with Brokers(tmp_path, send_queue_capacity=capacity) as group:
         await group.create_topic("T")
         app, producer = await group.leader(), Producer()  # it sends no heartbeat, so gets no checks

@@ -1,0 +1,72 @@
+"""The records of a transaction: its half message, the committed message, and the end marker. Pure.
+
+A half message is stored in `HALF_TOPIC`. The end marker of its transaction is a message in
+`OP_HALF_TOPIC` whose body is the queue offset of the half message.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.stored_message import Stored, copy_to
+from ledgermq.broker.state.topics import HALF_TOPIC, OP_HALF_TOPIC, is_retry
+from ledgermq.remoting.message.properties import PropertyName, decode_properties, whole_number
+from ledgermq.remoting.message.types import SysFlag
+
+HALVES: Final = (HALF_TOPIC, 0)
+END_MARKERS: Final = (OP_HALF_TOPIC, 0)
+_NO_HOST: Final = bytes(8)
+_END_PROPERTIES: Final = b"TAGS\x01d\x02"
+
+
+def as_half(message: OutgoingRecord) -> OutgoingRecord | None:
+    """Return the half message of a transactional message; None for an ordinary message.
+
+    A message for a retry topic is ordinary: a consumer has sent it back with all its properties.
+    Source: TransactionalMessageBridge.parseHalfMessageInner of RocketMQ.
+    """
+    if b"TRAN_MSG\x01" not in message.properties or is_retry(message.topic):
+        return None
+    properties = decode_properties(message.properties)
+    if properties.get(PropertyName.TRAN_MSG) != "true":
+        return None
+    # A message that a consumer forwards may have these from its earlier transaction.
+    properties.pop(PropertyName.TRAN_PREPARED_QUEUE_OFFSET, None)
+    properties.pop(PropertyName.TRANSACTION_CHECK_TIMES, None)
+    properties[PropertyName.REAL_TOPIC] = message.topic
+    properties[PropertyName.REAL_QID] = str(message.queue_id)
+    if unique := properties.get(PropertyName.UNIQ_KEY):
+        properties[PropertyName.TRANSACTION_ID] = unique
+    half = copy_to(message, HALF_TOPIC, 0, properties)
+    half.sys_flag &= ~SysFlag.TRANSACTION_MASK
+    return half
+
+
+def transaction_key(stored: Stored, properties: Mapping[str, str]) -> int:
+    """Return the id of a transaction: the queue offset of the first copy of its half message."""
+    return number_of(properties, PropertyName.TRAN_PREPARED_QUEUE_OFFSET, stored.offset)
+
+
+def committed(half: OutgoingRecord, properties: Mapping[str, str], pos: int) -> OutgoingRecord:
+    """Return the message for consumers; it refers to its half message at byte `pos`."""
+    topic = properties.get(PropertyName.REAL_TOPIC, "")
+    message = copy_to(half, topic, number_of(properties, PropertyName.REAL_QID))
+    message.sys_flag = half.sys_flag & ~SysFlag.TRANSACTION_MASK | SysFlag.TRANSACTION_COMMIT
+    message.prepared_transaction_offset = pos
+    return message
+
+
+def end_marker(offset: int, now_ms: int) -> OutgoingRecord:
+    """Return the end marker for the half message with this queue offset."""
+    return OutgoingRecord(OP_HALF_TOPIC, 0, b"%d" % offset, _END_PROPERTIES, 0, 0, now_ms, _NO_HOST)
+
+
+def ended_offsets(marker: OutgoingRecord) -> Iterator[int]:
+    """Yield the queue offsets in an end marker; RocketMQ 5 stores several in one."""
+    return (int(text) for text in marker.body.split(b",") if text.isdigit())
+
+
+def number_of(properties: Mapping[str, str], name: str, default: int = 0) -> int:
+    """Return the number in a property; `default` if the property is absent or not a number."""
+    text = properties.get(name)
+    return default if text is None else whole_number(text, default)

@@ -1,0 +1,228 @@
+"""The table of open transactions, which follows the half messages and end markers in the log.
+
+A commit appends the real message and the end marker together, so each transaction has exactly one
+outcome. If a crash has left only the real message, the next leader finds it and adds the marker.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.log.stored_message import Stored
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.message.properties import PropertyName, decode_properties
+from ledgermq.remoting.message.types import SysFlag
+
+from .clock_steps import ClockSteps
+from .half_messages import (
+    END_MARKERS,
+    HALVES,
+    end_marker,
+    ended_offsets,
+    number_of,
+    transaction_key,
+)
+from .internal_queues import InternalQueues, NotStoredError
+
+
+@dataclass(slots=True)
+class Transaction:
+    """An open transaction.
+
+    Attributes:
+        key: see `transaction_key`.
+        offset: queue offset of the newest copy of its half message.
+        pos: physical offset of that copy.
+        store_ms: store time of that copy, ms since 1970.
+        group: the producer group.
+        checks: number of transaction checks that were sent.
+        check_ms: when the next check is due, ms since 1970.
+    """
+
+    key: int
+    offset: int
+    pos: int
+    store_ms: int
+    group: str
+    checks: int
+    check_ms: int
+
+
+# A transaction, and the message to append with its end marker; None for a rollback.
+Outcome = tuple[Transaction, OutgoingRecord | None]
+
+
+class OpenTransactions:
+    """The open transactions of one broker.
+
+    Attributes:
+        by_key: the transactions that may be ended now.
+        copying: held while half messages are stored again; `by_key` lacks them during that time.
+        removal_pos: half messages before this log position must move out of their file.
+    """
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        queues: InternalQueues,
+        reader: MessageReader,
+        steps: ClockSteps,
+        on_unknown_outcome: Callable[[], None],
+    ) -> None:
+        """Create an empty table; after `on_unknown_outcome`, its owner must call `recover`."""
+        self._config = config
+        self._queues = queues
+        self._reader = reader
+        self._steps = steps
+        self._on_unknown_outcome = on_unknown_outcome
+        # Number of clock steps that are applied to the check times.
+        self._known_steps = 0
+        self.by_key: dict[int, Transaction] = {}
+        self.copying = asyncio.Lock()
+        self.removal_pos = 0
+        # The transactions whose end marker is not committed yet, by queue offset.
+        self._ending: dict[int, Transaction] = {}
+        # Queue offset of the next half message to read.
+        self._next = 0
+        self._reading = asyncio.Lock()
+
+    def __contains__(self, transaction: Transaction) -> bool:
+        return self.by_key.get(transaction.key) is transaction
+
+    @property
+    def is_current(self) -> bool:
+        """Whether all half messages in the log have been read."""
+        return self._next >= self._reader.max_offset(*HALVES)
+
+    def unfinished(self) -> list[Transaction]:
+        """Return the open transactions, and those whose end marker is not committed yet."""
+        return [*self.by_key.values(), *self._ending.values()]
+
+    def now_ms(self) -> int:
+        """Return the time, ms since 1970. A clock step makes no check earlier or later."""
+        now_ms = self._steps.now_ms()
+        if self._known_steps != self._steps.count:
+            step_ms = self._steps.after(self._known_steps)
+            self._known_steps = self._steps.count
+            for transaction in self.by_key.values():
+                transaction.check_ms += step_ms
+        return now_ms
+
+    # --- ending -------------------------------------------------------------------------------
+
+    def check_room(self, transaction: Transaction) -> None:
+        """Check that the disk's reserve has room for the transaction's message, if that needs it.
+
+        Raises:
+            NoRoomError: the reserve is used up.
+        """
+        if self._queues.gauge.is_full or transaction.pos < self.removal_pos:
+            self._queues.check_room()
+
+    async def finish(self, outcomes: Sequence[Outcome], *, reserve: bool = True) -> None:
+        """Append the messages and end markers of transactions, and wait for the commit.
+
+        Call `keep_position` first, then check that the transactions are open. No other task may run
+        between these calls. With `reserve`, this works on a disk that is too full for sends.
+
+        Raises:
+            NotStoredError: nothing was appended, and the transactions are still open.
+            PeerError: their outcome is unknown until `recover` has read the log.
+        """
+        now_ms = self.now_ms()
+        records: list[OutgoingRecord] = []
+        for transaction, message in outcomes:
+            self._ending[transaction.offset] = self.by_key.pop(transaction.key)
+            if message is not None:
+                records.append(message)
+            records.append(end_marker(transaction.offset, now_ms))
+        try:
+            await self._queues.append(records, reserve=reserve)
+        except NotStoredError:
+            self.by_key.update((transaction.key, transaction) for transaction, _ in outcomes)
+            raise
+        except PeerError:
+            self._on_unknown_outcome()
+            raise
+        finally:
+            for transaction, _ in outcomes:
+                del self._ending[transaction.offset]
+
+    def store_progress(self) -> None:
+        """Store the queue offset of the oldest half message that a new leader needs."""
+        first = min((t.offset for t in self.unfinished()), default=self._next)
+        if first > self._queues.offset(HALVES):
+            self._queues.store(HALVES, first)
+
+    # --- reading the log ----------------------------------------------------------------------
+
+    async def read_new(self) -> list[int]:
+        """Add the new half messages; return the queue offsets of the copies that they replace."""
+        replaced: list[int] = []
+        async with self._reading:
+            while not self.is_current and (found := await self._queues.read(HALVES, self._next)):
+                now_ms = self.now_ms()
+                for stored in found:
+                    transaction = self._transaction(stored, now_ms)
+                    if before := self.by_key.get(transaction.key):
+                        replaced.append(before.offset)
+                    self.by_key[transaction.key] = transaction
+                self._next = found[-1].offset + 1
+        return replaced
+
+    def _transaction(self, stored: Stored, now_ms: int) -> Transaction:
+        properties = decode_properties(stored.message.properties)
+        if checks := number_of(properties, PropertyName.TRANSACTION_CHECK_TIMES):
+            wait_ms = self._config.transaction_check_interval_ms
+        else:
+            immune_s = number_of(properties, PropertyName.CHECK_IMMUNITY_TIME_IN_SECONDS)
+            wait_ms = immune_s * 1000 or self._config.transaction_timeout_ms
+        return Transaction(
+            transaction_key(stored, properties),
+            stored.offset,
+            stored.pos,
+            stored.store_ms,
+            properties.get(PropertyName.PGROUP, ""),
+            checks,
+            min(stored.store_ms, now_ms) + wait_ms,
+        )
+
+    async def recover(self) -> None:
+        """Rebuild the table from the log, and append the end markers that a crash has lost."""
+        await self._queues.settled()
+        async with self._reading:  # a read in progress would move `_next` past older half messages
+            self.by_key.clear()
+            self._next = max(self._queues.offset(HALVES), self._reader.min_offset(*HALVES))
+        replaced = await self.read_new()
+        if not self.by_key:
+            return
+        ended = await self._ended_since(min(t.store_ms for t in self.by_key.values()))
+        committed = {
+            copy.prepared_transaction_offset
+            async for copy in self._queues.uncounted()
+            if copy.sys_flag & SysFlag.TRANSACTION_MASK == SysFlag.TRANSACTION_COMMIT
+        }
+        missing = [offset for offset in replaced if offset not in ended]
+        for key, transaction in list(self.by_key.items()):
+            if transaction.offset in ended:
+                del self.by_key[key]
+            elif transaction.pos in committed:
+                del self.by_key[key]
+                missing.append(transaction.offset)
+        if missing:
+            await self._queues.keep_position()
+            now_ms = self.now_ms()
+            await self._queues.append([end_marker(o, now_ms) for o in missing], reserve=True)
+
+    async def _ended_since(self, time_ms: int) -> set[int]:
+        """Return the queue offsets of the half messages whose end marker is not older than this."""
+        ended: set[int] = set()
+        offset = await self._reader.offset_by_time(*END_MARKERS, time_ms, upper=False)
+        while markers := await self._queues.read(END_MARKERS, offset):
+            for stored in markers:
+                ended.update(ended_offsets(stored.message))
+            offset = markers[-1].offset + 1
+        return ended
