@@ -267,8 +267,8 @@ class DelayedMessages(LeaderService):
                 moved.topic,
             )
             return None
-        if refusal := self._node.records.misfit(moved):
-            log.error("the delayed message at byte %d is dropped: %s", pos, refusal.remark)
+        if error := self._node.records.misfit(moved):
+            log.error("the delayed message at byte %d is dropped: %s", pos, error.remark)
             return None
         moved.queue_id = queue_now(topic, moved.queue_id)
         return moved

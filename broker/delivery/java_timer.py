@@ -1,6 +1,6 @@
 """The progress of a Java 5 broker's timer on this log.
 
-A broker without a group reads it from Java's file. A group has it in its metadata, as offsets.
+A standalone broker reads it from Java's file. A broker group has it in its metadata, as offsets.
 """
 
 import struct
@@ -39,12 +39,12 @@ def read_java_timer(store: Path) -> JavaTimer:
 
 
 def timer_offsets(timer: JavaTimer) -> FlatOffsets:
-    """The progress as offsets, for `find_java_timer`."""
+    """Return the progress as offsets, for `find_java_timer`."""
     ids = zip(JAVA_TIMER_IDS, timer, strict=True)
     return {(SCHEDULE_GROUP, TIMER_TOPIC, its_id): value for its_id, value in ids}
 
 
 def find_java_timer(metadata: Metadata) -> JavaTimer:
-    """The progress in the metadata of a group; all zeros if it never had a Java log."""
+    """Return the progress from a broker group's metadata; all zeros without a Java log."""
     found = (metadata.offset(SCHEDULE_GROUP, TIMER_TOPIC, its_id) for its_id in JAVA_TIMER_IDS)
     return JavaTimer(*(value or 0 for value in found))

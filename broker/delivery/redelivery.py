@@ -65,8 +65,8 @@ class Redelivery:
     def _check_room(self, *, reserve: bool) -> None:
         if reserve:
             self._queues.check_room()
-        elif refusal := self._queues.gauge.refusal():
-            raise NotStoredError(refusal)
+        elif reason := self._queues.gauge.refusal():
+            raise NotStoredError(reason)
 
     async def _copies(self, invisible: Invisible) -> dict[int, OutgoingRecord]:
         """Return the copies to append, by queue offset; create their topics if necessary."""
@@ -116,7 +116,7 @@ async def prepare_copy(node: BrokerNode, copy: OutgoingRecord) -> bool:
     """
     if copy.topic not in node.metadata.topics:
         await node.create_topic(topics.new_one_queue_topic(copy.topic))
-    refusal = node.records.misfit(copy)
-    if refusal is not None:
-        log.error("a message for %s is dropped: %s", copy.topic, refusal.remark)
-    return refusal is None
+    error = node.records.misfit(copy)
+    if error is not None:
+        log.error("a message for %s is dropped: %s", copy.topic, error.remark)
+    return error is None

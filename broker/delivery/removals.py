@@ -1,8 +1,9 @@
-"""Decides whether a log file may be removed: only after all that is needed in it is stored again.
+"""Permits the removal of a log file once all needed messages in it have been copied.
 
-The copies take room before the removal frees any. So the next file waits until the files that were
-copied are removed, and no copy is made on a disk that has no room for it. A file whose messages
-cannot be copied stays. Producers are then rejected, until consumers or an operator make room.
+The copies use disk space before the removal frees any. So the next file waits until the files that
+were copied are removed, and no copy is made on a disk that has no room for it. A file whose
+messages cannot be copied stays. Producers are then rejected, until consumers or an operator make
+room.
 """
 
 import asyncio
@@ -16,11 +17,11 @@ from ledgermq.remoting.errors import LedgerMQError
 
 log = logging.getLogger(__name__)
 
-# Shares of a log file. After the first has been copied, further files wait for the removal. A file
-# of which the second is copied frees almost nothing.
+# Fractions of a log file. Once `_FEW` is copied, further files wait for the pending removal. If
+# `_MOST` of a file is copied, its removal frees almost nothing.
 _FEW: Final = 1 / 8
 _MOST: Final = 7 / 8
-# When the whole log was copied without freeing anything, the pause before each further file.
+# Pause before each further file, after the whole log was copied without freeing space.
 _FUTILE_PAUSE_S: Final = 60.0
 
 
@@ -30,11 +31,11 @@ class Removals:
     def __init__(
         self, engine: Engine, file_bytes: int, store_again: Callable[[int], Awaitable[bool]]
     ) -> None:
-        """`store_again` copies what is needed before a position; False: some of it is left."""
+        """`store_again` copies the needed messages before a position; False: some are left."""
         self._engine = engine
         self._file_bytes = file_bytes
         self._store_again = store_again
-        # Begin of the log, and by how many bytes the log has grown during copying since then.
+        # Start of the log, and the bytes that were appended during copying since that start moved.
         self._begin_pos = self._copied_bytes = 0
         # Everything before this position is copied.
         self._done_pos = 0

@@ -1,8 +1,8 @@
-"""The copies of popped messages in retry topics, and which consumer group each is for. Pure.
+"""Builds the copies of popped messages for retry topics, and tells which group owns one. Pure.
 
 Clients derive the name of a retry topic themselves, and several groups may derive the same one.
 `%RETRY%a_b_c` is for group `a` when it pops topic `b_c`, for group `a_b` when it pops topic `c`,
-and for the messages that group `a_b_c` sends back. The properties of a copy show whose it is, and
+and for the messages that group `a_b_c` sends back. The properties of a copy identify its group, and
 each group skips the copies of the others.
 """
 
@@ -27,7 +27,7 @@ from .invisible import GroupQueue, Popped
 def to_retry(
     group: SubscriptionGroupConfig, note: Popped, message: OutgoingRecord
 ) -> OutgoingRecord:
-    """The copy for the retry topic or, after too many deliveries, for the dead-letter topic."""
+    """Return the copy for the retry topic or, after too many retries, the dead-letter topic."""
     properties = decode_properties(message.properties)
     if message.topic != topics.retry_topic(group.group_name):
         properties.setdefault(PropertyName.FIRST_POP_TIME, str(note.handle.pop_ms))
@@ -49,9 +49,9 @@ def to_retry(
 
 
 def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> list[GroupQueue]:
-    """The retry queues of a group that pops `topic`, the one with the oldest messages first.
+    """Return the retry queues of a group that pops `topic`, those with older messages first.
 
-    There is one even before its topic exists. For further ones see `unread.py`.
+    Queue 0 is included even before the retry topic exists. For further queues see `unread.py`.
     """
     retry = topics.pop_retry_topic(group, topic)
     if retry == topic:
@@ -61,7 +61,7 @@ def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> li
 
 
 def own_copies(retry: str, group: str, groups: Container[str]) -> Filter | None:
-    """The filter with which a group reads a retry topic that it shares; None: it reads everything.
+    """Return a group's filter for a shared retry topic; None: the group reads everything.
 
     A message passes unless it is certainly for another of the existing `groups`.
     """
@@ -85,14 +85,14 @@ def is_needed_by_others(
 
 
 def _readers(retry: str) -> dict[str, str | None]:
-    """Each group that derives this name -> the topic that it pops; None: it sends messages back."""
+    """Map each group that derives this name to the topic it pops; None: it sends messages back."""
     name = retry.removeprefix(topics.RETRY_PREFIX)
     popping = {name[:at]: name[at + 1 :] for at, char in enumerate(name) if char == "_"}
     return {**popping, name: None}
 
 
 def _owner(retry: str, properties: Mapping[str, str]) -> str | None:
-    """The group for which a message was stored in a retry topic; None: unknown."""
+    """Return the group for which a message was stored in a retry topic; None: unknown."""
     name = retry.removeprefix(topics.RETRY_PREFIX)
     origin = properties.get(PropertyName.RETRY_TOPIC)
     if origin is None:

@@ -60,7 +60,7 @@ class _End(NamedTuple):
 
 
 class TransactionEnds:
-    """The queue of requests that end transactions; they are served even if the client is gone."""
+    """The queue of requests that end transactions; a client's disconnect cancels none."""
 
     def __init__(
         self,

@@ -93,15 +93,15 @@ def _check_offset(broker: Broker, header: AckMessageRequest) -> range:
     """Check the queue and the offset of a request; return the valid offsets of the queue."""
     topics.refuse_internal(header.topic)
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
-    begin = broker.reader.min_offset(header.topic, header.queue_id)
+    start = broker.reader.min_offset(header.topic, header.queue_id)
     end = broker.reader.max_offset(header.topic, header.queue_id)
-    if not begin <= header.offset <= end:
+    if not start <= header.offset <= end:
         raise PeerError(
             ResponseCode.NO_MESSAGE,
-            f"{header.topic}/{header.queue_id} has the messages {begin} to {end - 1}, not"
+            f"{header.topic}/{header.queue_id} has the messages {start} to {end - 1}, not"
             f" {header.offset}",
         )
-    return range(begin, end + 1)
+    return range(start, end + 1)
 
 
 def _handle(header: AckMessageRequest) -> Handle:
