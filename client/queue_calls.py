@@ -1,5 +1,5 @@
 """A released import path of `ledgermq.Pulled`."""
 
-from .consumer.queue_calls import Pulled
+from .consumer.pulls import Pulled
 
 __all__ = ["Pulled"]

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from ledgermq.client.admin.admin import Admin, GroupMember, QueueLag, TopicSettings
     from ledgermq.client.admin.dead_letters import DeadLetter
     from ledgermq.client.consumer.pull_consumer import PullConsumer
+    from ledgermq.client.consumer.pulls import Pulled
     from ledgermq.client.consumer.push_consumer import Consumer
-    from ledgermq.client.consumer.queue_calls import Pulled
     from ledgermq.client.consumer.reader import Reader
     from ledgermq.client.consumer.simple_consumer import SimpleConsumer
     from ledgermq.client.decisions import Reject, Retry
@@ -118,7 +118,7 @@ _MODULES = {
     "Producer": "client.producer.producer",
     "ProducerStats": "client.stats",
     "PullConsumer": "client.consumer.pull_consumer",
-    "Pulled": "client.consumer.queue_calls",
+    "Pulled": "client.consumer.pulls",
     "QueueLag": "client.admin.admin",
     "Reader": "client.consumer.reader",
     "Reject": "client.decisions",

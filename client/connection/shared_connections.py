@@ -8,7 +8,7 @@ Java's brokers forget an id when one producer with it leaves.
 import asyncio
 import threading
 from collections.abc import Callable, Collection
-from typing import Final, Literal
+from typing import Final, Literal, Protocol
 from weakref import WeakSet
 
 from ledgermq.remoting.acl.credentials import Credentials
@@ -23,6 +23,27 @@ from ledgermq.remoting.tls.contexts import ClientTls
 Group = tuple[Literal["producer", "consumer"], str]
 _Settings = tuple[asyncio.AbstractEventLoop, Credentials | None, ClientTls | None]
 _CLOSED: Final = "this client has been closed"
+
+
+class Watched(Protocol):
+    """A `Connection` or a `BlockingLink`, as the watch for silent brokers sees it."""
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a request waits for its response."""
+
+    @property
+    def last_activity_ms(self) -> int:
+        """When the broker last sent something."""
+
+    def oldest_call_ms(self, except_codes: Collection[int], /) -> int | None:
+        """Return when the oldest waiting request was sent; None if none waits."""
+
+    def unacknowledged_ms(self) -> int | None:
+        """Return the result of `keepalive.unacknowledged_ms`."""
+
+    def abort(self, reason: str) -> None:
+        """Close the connection and fail its requests."""
 
 
 class SharedConnections:
@@ -126,7 +147,7 @@ class SharedConnections:
         await connection.wait_for_room(CONNECT_TIMEOUT_MS)
         connection.oneway(command)
 
-    def give_up(self, address: str, connection: Connection, reason: str) -> None:
+    def give_up(self, address: str, connection: Watched, reason: str) -> None:
         """Close the connection to a silent broker, and tell every client that uses it."""
         for user in self._join().users:
             if address in user._addresses:

@@ -13,7 +13,8 @@ from ledgermq.remoting.connection import Connection, OnLate
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.tls.contexts import ClientTls
 
-from .shared_connections import Group, SharedConnections
+from .blocking_links import BlockingLinks
+from .shared_connections import Group, SharedConnections, Watched
 
 T = TypeVar("T")
 
@@ -30,6 +31,7 @@ class Transport:
 
     Attributes:
         keys: the same; encoded requests need it.
+        links: for the sends of a blocking producer.
     """
 
     def __init__(
@@ -45,6 +47,7 @@ class Transport:
     ) -> None:
         self.name = name
         self.keys = keys
+        self.links = BlockingLinks(tls)
         self._client = SharedConnections(
             registry, groups=groups, on_lost=on_lost, on_silent=on_silent, keys=keys, tls=tls
         )
@@ -70,7 +73,7 @@ class Transport:
             ClientClosed, ForkedClient, WrongLoop: see each.
         """
         loop = self._usable_loop()
-        if asyncio.get_running_loop() is not loop:
+        if not self.links.is_borrowed_here() and asyncio.get_running_loop() is not loop:
             state = ", which is closed" if loop.is_closed() else ""
             raise WrongLoop(
                 f"{self.name} was started in another event loop{state}",
@@ -102,11 +105,11 @@ class Transport:
         connection = self._client.peek(address)
         return None if connection is None or connection.closed else connection
 
-    def connections(self) -> list[tuple[str, Connection]]:
-        """Return the open connections with their addresses."""
-        return self._client.connections()
+    def connections(self) -> list[tuple[str, Watched]]:
+        """Return the open connections and links with their addresses."""
+        return [*self._client.connections(), *self.links.by_address.copy().items()]
 
-    def give_up(self, address: str, connection: Connection, reason: str) -> None:
+    def give_up(self, address: str, connection: Watched, reason: str) -> None:
         """See `SharedConnections.give_up`."""
         self._client.give_up(address, connection, reason)
 
@@ -164,4 +167,5 @@ class Transport:
     async def close(self) -> None:
         """Close the client, and the connections that no other client uses."""
         self._closed = True
+        self.links.close()
         await self.drop_connections()

@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
+import msgspec
+
 from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
@@ -15,7 +17,8 @@ from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .process_queue import ProcessQueue
-from .queue_calls import Pulled, PullReply, QueueCalls
+from .pulls import Pulled, PullReply
+from .queue_calls import QueueCalls
 from .start_offset import StartOffsets
 
 log = get_logger(__name__)
@@ -32,6 +35,10 @@ _DECODE_AT_ONCE_MAX = 8
 # Pulling pauses when this many messages behind an unfinished one are done, because a killed process
 # would repeat them; a higher limit of cached messages raises this one too.
 _MAX_DONE_AHEAD = 1000
+# Messages per pull. Brokers return fewer if their limit is lower; RocketMQ's default is 32.
+_MIN_BATCH, _MAX_BATCH = 32, 256
+# A consumer that may cache few bytes pulls few messages, because their sizes are unknown.
+_LIMIT_BYTES_PER_MESSAGE = 64 << 10
 # The broker does not know this client or its subscription yet; a heartbeat registers both.
 _NEEDS_HEARTBEAT = frozenset(
     {ResponseCode.SUBSCRIPTION_NOT_EXIST, ResponseCode.SUBSCRIPTION_NOT_LATEST}
@@ -48,15 +55,19 @@ class Limits(NamedTuple):
     Attributes:
         max_messages: pulling pauses at this many unacknowledged messages.
         max_bytes: likewise, for the bytes of their bodies.
-        batch: most messages in one pull.
     """
 
     max_messages: int
     max_bytes: int
-    batch: int
+
+    @property
+    def batch(self) -> int:
+        """The maximum number of messages in one pull, by which it can exceed the limits."""
+        share = min(self.max_messages // 4, self.max_bytes // _LIMIT_BYTES_PER_MESSAGE)
+        return min(max(share, _MIN_BATCH), _MAX_BATCH)
 
 
-class Received(NamedTuple):
+class Received(msgspec.Struct, eq=False):
     """A pulled message and where to acknowledge it.
 
     Attributes:
@@ -69,6 +80,10 @@ class Received(NamedTuple):
     message: MessageExt
     offset: int
 
+    def is_deliverable(self) -> bool:
+        """Return whether the message is unacknowledged and its queue stays with this member."""
+        return self.process_queue.is_open(self.offset) and not self.process_queue.retired
+
 
 class Assignment:
     """A queue assigned to this consumer; pulls it until `revoke`.
@@ -80,11 +95,12 @@ class Assignment:
         calls: sends the requests about the queue.
         start_offsets: finds the first offset to pull.
         limits: see `Limits`.
-        deliver: receives each pulled message.
+        deliver: called with the messages of each pull as its arguments.
         to_commit: returns the offset to commit with the next pull, or None.
 
     Attributes:
         process_queue: None until the first offset is known.
+        is_paused: pulling waits for acknowledgements.
         last_pull_ms: time of the last pull request, ms since 1970.
         last_ack_ms: time of the last acknowledgement, at first that of the assignment.
     """
@@ -97,18 +113,20 @@ class Assignment:
         calls: QueueCalls,
         start_offsets: StartOffsets,
         limits: Limits,
-        deliver: Callable[[Received], None],
+        deliver: Callable[..., None],
         to_commit: Callable[["Assignment"], int | None],
     ) -> None:
         self.queue = queue
         self.process_queue: ProcessQueue | None = None
         self.revoked = False
+        self.is_paused = False
         self.last_pull_ms = self.last_ack_ms = wall_ms()
         self._subscription = subscription
         self._instance = instance
         self._calls = calls
         self._start_offsets = start_offsets
         self._limits = limits
+        self._batch = limits.batch
         self._deliver = deliver
         self._to_commit = to_commit
         self._space_freed = asyncio.Event()
@@ -153,7 +171,12 @@ class Assignment:
         """Record that the message was processed, and resume a paused pull loop."""
         if received.process_queue.acknowledge(received.offset):
             self.last_ack_ms = wall_ms()
-            self._space_freed.set()
+            if self.is_paused:
+                self._resume()
+
+    def _resume(self) -> None:
+        self.is_paused = False
+        self._space_freed.set()
 
     async def _run(self) -> None:
         while not self.revoked:
@@ -171,6 +194,7 @@ class Assignment:
 
     async def _pull_once(self, queue: ProcessQueue) -> None:
         while self._is_full(queue):
+            self.is_paused = True
             self._space_freed.clear()
             await self._space_freed.wait()
         started_ms, self.last_pull_ms = mono_ms(), wall_ms()
@@ -179,7 +203,7 @@ class Assignment:
             self.queue,
             offset,
             self._subscription,
-            max_messages=self._limits.batch,
+            max_messages=self._batch,
             commit=self._to_commit(self),
             broker_id=self._broker_id,
         )
@@ -205,16 +229,15 @@ class Assignment:
 
         An undecoded reply counts as a full batch of messages, with its encoded size.
         """
-        max_messages, max_bytes, batch = self._limits
+        max_messages, max_bytes = self._limits
         if self._undecoded is not None:
-            max_messages -= batch
+            max_messages -= self._batch
             max_bytes -= len(self._undecoded.records)
         return self.waits_for_oldest(queue) or queue.is_full(max_messages, max_bytes)
 
     def _deliver_reply(self, queue: ProcessQueue, reply: PullReply) -> None:
-        pulled = reply.decode()
-        for message in queue.add(pulled.messages, pulled.next_offset):
-            self._deliver(Received(self, queue, message, message.queue_offset))
+        new = queue.add(reply.decode(), reply.pulled.next_offset)
+        self._deliver(*[Received(self, queue, message, message.queue_offset) for message in new])
 
     async def _deliver_reply_later(self, queue: ProcessQueue, reply: PullReply) -> None:
         """Decode a reply in the event loop's next turn, after the next pull has been sent."""
@@ -227,7 +250,7 @@ class Assignment:
             raise
         if self._undecoded is reply:
             self._undecoded = None
-            self._space_freed.set()
+            self._resume()
 
     def _restart_at(self, queue: ProcessQueue, pulled: Pulled) -> None:
         log.warning(

@@ -37,8 +37,8 @@ class HandlerWatch:
     """Ends handlers at their timeout, and warns before.
 
     Args:
-        member: has the queues.
-        work: has the messages in progress.
+        member: has the queues and the messages in progress.
+        work: ends their handlers.
         settlement: delivers them again.
         timeout_s: what a message may take; None: any time, if its queue goes on meanwhile.
     """
@@ -62,7 +62,7 @@ class HandlerWatch:
             await asyncio.sleep(tick_s)
             last_s, now_s = now_s, monotonic()
             before, self._seen = self._seen, {}
-            for key, (received, owner) in list(self._work.in_progress.items()):
+            for key, (received, owner) in self._member.in_progress.copy().items():
                 seen = before.get(key)
                 if seen is None or seen.received is not received:
                     seen = _Seen(received, now_s, now_s)

@@ -2,9 +2,9 @@
 
 import asyncio
 import random
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import NamedTuple
 
@@ -47,10 +47,12 @@ from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .assignment import Assignment, Limits, Received
-from .key_order import KeyOf, KeyOrder
+from .key_order import KeyOf
 from .process_queue import ProcessQueue
-from .queue_calls import Deserializer, QueueCalls
+from .pulls import Deserializer
+from .queue_calls import QueueCalls
 from .queue_locks import QueueLocks
+from .ready_queue import ReadyQueue
 from .rebalance import owners_of
 from .running_info import queue_table, thread_stacks
 from .same_topics import SameTopics
@@ -107,7 +109,11 @@ class Member:
         assignments: the queues assigned to this member.
         calls: sends requests about queues.
         registry: answers requests of brokers.
+        ready: the messages that wait for the application.
+        in_progress: by id() of a message that the application is processing: the message, and the
+            task or blocking loop that has it. Threads add entries, so iterate over a copy.
         settled: set whenever the application has finished a message.
+        collect: applies the acknowledgements that the threads of a blocking consumer have queued.
         before_hand_over: called with a queue whose messages in progress are finished.
     """
 
@@ -132,12 +138,11 @@ class Member:
         self.assignments: dict[MessageQueue, Assignment] = {}
         self._options = options
         self._created_ms = wall_ms()
-        self._order = KeyOrder(options.order_by) if options.order_by else None
-        self._stopping = False
         self._closing = asyncio.Lock()
-        self._ready: deque[Received] = deque()
-        self._arrived = asyncio.Event()
+        self.ready = ReadyQueue(options.order_by)
+        self.in_progress: dict[int, tuple[Received, object]] = {}
         self.settled = asyncio.Event()
+        self.collect: Callable[[], None] = lambda: None
         self.before_hand_over: Callable[[ProcessQueue], Awaitable[None]] | None = None
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
@@ -157,7 +162,7 @@ class Member:
             tls=options.tls,
             registry=registry,
             on_route=self._route_changed,
-            on_failure=self._arrived.set,
+            on_failure=self.ready.wake_all,
             keys=options.keys,
         )
         self.calls = QueueCalls(self.instance, group, options.deserializer)
@@ -168,11 +173,6 @@ class Member:
         self._start_offsets = StartOffsets(self.calls, options.start)
         self._same_topics = SameTopics(self.instance, group, self.subscriptions)
         self._next_comparison_s = 0.0
-
-    @property
-    def is_ordered(self) -> bool:
-        """Whether messages with the same key are delivered one after the other."""
-        return self._order is not None
 
     async def start(self, timeout_ms: int) -> None:
         """Join the group and get a share of its queues; a second call does nothing.
@@ -225,10 +225,9 @@ class Member:
 
     def stop_delivery(self) -> None:
         """Deliver no further message; those that were delivered can still be acknowledged."""
-        self._stopping = True
+        self.ready.stop()
         for assignment in self.assignments.values():
             assignment.pause()
-        self._arrived.set()
 
     async def close(self) -> None:
         """Commit the acknowledged messages if `auto_commit` is set, then leave the group.
@@ -240,7 +239,8 @@ class Member:
                 await self._leave()
 
     async def _leave(self) -> None:
-        self._stopping = True
+        self.ready.stop()
+        self.collect()
         if self._rebalancing is not None:
             self._rebalancing.cancel()
         mine = list(self.assignments.values())
@@ -257,7 +257,6 @@ class Member:
                 assignment.revoke()
             self.calls.close()
             await self.instance.close()
-            self._arrived.set()
 
     # --- messages -----------------------------------------------------------------------------
 
@@ -267,42 +266,38 @@ class Member:
         Raises:
             ClientClosed, BackgroundFailure …: see `Instance.check`.
         """
+        has_waited = False
         while True:
             self.instance.check()
-            if self._stopping:
+            if self.ready.is_stopped:
                 raise ClientClosed("the consumer is closing", "Create a new one")
-            received = self.take_now()
-            if received is not None:
+            if (received := self.ready.take()) is not None:
+                if has_waited:
+                    self.ready.wake_more()
                 return received
-            self._arrived.clear()
-            await self._arrived.wait()
-
-    def take_now(self) -> Received | None:
-        """Return the next message if one is ready, else None."""
-        while self._ready and not self._stopping:
-            received = self._ready.popleft()
-            queue = received.process_queue
-            if queue.is_open(received.offset) and not queue.retired:
-                return received
-            self.end_turn(received)
-        return None
-
-    def deliver(self, received: Received) -> None:
-        """Queue a message for `take`, if it need not wait for an earlier one with its key."""
-        if self._order is None or self._order.enter(received):
-            self._ready.append(received)
-            self._arrived.set()
+            woken = asyncio.get_running_loop().create_future()
+            wake = partial(_set_done, woken)
+            self.ready.add_waiter(wake)
+            try:
+                await woken
+            except asyncio.CancelledError:
+                self.ready.remove_waiter(wake)
+                raise
+            has_waited = True
 
     def acknowledge(self, received: Received) -> None:
         """Record that a message needs no further delivery by this member."""
         received.assignment.acknowledge(received)
-        self.end_turn(received)
+        self.ready.end_turn(received)
 
-    def end_turn(self, received: Received) -> None:
-        """Deliver the next message with the same key; this one may be unacknowledged."""
-        if self._order is not None and (following := self._order.leave(received)):
-            self._ready.append(following)
-            self._arrived.set()
+    def waits_for_acknowledgements(self) -> bool:
+        """Return whether further messages may be ready only after an acknowledgement."""
+        return self.ready.is_ordered or any(a.is_paused for a in self.assignments.copy().values())
+
+    def _is_in_progress(self, queue: ProcessQueue) -> bool:
+        """Return whether a message of the queue is being processed or sent back."""
+        entries = self.in_progress.copy().values()
+        return queue.sending > 0 or any(r.process_queue is queue for r, _ in entries)
 
     # --- rebalance ----------------------------------------------------------------------------
 
@@ -377,7 +372,7 @@ class Member:
         held = {q for q in self.assignments if q.topic == topic}
         for queue in held - mine:
             self._release(self.assignments.pop(queue))
-        if self._stopping:
+        if self.ready.is_stopped:
             return
         for queue in sorted(mine - held):
             self.assignments[queue] = Assignment(
@@ -387,7 +382,7 @@ class Member:
                 self.calls,
                 self._start_offsets,
                 self._options.limits,
-                self.deliver,
+                self.ready.add,
                 self._offset_for_pull,
             )
         if held != mine:
@@ -396,7 +391,7 @@ class Member:
     def _release(self, assignment: Assignment) -> None:
         """Stop reading a queue that another member gets."""
         self._sent_offsets.pop(assignment.queue, None)
-        if self._locks is None or self._order is not None:
+        if self._locks is None or self.ready.is_ordered:
             assignment.revoke()
         else:
             assignment.retire()
@@ -410,10 +405,11 @@ class Member:
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._options.hand_over_s):
-                    while queue is not None and queue.in_progress:
+                    while queue is not None and self._is_in_progress(queue):
                         self.settled.clear()
                         await self.settled.wait()
-            if self._order is None and queue is not None:
+            self.collect()
+            if not self.ready.is_ordered and queue is not None:
                 if self.before_hand_over is not None:
                     await self.before_hand_over(queue)
                 await self._give_back_overtaken(assignment)
@@ -468,7 +464,7 @@ class Member:
             self._sent_offsets[assignment.queue] = offset
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
-        if self._order is None:
+        if not self.ready.is_ordered:
             await self._give_back_overtaken(assignment)
         offset = self._committable(assignment)
         if offset is None:
@@ -572,7 +568,7 @@ class Member:
             properties={
                 "PROP_NAMESERVER_ADDR": self.instance.name_servers.text,
                 "PROP_CONSUME_TYPE": self._consume_type,
-                "PROP_CONSUMEORDERLY": "false" if self._order is None else "true",
+                "PROP_CONSUMEORDERLY": "true" if self.ready.is_ordered else "false",
                 "PROP_CONSUMER_START_TIMESTAMP": str(self._created_ms),
             },
             subscription_set=[s.to_data() for s in self.subscriptions.values()],
@@ -590,3 +586,8 @@ class Member:
             consume_from_where=starts.get(str(self._options.start), "CONSUME_FROM_TIMESTAMP"),
             subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
         )
+
+
+def _set_done(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -19,7 +19,7 @@ class ProcessQueue:
         cached_bytes: size of the bodies of the unacknowledged messages.
         dropped: the queue was reassigned or reset; do not deliver or commit its messages.
         retired: the queue goes to another member; finish what is in progress, deliver no more.
-        in_progress: messages that the application is processing, or that are being sent back.
+        sending: the number of messages that are being sent back.
 
     Invariant: every stored offset is < `next_pull`, and `committable` never decreases.
     """
@@ -30,7 +30,7 @@ class ProcessQueue:
         self.cached_bytes = 0
         self.dropped = False
         self.retired = False
-        self.in_progress = 0
+        self.sending = 0
         # By offset: how many messages came before, and the message.
         self._unacked: OrderedDict[int, tuple[int, MessageExt]] = OrderedDict()
         self._added = 0
@@ -84,11 +84,12 @@ class ProcessQueue:
 
     def acknowledge(self, offset: int) -> bool:
         """Remove one message; return False if it is not stored."""
-        if offset not in self._unacked:
+        entry = self._unacked.pop(offset, None)
+        if entry is None:
             return False
-        _, message = self._unacked.pop(offset)
-        self.cached_bytes -= len(message.body)
-        self._last_acked = max(self._last_acked, offset)
+        self.cached_bytes -= len(entry[1].body)
+        if offset > self._last_acked:  # noqa: PLR1730 (faster than max)
+            self._last_acked = offset
         return True
 
     def is_full(self, max_messages: int, max_bytes: int) -> bool:

@@ -16,7 +16,7 @@ from ledgermq.remoting.message import MessageExt
 
 from .assignment import Limits
 from .member import Member, Options
-from .queue_calls import Deserializer
+from .pulls import Deserializer
 from .reader import DEFAULT_TIMEOUT_S, PULL_BATCH, QueueReads
 from .start_offset import Start
 
@@ -58,7 +58,7 @@ class PullConsumer(QueueReads):
         secret_key: str | None = None,
     ) -> None:
         check_functions(deserializer=deserializer)
-        limits = Limits(max_cached_messages, max_cached_bytes, PULL_BATCH)
+        limits = Limits(max_cached_messages, max_cached_bytes)
         options = Options(
             start,
             limits,
@@ -119,7 +119,7 @@ class PullConsumer(QueueReads):
         messages = [received.message]
         received.assignment.acknowledge(received)
         while len(messages) < max:
-            following = member.take_now()
+            following = member.ready.take()
             if following is None:
                 break
             messages.append(following.message)

@@ -3,20 +3,18 @@
 import asyncio
 import sys
 import weakref
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from types import CodeType, TracebackType
-from typing import Any, Self
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from types import TracebackType
+from typing import Self
 
 from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
 from ledgermq.client.async_with import enter
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.connection.signing import keys_of
-from ledgermq.client.errors import ClientClosed, InvalidArgument
+from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.stats import ConsumerStats
-from ledgermq.remoting.cancellation import current_task_cancelled
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
@@ -24,13 +22,14 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
-from .assignment import Limits, Received
+from .assignment import Limits
+from .async_loop import AsyncLoop
 from .direct import process_directly
+from .handler_tasks import HandlerTasks, Run
 from .handler_watch import HandlerWatch
 from .key_order import KeyOf, sender_key
-from .loop_exit import exited_without_error
 from .member import LOCK_LIFE_S, Member, Options
-from .queue_calls import Deserializer
+from .pulls import Deserializer
 from .settlement import Settlement
 from .start_offset import Start
 from .stop_signals import StopRequest, stop_on_signal
@@ -49,7 +48,6 @@ MAX_RETRIES = 16
 DEFAULT_RETRY_DELAY_S = 1.0
 MAX_CACHED_MESSAGES = 1000
 MAX_CACHED_BYTES = 16 << 20
-PULL_BATCH = 32
 
 
 class Consumer:
@@ -138,58 +136,51 @@ class Consumer:
     ) -> None:
         if concurrency < 1:
             raise InvalidArgument(f"concurrency={concurrency}", "Give 1 or more")
-        pauses = {"retry_delay": retry_delay, "drain_timeout": drain_timeout}
-        pauses_s = {name: to_seconds(name, value) for name, value in pauses.items()}
-        for name, seconds in pauses_s.items():
-            if not seconds >= 0:
-                raise InvalidArgument(f"{name}={seconds}", "Give seconds, 0 or more")
         check_functions(order_by=order_by, deserializer=deserializer)
-        if handler_timeout is not None:
-            handler_timeout = to_seconds("handler_timeout", handler_timeout)
-            if not handler_timeout > 0:
-                raise InvalidArgument(f"handler_timeout={handler_timeout}", "Give seconds above 0")
+        self.group = group
+        self.concurrency = concurrency
+        self._timeout_ms = to_ms("timeout", timeout)
+        self._drain_timeout_s = _pause_s("drain_timeout", drain_timeout)
+        self._deserializer = deserializer
         order_by = order_by or (sender_key if ordered else None)
-        limits = Limits(max_cached_messages, max_cached_bytes, PULL_BATCH)
         options = Options(
             start,
-            limits,
+            Limits(max_cached_messages, max_cached_bytes),
             auto_commit=True,
             tls=tls,
             active=False,
             sql=sql,
             order_by=order_by,
-            hand_over_s=(
-                LOCK_LIFE_S if order_by else min(pauses_s["drain_timeout"], MAX_HAND_OVER_S)
-            ),
+            hand_over_s=LOCK_LIFE_S if order_by else min(self._drain_timeout_s, MAX_HAND_OVER_S),
             deserializer=deserializer,
             keys=keys_of(access_key, secret_key),
         )
-        self.group = group
-        self.concurrency = concurrency
-        self._timeout_ms = to_ms("timeout", timeout)
-        self._drain_timeout_s = pauses_s["drain_timeout"]
         self._member = Member(f'Consumer "{group}"', group, topics, nameserver, options)
-        self._stats = ConsumerStats()
-        self._settlement = Settlement(
-            self._member,
-            max_retries,
-            pauses_s["retry_delay"],
-            self._timeout_ms,
-            self._stats,
-            in_place=order_by is not None,
-        )
+        self._set_up_delivery(max_retries, retry_delay, handler_timeout, hooks)
+
+    def _set_up_delivery(
+        self,
+        max_retries: int,
+        retry_delay: Seconds,
+        handler_timeout: Seconds | None,
+        hooks: Iterable[Hooks],
+    ) -> None:
+        """Create the parts that hand the member's messages to the application and settle them."""
+        member, stats = self._member, ConsumerStats()
+        retry_delay_s = _pause_s("retry_delay", retry_delay)
+        self._settlement = Settlement(member, max_retries, retry_delay_s, self._timeout_ms, stats)
+        self._work = Work(member, self._settlement, stats, hooks)
+        timeout_s = _handler_timeout_s(handler_timeout)
+        self._watch = HandlerWatch(member, self._work, self._settlement, timeout_s)
         self._started = False
-        self._work = Work(self._member, self._settlement, self._stats, hooks)
-        self._watch = HandlerWatch(self._member, self._work, self._settlement, handler_timeout)
-        self._runs: set[_Run] = set()
-        self._deserializer = deserializer
-        self._member.registry.add(RequestCode.CONSUME_MESSAGE_DIRECTLY, self._process_directly)
-        self._loops: weakref.WeakSet[_Loop] = weakref.WeakSet()
+        self._runs: set[Run] = set()
+        self._loops: weakref.WeakSet[AsyncLoop] = weakref.WeakSet()
+        member.registry.add(RequestCode.CONSUME_MESSAGE_DIRECTLY, self._process_directly)
 
     @property
     def stats(self) -> ConsumerStats:
         """What the consumer has done since its start; a copy."""
-        return replace(self._stats, in_progress=len(self._work.in_progress))
+        return self._work.stats()
 
     async def start(self) -> Self:
         """Join the group; `async with` calls this.
@@ -235,8 +226,8 @@ class Consumer:
         finally:
             await self.close()
 
-    def __aiter__(self) -> "_Loop":
-        loop = _Loop(self._work, sys._getframe(1).f_code)
+    def __aiter__(self) -> AsyncLoop:
+        loop = AsyncLoop(self._work, sys._getframe(1).f_code)
         self._loops.add(loop)
         return loop
 
@@ -257,7 +248,9 @@ class Consumer:
                 await self.run(handler)
             return
         self._member.instance.check()
-        run = _Run(self._work, handler, self.concurrency)
+        await self._wait_for(HandlerTasks(self._work, handler, self.concurrency))
+
+    async def _wait_for(self, run: Run) -> None:
         self._runs.add(run)
         try:
             await run.finish(self._drain_timeout_s)
@@ -279,9 +272,9 @@ class Consumer:
         """
         check_handler(handler)
         with stop_on_signal() as stop:
-            await self._run_until(stop, handler)
+            await self._run_until(stop, lambda: self.run(handler))
 
-    async def _run_until(self, stop: StopRequest, handler: Handler) -> None:
+    async def _run_until(self, stop: StopRequest, run: Callable[[], Awaitable[None]]) -> None:
         async def close_on_request() -> None:
             await stop.wait()
             log.info("consumer of %s is stopping; a second signal exits at once", self.group)
@@ -290,7 +283,7 @@ class Consumer:
         async with self:
             closing = asyncio.create_task(close_on_request())
             try:
-                await self.run(handler)
+                await run()
             finally:
                 if stop.is_set:
                     await closing
@@ -327,100 +320,15 @@ class Consumer:
         await self._member.seek(to, self._timeout_ms)
 
 
-class _Run:
-    """The workers of one `run`; each calls the handler for one message at a time."""
-
-    def __init__(self, work: Work, handler: Handler, concurrency: int) -> None:
-        self._messages = work
-        self.handler = handler
-        self._stopping = False
-        self._idle: set[asyncio.Task[None]] = set()
-        create = asyncio.get_running_loop().create_task
-        self._workers = {create(self._work()) for _ in range(concurrency)}
-        work.workers.update(self._workers)
-
-    async def finish(self, drain_timeout_s: float) -> None:
-        """Wait for the workers; if this task is cancelled, let them finish their messages."""
-        try:
-            await asyncio.wait(self._workers, return_when=asyncio.FIRST_EXCEPTION)
-        except asyncio.CancelledError:
-            self._stopping = True
-            for worker in self._idle:
-                worker.cancel()
-            await asyncio.wait(self._workers, timeout=drain_timeout_s)
-            raise
-        finally:
-            self.cancel()
-            outcomes = await asyncio.gather(*self._workers, return_exceptions=True)
-        for outcome in outcomes:
-            if isinstance(outcome, Exception):
-                raise outcome
-
-    def cancel(self) -> None:
-        """Cancel the handlers that still run, except one that calls this."""
-        for worker in self._workers - {asyncio.current_task()}:
-            worker.cancel()
-
-    async def _work(self) -> None:
-        worker = asyncio.current_task()
-        assert worker is not None
-        while not self._stopping:
-            received = self._messages.take_now(worker)
-            if received is None:
-                self._idle.add(worker)
-                try:
-                    received = await self._messages.take(worker)
-                except ClientClosed:
-                    return
-                finally:
-                    self._idle.discard(worker)
-            await self._messages.handle(received, self.handler)
+def _pause_s(name: str, pause: Seconds) -> float:
+    seconds = to_seconds(name, pause)
+    if not seconds >= 0:
+        raise InvalidArgument(f"{name}={seconds}", "Give seconds, 0 or more")
+    return seconds
 
 
-class _Loop:
-    """The iterator of one `async for` loop; has at most one unacknowledged message."""
-
-    def __init__(self, work: Work, loop_code: CodeType) -> None:
-        self._messages = work
-        self._loop_code = loop_code
-        self._received: Received | None = None
-        # The task that received the message.
-        self._task: asyncio.Task[Any] | None = None
-
-    def finish(self, task: asyncio.Task[Any] | None, *, failed: bool) -> None:
-        """Settle the message if `task` received it.
-
-        It may also have been received by a helper task that has returned, for example that of
-        `asyncio.wait_for(anext(…))`.
-        """
-        if self._received is not None and (self._task is task or _returned_normally(self._task)):
-            settle = self._messages.abandon if failed else self._messages.acknowledge
-            settle(self._received)
-            self._received = None
-
-    def __aiter__(self) -> "_Loop":
-        return self
-
-    async def __anext__(self) -> MessageExt:
-        self._task = asyncio.current_task()
-        received, self._received = self._received, None
-        # Try the fast path first: it saves a coroutine per message.
-        following = None if received is None else self._messages.advance_now(received, self._task)
-        if following is None:
-            following = await self._messages.advance(None, self._task)
-        self._received = following
-        if following is None:
-            raise StopAsyncIteration
-        return following.message
-
-    def __del__(self) -> None:
-        if self._received is None:
-            return
-        if exited_without_error(self._loop_code):
-            self._messages.acknowledge(self._received)
-        else:
-            self._messages.abandon(self._received, cancelled=current_task_cancelled())
-
-
-def _returned_normally(task: asyncio.Task[Any] | None) -> bool:
-    return task is not None and task.done() and not task.cancelled() and task.exception() is None
+def _handler_timeout_s(timeout: Seconds | None) -> float | None:
+    seconds = None if timeout is None else to_seconds("handler_timeout", timeout)
+    if seconds is not None and not seconds > 0:
+        raise InvalidArgument(f"handler_timeout={seconds}", "Give seconds above 0")
+    return seconds

@@ -1,8 +1,7 @@
 """A consumer's requests about one queue: pull, offsets, send back."""
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed
 from ledgermq.client.producer.delivery import Sender
@@ -10,8 +9,8 @@ from ledgermq.client.producer.request_reply import send_reply
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
-from ledgermq.client.routing.route_table import MASTER_ID
-from ledgermq.client.subscription import RETRY_PREFIX, Subscription
+from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
+from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.errors import LedgerMQError, PeerError
@@ -23,9 +22,10 @@ from ledgermq.remoting.headers.offset import (
     SearchOffsetRequest,
     UpdateConsumerOffsetRequest,
 )
-from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.headers.send import SendBackRequest
-from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
+from ledgermq.remoting.message import MessageExt
+
+from .pulls import Deserializer, PullReply, pull_request, read_response
 
 # How long a broker may hold a pull without messages, and how much later the reply may arrive.
 SUSPEND_MS = 15_000
@@ -33,85 +33,6 @@ _PULL_GRACE_MS = 15_000
 _REPLY_TIMEOUT_MS = 3000
 # Concurrent requests that send a message back.
 _MAX_SEND_BACKS = 64
-_COMMIT_BIT, _SUSPEND_BIT, _SUBSCRIPTION_BIT = 1, 2, 4
-_PULL_CODES = frozenset(
-    {
-        ResponseCode.SUCCESS,
-        ResponseCode.PULL_NOT_FOUND,
-        ResponseCode.PULL_RETRY_IMMEDIATELY,
-        ResponseCode.PULL_OFFSET_MOVED,
-    }
-)
-
-
-Deserializer = Callable[[bytes], Any]
-
-
-class Pulled(NamedTuple):
-    """The result of `PullConsumer.read`; a tuple of its attributes.
-
-    Example:
-        pulled = await consumer.read(queue, 0)
-        while pulled.messages:
-            pulled = await consumer.read(queue, pulled.next_offset)
-
-    Attributes:
-        messages: the messages that match the subscription, in order.
-        next_offset: the offset to pull next.
-        moved: the requested offset does not exist, or no longer; continue at `next_offset`.
-        suggested_id: the broker id to pull from next.
-        min_offset: the oldest offset of the queue.
-        max_offset: the offset that the next message will get.
-    """
-
-    messages: list[MessageExt]
-    next_offset: int
-    moved: bool
-    suggested_id: int
-    min_offset: int
-    max_offset: int
-
-
-class PullReply(NamedTuple):
-    """The reply to one pull, its messages not decoded yet.
-
-    Attributes:
-        pulled: the result without the messages.
-        queue: the pulled queue.
-        subscription: filters the messages.
-        records: the messages in the broker's storage format; b"" for none.
-        replier: see `MessageExt.reply`.
-        deserializer: see `MessageExt.value`.
-    """
-
-    pulled: Pulled
-    queue: MessageQueue
-    subscription: Subscription
-    records: bytes
-    replier: Callable[[MessageExt, bytes | str], Any]
-    deserializer: Deserializer | None = None
-
-    def decode(self) -> Pulled:
-        """Return the result with the matching messages.
-
-        Raises:
-            PeerError: a message cannot be decoded.
-        """
-        try:
-            found = decode_records(self.records)
-        except PeerError as e:
-            where = f"{self.queue} before offset {self.pulled.next_offset}"
-            raise PeerError(e.code, f"a message of {where} cannot be decoded: {e.remark}") from e
-        messages = [m for m in found if self.subscription.wants(m.tag)]
-        for message in messages:
-            message.broker_name = self.queue.broker_name
-            message.replier = self.replier
-            if self.deserializer is not None:
-                message.deserializer = self.deserializer
-            # Show the original topic of a redelivered message, not the retry topic.
-            if message.topic.startswith(RETRY_PREFIX):
-                message.topic = message.properties.get(PropertyName.RETRY_TOPIC, message.topic)
-        return self.pulled._replace(messages=messages)
 
 
 class QueueCalls(LeaderCalls):
@@ -226,26 +147,35 @@ class QueueCalls(LeaderCalls):
             RequestFailed, BrokerRefused: see each.
         """
         routes = self._instance.routes
-        route = await routes.get(queue.topic)
-        avoid = [a for a in route.addresses(masters_only=False) if routes.is_suspect(a)]
-        address = route.address(queue.broker_name, broker_id, avoid)
-        if address is None:
-            names = self._instance.name_servers.text
-            detail = f"no node of {queue.broker_name} is registered"
-            raise NoLeader(queue.topic, 0, detail, nameserver=names)
+        route = routes.cached(queue.topic)
+        if route is None or route.provisional:
+            route = await routes.get(queue.topic)
+        address = self._address_for_pull(route, queue, broker_id)
         # Only the leader stores offsets.
         commit = commit if address == route.master(queue.broker_name) else None
-        header = self._pull_header(queue, offset, subscription, max_messages, suspend_ms, commit)
-        command = request(RequestCode.PULL_MESSAGE, header.to_ext())
+        command = pull_request(
+            self._group, queue, subscription, offset, max_messages, suspend_ms, commit
+        )
         try:
             reply = await self._instance.request(address, command, suspend_ms + _PULL_GRACE_MS)
         except LedgerMQError as e:
             routes.suspect(address)
             raise RequestFailed("pull", address, e) from e
-        if reply.code not in _PULL_CODES:
-            raise BrokerRefused(address, reply.code, reply.remark)
-        pulled = _pull_reply(queue, address, subscription, reply, self._reply)
-        return pulled._replace(deserializer=self._deserializer)
+        pulled, records = read_response(address, reply)
+        return PullReply(pulled, queue, subscription, records, self._reply, self._deserializer)
+
+    def _address_for_pull(self, route: TopicRoute, queue: MessageQueue, broker_id: int) -> str:
+        routes = self._instance.routes
+        nodes = route.brokers.get(queue.broker_name, {})
+        address = nodes.get(broker_id)
+        if address is None or routes.is_suspect(address):
+            avoid = [a for a in nodes.values() if routes.is_suspect(a)]
+            address = route.address(queue.broker_name, broker_id, avoid)
+        if address is None:
+            names = self._instance.name_servers.text
+            detail = f"no node of {queue.broker_name} is registered"
+            raise NoLeader(queue.topic, 0, detail, nameserver=names)
+        return address
 
     def _reply(self, message: MessageExt, body: bytes | str) -> Any:
         return self._instance.transport.run(
@@ -290,32 +220,6 @@ class QueueCalls(LeaderCalls):
 
     # --- internal -----------------------------------------------------------------------------
 
-    def _pull_header(
-        self,
-        queue: MessageQueue,
-        offset: int,
-        subscription: Subscription,
-        max_messages: int,
-        suspend_ms: int,
-        commit: int | None,
-    ) -> PullMessageRequest:
-        flags = _SUBSCRIPTION_BIT
-        flags |= _COMMIT_BIT if commit is not None else 0
-        flags |= _SUSPEND_BIT if suspend_ms else 0
-        return PullMessageRequest(
-            consumer_group=self._group,
-            topic=queue.topic,
-            queue_id=queue.queue_id,
-            queue_offset=offset,
-            max_msg_nums=max_messages,
-            sys_flag=flags,
-            commit_offset=commit or 0,
-            suspend_timeout_millis=suspend_ms,
-            sub_version=subscription.version,
-            subscription=subscription.expression,
-            expression_type=subscription.kind,
-        )
-
     def _commit_header(self, queue: MessageQueue, offset: int) -> UpdateConsumerOffsetRequest:
         return UpdateConsumerOffsetRequest(
             consumer_group=self._group,
@@ -336,26 +240,3 @@ def _decode_offset(queue: MessageQueue, reply: RemotingCommand) -> int:
     except PeerError as e:
         where = f"leader of {queue.broker_name}"
         raise BrokerRefused(where, e.code, f"unreadable reply: {e.remark}") from e
-
-
-def _pull_reply(
-    queue: MessageQueue,
-    address: str,
-    subscription: Subscription,
-    reply: RemotingCommand,
-    replier: Callable[[MessageExt, bytes | str], Any],
-) -> PullReply:
-    try:
-        header = PullMessageResponse.from_ext(reply.ext)
-    except PeerError as e:
-        raise BrokerRefused(address, e.code, f"unreadable reply: {e.remark}") from e
-    pulled = Pulled(
-        [],
-        header.next_begin_offset,
-        reply.code == ResponseCode.PULL_OFFSET_MOVED,
-        header.suggest_which_broker_id,
-        header.min_offset,
-        header.max_offset,
-    )
-    records = reply.body if reply.code == ResponseCode.SUCCESS else b""
-    return PullReply(pulled, queue, subscription, records, replier)

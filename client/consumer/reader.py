@@ -15,7 +15,8 @@ from ledgermq.client.subscription import SQL, TAG, Subscription
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.override import override
 
-from .queue_calls import Pulled, QueueCalls
+from .pulls import Pulled
+from .queue_calls import QueueCalls
 
 DEFAULT_TIMEOUT_S = 3.0
 PULL_BATCH = 32
@@ -87,7 +88,7 @@ class QueueReads(ABC):
             max_messages=max,
             suspend_ms=suspend_ms,
         )
-        return reply.decode()
+        return reply.pulled._replace(messages=reply.decode())
 
     async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
         """Return the oldest offset of a queue."""

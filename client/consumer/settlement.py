@@ -50,7 +50,6 @@ class Settlement:
         max_retries: deliveries after the first one.
         retry_delay_s: before the first of them; it doubles with each failure.
         timeout_ms: for sending messages back.
-        in_place: deliver failed messages again here, so that later ones of their key wait.
         stats: counts the outcomes.
 
     Attributes:
@@ -64,14 +63,11 @@ class Settlement:
         retry_delay_s: float,
         timeout_ms: int,
         stats: ConsumerStats,
-        *,
-        in_place: bool,
     ) -> None:
         self._member = member
         self._max_retries = max_retries
         self._retry_delay_s = retry_delay_s
         self._timeout_ms = timeout_ms
-        self._in_place = in_place
         self._stats = stats
         self.sending = 0
         self._timers: set[asyncio.TimerHandle] = set()
@@ -94,14 +90,14 @@ class Settlement:
                     describe(received),
                     exc_info=error,
                 )
-            self._member.end_turn(received)
+            self._member.ready.end_turn(received)
             return
         plan = self._plan(received, error)
         if error is not None:
             self._log(received, error, plan)
         if plan.dead:
             await self._send_back(received, _DEAD_LETTER_LEVEL, _summary(error))
-        elif self._in_place:
+        elif self._member.ready.is_ordered:  # later messages with its key must wait for it
             self._redeliver_later(received, plan.delay_s)
         elif plan.delay_s > MAX_LOCAL_DELAY_S:
             await self._send_back(received, _level(plan.delay_s))
@@ -167,16 +163,16 @@ class Settlement:
         """Send a message back to the broker; if that fails, deliver it again here."""
         queue = received.process_queue
         if not queue.is_open(received.offset):
-            self._member.end_turn(received)
+            self._member.ready.end_turn(received)
             return
-        queue.in_progress += 1
+        queue.sending += 1
         self.sending += 1
         try:
             await self._member.calls.send_back(
                 received.message, self._max_retries, self._timeout_ms, delay_level, error=error
             )
         except asyncio.CancelledError:
-            self._member.deliver(received)
+            self._member.ready.add(received)
             raise
         except ClientError as e:
             log.warning("%s not sent back, redelivering locally: %s", describe(received), e)
@@ -188,7 +184,7 @@ class Settlement:
                 self._stats.retried += 1
             self._member.acknowledge(received)
         finally:
-            queue.in_progress -= 1
+            queue.sending -= 1
             self.sending -= 1
             self._member.settled.set()
 
@@ -196,7 +192,7 @@ class Settlement:
         def redeliver() -> None:
             received.message.reconsume_times += 1
             self._stats.retried += 1
-            self._member.deliver(received)
+            self._member.ready.add(received)
 
         self._call_later(delay_s, redeliver)
 

@@ -5,6 +5,7 @@ import inspect
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from ledgermq.client.decisions import Reject, Retry
@@ -62,10 +63,8 @@ class Work:
         hooks: run around each handler.
 
     Attributes:
-        in_progress: id() of a message -> the message, neither acknowledged nor failed yet, and the
-            task or thread that processes it; in order.
         workers: the tasks that `handle` messages.
-        in_threads: handlers run in threads, which go on when their task is cancelled.
+        abandoned: messages whose loops an exception has ended; it may or may not reach `__aexit__`.
     """
 
     def __init__(
@@ -75,30 +74,35 @@ class Work:
         self._settlement = settlement
         self._stats = stats
         self._hooks = checked_hooks(hooks)
-        self.in_progress: dict[int, tuple[Received, object]] = {}
+        self._in_progress = member.in_progress
         self.workers: weakref.WeakSet[asyncio.Task[None]] = weakref.WeakSet()
-        self.in_threads = False
+        self.abandoned: list[_Abandoned] = []
         # By id() of a message: the error of its handler, which is cancelled at its timeout.
         self._expired: dict[int, TimeoutError] = {}
         self._acknowledger = self._acknowledge_by_hand
         # Handlers need not await anything. Heartbeats and the request to stop must come through.
         self._turn = TurnLimit()
-        # Their loops were left by an exception, which may or may not reach `__aexit__`.
-        self._abandoned: list[_Abandoned] = []
 
-    async def check(self) -> None:
-        """Raise if the consumer cannot deliver messages.
+    def stats(self) -> ConsumerStats:
+        """Return a copy of the counters."""
+        count = len(self._in_progress)
+        return replace(self._stats, delivered=self._stats.delivered + count, in_progress=count)
+
+    async def resume(self) -> None:
+        """Send the abandoned messages back: the application has caught the error and continues.
 
         Raises:
             ClientClosed, ForkedClient, WrongLoop, BackgroundFailure: see each.
         """
+        while self.abandoned:
+            await self._settlement.failed(self.abandoned.pop(0).received)
         self._member.instance.check()
 
     async def take(self, owner: object) -> Received:
         """Wait for the next message.
 
         Args:
-            owner: the task or thread that will process it.
+            owner: the task that will process it.
 
         Raises:
             ClientClosed: the consumer is closing.
@@ -106,19 +110,12 @@ class Work:
         while self._turn.is_over():  # noqa: ASYNC110 (it ends with the turn)
             await asyncio.sleep(0)
         received = await self._member.take()
-        self._begin(received, owner)
+        self.begin(received, owner)
         return received
 
-    async def advance(self, received: Received | None, owner: object) -> Received | None:
-        """Acknowledge `received` and wait for the next message; None if the consumer is closed."""
-        if received is not None:
-            following = self.advance_now(received, owner)
-            if following is not None:
-                return following
-        # The application caught the exceptions that ended these loops and continues to consume.
-        while self._abandoned:
-            await self._settlement.failed(self._abandoned.pop(0).received)
-        self._member.instance.check()
+    async def advance(self, owner: object) -> Received | None:
+        """Wait for the next message of a loop; return None if the consumer is closed."""
+        await self.resume()
         try:
             return await self.take(owner)
         except ClientClosed:
@@ -131,15 +128,15 @@ class Work:
         for a fork. `advance` makes them for the first message and whenever none is ready.
         """
         self.acknowledge(received)
-        if self._abandoned or not self._member.instance.healthy:
+        if self.abandoned or not self._member.instance.healthy:
             return None
         return self.take_now(owner)
 
     def take_now(self, owner: object) -> Received | None:
         """Return the next message; None if none is ready or if other tasks must run first."""
-        received = None if self._turn.is_over() else self._member.take_now()
+        received = None if self._turn.is_over() else self._member.ready.take()
         if received is not None:
-            self._begin(received, owner)
+            self.begin(received, owner)
         return received
 
     def acknowledge(self, received: Received) -> None:
@@ -151,36 +148,43 @@ class Work:
     def abandon(self, received: Received, *, cancelled: bool = False) -> None:
         """Record that an exception ended the loop over this message.
 
-        `advance` or `__aexit__` sends the message back, whichever runs next.
+        `resume` or `__aexit__` sends the message back, whichever runs next.
         """
         self.release(received)
-        self._abandoned.append(_Abandoned(received, cancelled))
+        self.abandoned.append(_Abandoned(received, cancelled))
 
     def release(self, received: Received) -> None:
         """Record that the application no longer processes this message."""
-        if self.in_progress.pop(id(received.message), None) is not None:
-            received.process_queue.in_progress -= 1
+        if self._in_progress.pop(id(received.message), None) is not None:
+            self._stats.delivered += 1
             self._member.settled.set()
 
-    def _begin(self, received: Received, owner: object) -> None:
+    def begin(self, received: Received, owner: object) -> None:
+        """Record that the application processes this message.
+
+        Any thread may call this. That is why `release` counts the delivery.
+        """
         received.message.acknowledger = self._acknowledger
-        received.process_queue.in_progress += 1
-        self._stats.delivered += 1
-        self.in_progress[id(received.message)] = received, owner
+        self._in_progress[id(received.message)] = received, owner
 
     def _acknowledge_by_hand(self, message: MessageExt) -> Any:
         async def acknowledge() -> None:
-            received, _ = self.in_progress.get(id(message), (None, None))
+            received, _ = self._in_progress.get(id(message), (None, None))
             if received is not None:
                 self._member.acknowledge(received)
 
         return self._member.instance.transport.run(acknowledge)
 
+    def call_in_thread(self, handler: Callable[[MessageExt], None], message: MessageExt) -> None:
+        """Call a blocking handler for a message, with the hooks."""
+        with observed(self._hooks, "handling", self._member.group, message):
+            handler(message)
+
     async def call(self, handler: Handler, message: MessageExt) -> None:
-        """Call the handler for a message."""
+        """Call the handler for a message, with the hooks."""
         with observed(self._hooks, "handling", self._member.group, message):
             outcome = handler(message)
-            if inspect.isawaitable(outcome):
+            if outcome is not None and inspect.isawaitable(outcome):
                 await outcome
 
     async def handle(self, received: Received, handler: Handler) -> None:
@@ -188,21 +192,31 @@ class Work:
         try:
             await self.call(handler, received.message)
         except (Exception, asyncio.CancelledError) as e:
-            self.release(received)
             error = self._after_timeout(received, e)
             if current_task_cancelled():
-                self._member.deliver(received)  # for a later `run` or loop
+                self.put_back(received)
                 raise
-            await self._settlement.failed(received, error)
+            await self.fail(received, error)
         else:
-            self._after_timeout(received, None)
+            if self._expired:
+                self._after_timeout(received, None)
             self.acknowledge(received)
+
+    async def fail(self, received: Received, error: BaseException | None) -> None:
+        """Settle a message whose handler has raised `error`."""
+        self.release(received)
+        await self._settlement.failed(received, error)
+
+    def put_back(self, received: Received) -> None:
+        """Queue a message again for a later `run` or loop; it has not failed."""
+        self.release(received)
+        self._member.ready.add(received)
 
     def _after_timeout(
         self, received: Received, error: BaseException | None
     ) -> BaseException | None:
         """Return what a handler has raised; if `expire` has cancelled it, let its task go on."""
-        timeout = self._expired.pop(id(received.message), None) if self._expired else None
+        timeout = self._expired.pop(id(received.message), None)
         task = asyncio.current_task()
         if timeout is None or task is None:
             return error
@@ -216,15 +230,14 @@ class Work:
         handled in order stay with it.
         """
         key = id(received.message)
-        can_cancel = owner in self.workers and not self.in_threads
-        if key in self._expired or (self._member.is_ordered and not can_cancel):
+        can_cancel = owner in self.workers
+        if key in self._expired or (self._member.ready.is_ordered and not can_cancel):
             return
         if isinstance(owner, asyncio.Task) and can_cancel:
             self._expired[key] = error
             owner.cancel()
         else:
-            self.release(received)
-            await self._settlement.failed(received, error)
+            await self.fail(received, error)
 
     async def drain(self, timeout_s: float) -> None:
         """Wait until others have processed their messages, and failed ones are sent back."""
@@ -243,7 +256,7 @@ class Work:
         current = asyncio.current_task()
         return any(
             not (isinstance(owner, asyncio.Task) and (owner is current or owner.done()))
-            for _, owner in self.in_progress.values()
+            for _, owner in self._in_progress.copy().values()
         )
 
     async def settle_abandoned(self, error: Exception | None) -> None:
@@ -252,7 +265,7 @@ class Work:
         Args:
             error: the exception that ends the consumer.
         """
-        abandoned, self._abandoned = self._abandoned, []
+        abandoned, self.abandoned = self.abandoned, []
         decision = error if isinstance(error, Retry | Reject) else None
         failed = [a.received for a in abandoned if not a.cancelled]
         await asyncio.gather(*(self._settlement.failed(r, decision) for r in failed))

@@ -1,7 +1,8 @@
 """One send: choose a queue, write the request, retry until it is stored or fails.
 
 Normally no task is created: the request is written at once and the reply completes the send. Only a
-send that must wait for a route, a connection or a leader runs in a task.
+send that must wait for a route, a connection or a leader runs in a task. A blocking producer
+makes the first attempt in the caller's thread, and all further ones in the event loop.
 """
 
 import asyncio
@@ -175,24 +176,46 @@ class Delivery:
 
     def start(self) -> None:
         """Write the request if route and connection exist, else start a task that gets them."""
+        connection = self._first_connection()
+        if connection is None or (self._oneway and not connection.has_room):
+            self.resume(None)
+        else:
+            self._write(connection, self._timeout_ms)  # no time has passed
+
+    def start_blocking(self) -> Failure | None:
+        """Make the first attempt on a borrowed link; unless it settles the send, call `resume`."""
+        links = self._sender.instance.transport.links
+        connection = self._first_connection()
+        if connection is None:
+            return None
+        link = links.get(self._address, connection, self._timeout_ms // 4 + 1)
+        if link is None or self._settled:
+            return None
+        outcome = link.call(self._request(), max(self._remaining_ms(), 1))
+        if isinstance(outcome, Exception):
+            links.pause()
+        return self._settle_if_stored(outcome)
+
+    def resume(self, failure: Failure | None) -> None:
+        """Continue in a task, after `failure` if an attempt was made."""
+        if not self._settled:
+            self._sender.instance.spawn("send", self._run_attempts(failure))
+
+    def _first_connection(self) -> Connection | None:
+        """Register the send and choose a queue; return its leader's connection if that is ready."""
         instance = self._sender.instance
+        self._sender.in_flight_sends.add(self)
         if self._sender.closed:
             name = instance.transport.name
             self.settle(ClientClosed(f"{name} is closed", "Create a new one and keep it open"))
-            return
-        self._sender.in_flight_sends.add(self)
+            return None
         route = instance.routes.cached(self._topic)
-        if route is not None:
-            queue = self._pick(route)
-            address = route.master(queue.broker_name) if queue else None
-            connection = instance.transport.peek(address) if address else None
-            if self._oneway and connection and not connection.has_room:
-                connection = None
-            if queue and address and connection and not instance.routes.is_suspect(address):
-                # No time has passed: the whole timeout remains.
-                self._write(connection, queue, address, self._timeout_ms)
-                return
-        instance.spawn("send", self._run_attempts(None))
+        queue = self._pick(route) if route else None
+        address = route.master(queue.broker_name) if route and queue else None
+        if address is None or instance.routes.is_suspect(address):
+            return None
+        self._queue, self._address = queue, address
+        return instance.transport.peek(address)
 
     def abandon(self) -> None:
         """Stop the send without reporting an outcome."""
@@ -216,28 +239,31 @@ class Delivery:
     def _remaining_ms(self) -> int:
         return self._deadline_ms - mono_ms()
 
-    def _write(
-        self, connection: Connection, queue: MessageQueue, address: str, left_ms: int
-    ) -> None:
-        self._queue, self._address = queue, address
-        request = self._build(queue)
-        if (keys := self._sender.instance.transport.keys) is not None:
-            request = request._replace(data=keys.sign_frame(request.data))
+    def _request(self) -> EncodedRequest:
+        """Return the signed request for the chosen queue."""
+        assert self._queue is not None
+        request = self._build(self._queue)
+        keys = self._sender.instance.transport.keys
+        return request if keys is None else request._replace(data=keys.sign_frame(request.data))
+
+    def _write(self, connection: Connection, left_ms: int) -> None:
         if not self._oneway:
-            connection.call_encoded(request, left_ms, self._replied, reads_fields=True)
-            return
-        connection.send_bytes(request.data)
-        no_reply = SendMessageResponse(msg_id="", queue_id=queue.queue_id, queue_offset=-1)
-        self.settle(Stored(queue, SendStatus.SEND_OK, no_reply))
+            connection.call_encoded(self._request(), left_ms, self._replied, reads_fields=True)
+        elif (queue := self._queue) is not None:
+            connection.send_bytes(self._request().data)
+            no_reply = SendMessageResponse(msg_id="", queue_id=queue.queue_id, queue_offset=-1)
+            self.settle(Stored(queue, SendStatus.SEND_OK, no_reply))
 
     def _replied(self, outcome: RemotingCommand | Exception) -> None:
-        if self._settled:
-            return
+        if (failure := self._settle_if_stored(outcome)) is not None:
+            self.resume(failure)
+
+    def _settle_if_stored(self, outcome: RemotingCommand | Exception) -> Failure | None:
+        """Settle the send if the attempt has succeeded; else return its failure."""
         failure = classify_outcome(self._address, outcome)
-        if failure is not None:
-            self._sender.instance.spawn("send", self._run_attempts(failure))
-        elif self._queue is not None and isinstance(outcome, RemotingCommand):
+        if failure is None and self._queue is not None and isinstance(outcome, RemotingCommand):
             self.settle(_decode_reply(self._address, self._queue, outcome))
+        return failure
 
     async def _run_attempts(self, failure: Failure | None) -> None:
         """Repeat the send after `failure` until a request is written or the send has failed."""
@@ -284,7 +310,7 @@ class Delivery:
         except LedgerMQError as e:
             return classify_outcome(address, e)
         if not self._settled:
-            self._write(connection, queue, address, max(self._remaining_ms(), 1))
+            self._write(connection, max(self._remaining_ms(), 1))
         return None
 
     def _why_no_leader(self, route: TopicRoute, silent: str | None) -> LedgerMQError:
@@ -365,28 +391,40 @@ async def deliver(
     *,
     key: str = "",
     oneway: bool = False,
+    blocking: bool = False,
 ) -> Stored:
     """Send and wait for the outcome; see `Delivery`.
+
+    With `blocking`, the thread that has borrowed the `BlockingLinks` runs this coroutine.
 
     Raises:
         ClientError: the send failed.
     """
-    future: asyncio.Future[Stored] = asyncio.get_running_loop().create_future()
+    outcomes: list[Outcome] = []
+    settled: asyncio.Future[None] | None = None
 
     def done(outcome: Outcome) -> None:
-        if future.done():
-            return
-        if isinstance(outcome, Stored):
-            future.set_result(outcome)
-        else:
-            future.set_exception(outcome)
+        outcomes.append(outcome)
+        if settled is not None and not settled.done():
+            settled.set_result(None)
 
     delivery = Delivery(sender, topic, build, timeout_ms, done, queue, key=key, oneway=oneway)
     try:
-        delivery.start()
-        return await future
+        if blocking:
+            failure = delivery.start_blocking()
+            if not outcomes:
+                await sender.instance.transport.links.continue_in_loop()
+                delivery.resume(failure)
+        else:
+            delivery.start()
+        if not outcomes:
+            settled = asyncio.get_running_loop().create_future()
+            await settled
     finally:
         delivery.abandon()
+    if isinstance(outcomes[0], Stored):
+        return outcomes[0]
+    raise outcomes[0]
 
 
 def _decode_reply(address: str, queue: MessageQueue, reply: RemotingCommand) -> Outcome:

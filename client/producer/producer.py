@@ -122,6 +122,9 @@ class Producer:
             keys=keys_of(access_key, secret_key),
         )
         self._sender = Sender(self._instance)
+        self._links = self._instance.transport.links
+        # Hooks run in the event loop, and a send on a link does not count towards `in_flight`.
+        self._links.is_enabled &= not self._hooks and in_flight >= MAX_IN_FLIGHT
         self._ids = id_maker("127.0.0.1")
 
     @property
@@ -331,6 +334,7 @@ class Producer:
         """
         message = self._message(topic, body, tag=tag, keys=keys, properties=properties, key=key)
         deadline_ms = mono_ms() + self._timeout_ms(timeout)
+        self._links.is_enabled = False  # a later send on a link could overtake this one
         with observed(self._hooks, "sending", message.topic, message.properties, 1):
             out = self._prepare(message)
             stored = await self._deliver(out, timeout=timeout, oneway=True)
@@ -501,18 +505,27 @@ class Producer:
             check_queue(queue)
         timeout_ms = self._timeout_ms(timeout)
         size_bytes = len(out.body)
-        if not self._room.enter_now(size_bytes):
+        blocking = self._links.is_borrowed_here()
+        if not blocking and not self._room.enter_now(size_bytes):
             timeout_ms = await self._wait_for_room(out.topic, size_bytes, timeout_ms)
         build = partial(send_request, self.group, out, code=code, oneway=oneway)
         try:
             stored = await deliver(
-                self._sender, out.topic, build, timeout_ms, queue, key=out.key, oneway=oneway
+                self._sender,
+                out.topic,
+                build,
+                timeout_ms,
+                queue,
+                key=out.key,
+                oneway=oneway,
+                blocking=blocking,
             )
         except ClientError:
             self._stats.failed += count
             raise
         finally:
-            self._room.leave(size_bytes)
+            if not blocking:
+                self._room.leave(size_bytes)
         self._stats.sent += count
         return stored
 

@@ -266,10 +266,11 @@ class Instance:
             ConnectError: the request was not sent.
             ConnectionLostError, RequestTimeoutError: the broker may have executed it.
         """
-        deadline_ms = mono_ms() + timeout_ms
-        await self.connect(address, timeout_ms)
-        left_ms = max(deadline_ms - mono_ms(), 1)
-        return await self.transport.request(address, command, left_ms, on_late)
+        if self.transport.peek(address) is None:
+            deadline_ms = mono_ms() + timeout_ms
+            await self.connect(address, timeout_ms)
+            timeout_ms = max(deadline_ms - mono_ms(), 1)
+        return await self.transport.request(address, command, timeout_ms, on_late)
 
     async def call(
         self, what: str, address: str, command: RemotingCommand, timeout_ms: int

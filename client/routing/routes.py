@@ -182,7 +182,7 @@ class Routes:
             return False
         if mono_ms() < until_ms:
             return True
-        del self._suspects[address]
+        self._suspects.pop(address, None)  # a thread with a `BlockingLink` may do this too
         return False
 
     async def wait_for_leader(

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
+from ledgermq.client.connection.shared_connections import Watched
 from ledgermq.client.connection.transport import Transport
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.connection import Connection
 
 from .routes import Routes
 
@@ -47,7 +47,7 @@ class SilenceWatch:
         self._routes = routes
         self._ask = ask
         # Since when the host of a connection owes an acknowledgement.
-        self._owing_since_ms: dict[Connection, int] = {}
+        self._owing_since_ms: dict[Watched, int] = {}
         self._awake_since_ms = 0
 
     async def run(self) -> None:
@@ -78,7 +78,7 @@ class SilenceWatch:
             if now_ms - since_ms >= UNACKNOWLEDGED_MS:
                 self._transport.give_up(address, connection, "its host does not react")
 
-    def _check_answers(self, address: str, connection: Connection, now_ms: int) -> None:
+    def _check_answers(self, address: str, connection: Watched, now_ms: int) -> None:
         asked_ms = connection.oldest_call_ms(_HELD)
         if asked_ms is None:
             if now_ms - connection.last_activity_ms >= IDLE_MS:

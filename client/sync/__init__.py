@@ -1,3 +1,22 @@
-"""Blocking clients, which run the asyncio clients in a thread."""
+"""Blocking versions of producer and consumers: the same calls without `async` and `await`.
 
-from .clients import *  # noqa: F403
+Each blocking client runs its asyncio client in an event loop in a separate thread. Several threads
+may share one client.
+"""
+
+from .admin import Admin
+from .consumer import Consumer
+from .message import MessageExt
+from .polling import PullConsumer, Reader, SimpleConsumer
+from .producers import Producer, TransactionProducer
+
+__all__ = [
+    "Admin",
+    "Consumer",
+    "MessageExt",
+    "Producer",
+    "PullConsumer",
+    "Reader",
+    "SimpleConsumer",
+    "TransactionProducer",
+]

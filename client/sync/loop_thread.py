@@ -27,6 +27,7 @@ class LoopThread:
         # An RLock, because a signal handler may close the client.
         self._lock = threading.RLock()
         self._is_stopped = False
+        self._thread_id = 0
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
@@ -35,24 +36,29 @@ class LoopThread:
         """False once stopped, and in a fork."""
         return self._pid == os.getpid() and not self._is_stopped
 
-    def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run a coroutine, wait for its result; Ctrl-C cancels it.
+    def check(self) -> None:
+        """Raise if a `call` from this thread could never return.
 
         Raises:
-            ClientClosed, ForkedClient, WrongLoop: the call could never return.
+            ClientClosed, ForkedClient, WrongLoop: see each.
         """
         if self._pid != os.getpid():
             raise ForkedClient(
                 f"{self._name} was started in process {self._pid}, this is its fork {os.getpid()}",
                 "Start a new one in the child process, after the fork",
             )
-        if threading.current_thread() is self._thread:
+        if self._is_stopped:
+            raise ClientClosed(f"{self._name} is closed", "Create a new one and keep it open")
+        if threading.get_ident() == self._thread_id:
             raise WrongLoop(
                 f"{self._name} is called from its own event loop", "Use the asyncio class there"
             )
+
+    def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine, wait for its result; Ctrl-C cancels it. For the errors see `check`."""
+        self.check()  # a fork must not wait for the lock
         with self._lock:
-            if self._is_stopped:
-                raise ClientClosed(f"{self._name} is closed", "Create a new one and keep it open")
+            self.check()
             future = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
             return future.result()
@@ -83,6 +89,7 @@ class LoopThread:
         self._thread.join(_JOIN_S)
 
     def _run(self) -> None:
+        self._thread_id = threading.get_ident()
         asyncio.set_event_loop(self._loop)
         try:
             self._loop.run_forever()

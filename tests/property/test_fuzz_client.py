@@ -248,7 +248,7 @@ async def consume(liar: Liar) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
                 async for _ in consumer:
-                    assert len(consumer._member._ready) <= 10_000
+                    assert len(consumer._member.ready.messages) <= 10_000
 
 
 @profiles(12, 2000)

@@ -40,6 +40,7 @@ from ledgermq.remoting.message import (
 )
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
+from ledgermq.remoting.tls.contexts import ServerTls
 
 Answer = RemotingCommand | None
 Hook = Callable[[Connection, RemotingCommand], Answer | Awaitable[Answer]]
@@ -58,8 +59,10 @@ class FakeServer:
     def __init__(self) -> None:
         self.port = 0
         self.seen: list[RemotingCommand] = []
+        self.last_connection: dict[int, Connection] = {}
         self.hooks: dict[int, Hook] = {}
         self.silent: set[int] = set()
+        self.tls: ServerTls | None = None
         self._handlers: dict[int, Hook] = {}
         self._server: RemotingServer | None = None
 
@@ -94,7 +97,7 @@ class FakeServer:
         registry = ProcessorRegistry()
         for code in RequestCode:
             registry.add(code, self._serve)
-        self._server = RemotingServer(registry, host="127.0.0.1", on_close=self.lost)
+        self._server = RemotingServer(registry, host="127.0.0.1", on_close=self.lost, tls=self.tls)
         (self.port,) = await self._server.start([self.port])
 
     async def stop(self) -> None:
@@ -110,6 +113,7 @@ class FakeServer:
         self, connection: Connection, command: RemotingCommand
     ) -> Answer | Awaitable[Answer]:
         self.seen.append(command)
+        self.last_connection[command.code] = connection
         if command.code in self.silent:
             return None
         handler = self.hooks.get(command.code) or self._handlers.get(command.code)

@@ -11,20 +11,21 @@ from .fake import FakeCluster
 class Remote:
     """A fake cluster whose event loop runs in a separate thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: int = 1) -> None:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
-        self.cluster = self.do(FakeCluster.open)
+        self.cluster = self.do(lambda: FakeCluster.open(nodes=nodes))
         self.cluster.topics["T"] = 1
         self.nameserver = self.cluster.nameserver
 
     def do(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
         return asyncio.run_coroutine_threadsafe(work(), self.loop).result(10)
 
-    def put(self, body: bytes) -> None:
+    def put(self, *bodies: bytes) -> None:
         async def work() -> None:
-            self.cluster.put("T", 0, body)
+            for body in bodies:
+                self.cluster.put("T", 0, body)
 
         self.do(work)
 

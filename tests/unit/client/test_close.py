@@ -5,13 +5,13 @@ import threading
 
 import pytest
 
+from ledgermq import sync
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.decisions import Reject
 from ledgermq.client.errors import ClientClosed, SendManyFailed
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue, SendResult
-from ledgermq.client.sync import clients as sync
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 

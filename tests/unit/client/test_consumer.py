@@ -480,12 +480,12 @@ class TestFlowControl:
     async def test_pulling_pauses_at_the_message_limit(self, cluster):
         fill(cluster, 300)
         async with consumer(cluster, max_cached_messages=64) as c:
-            await until(lambda: c._member.assignments and len(c._member._ready) == 64)
+            await until(lambda: c._member.assignments and len(c._member.ready.messages) == 64)
             pulls = cluster.broker.count(RequestCode.PULL_MESSAGE)
             seen = 0
             async for _ in c:
                 seen += 1
-                assert len(c._member._ready) <= 96
+                assert len(c._member.ready.messages) <= 96
                 if seen == 300:
                     break
         assert cluster.broker.count(RequestCode.PULL_MESSAGE) > pulls
@@ -495,7 +495,7 @@ class TestFlowControl:
         for _ in range(100):
             cluster.put("T", 0, b"x" * 1000)
         async with consumer(cluster, max_cached_bytes=20_000) as c:
-            await until(lambda: len(c._member._ready) == 32)
+            await until(lambda: len(c._member.ready.messages) == 32)
             assert held_of(c, 0)[0].cached_bytes == 32_000
 
 

@@ -159,7 +159,7 @@ class TestRevoked:
                 assert offset(cluster, lost) in (None, 0)
                 two_has = await anext(aiter(two))
                 assert two_has.queue_id == lost
-                for received, _ in list(one._work.in_progress.values()):
+                for received, _ in list(one._member.in_progress.values()):
                     one._work.acknowledge(received)
                 await one.close()
                 assert offset(cluster, kept) == 1
@@ -188,14 +188,14 @@ class TestRevoked:
         for i in range(20):
             cluster.put("T", i % 2, b"%d" % i)
         async with consumer(cluster) as one:
-            await until(lambda: len(one._member._ready) == 20)
+            await until(lambda: len(one._member.ready.messages) == 20)
             async with consumer(cluster) as two:
                 await until(lambda: sorted(shares(one, two)) == [[0], [1]])
                 ((kept,), _) = shares(one, two)
                 loop = aiter(one)
                 got = [await anext(loop) for _ in range(10)]
                 assert {m.queue_id for m in got} == {kept}
-                assert not one._member._ready or one._member.take_now() is None
+                assert not one._member.ready.messages or one._member.ready.take() is None
 
     async def test_does_not_send_back_a_message_of_a_revoked_queue(self, cluster):
         cluster.put("T", 0, b"x")
@@ -204,7 +204,7 @@ class TestRevoked:
             await anext(loop)
             for a in c._member.assignments.values():
                 a.revoke()
-            ((received, _),) = c._work.in_progress.values()
+            ((received, _),) = c._member.in_progress.values()
             await c._settlement.failed(received)
         assert cluster.broker.count(BACK) == 0
 
@@ -360,7 +360,7 @@ class TestPullRequests:
             topic="T",
             queue_id=0,
             queue_offset=0,
-            max_msg_nums=32,
+            max_msg_nums=250,
             sys_flag=7,
             commit_offset=0,
             suspend_timeout_millis=15_000,

@@ -137,7 +137,7 @@ async def test_pulling_pauses_behind_an_unfinished_message(
             for q, a in c._member.assignments.items()
             if q == MessageQueue("T", "RaftNode00", 0)
         )
-        await until(lambda: queue.done_ahead >= 10 and not c._member._ready, what="a pause")
+        await until(lambda: queue.done_ahead >= 10 and not c._member.ready.messages, what="a pause")
         pulls = cluster.broker.count(RequestCode.PULL_MESSAGE)
         assert len(seen) < 100
         hang.set()
@@ -206,7 +206,7 @@ async def test_a_long_handler_gets_the_time_from_when_its_queue_waits(
             cluster.put("T", 0, b"%d" % number)
         await until(lambda: c.stats.acknowledged >= 10, what="a pause")
         await watched()
-        assert b"0" in {received.message.body for received, _ in c._work.in_progress.values()}
+        assert b"0" in {received.message.body for received, _ in c._member.in_progress.values()}
         now_s += handler_watch.HOLD_UP_S
         await until(lambda: seen.count(b"0") == 2, what="the long message again")
         running.cancel()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgermq.client.consumer import queue_calls
+from ledgermq.client.consumer import pulls
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
 from ledgermq.remoting.codes import RequestCode
@@ -16,7 +16,7 @@ PULL = RequestCode.PULL_MESSAGE
 def steps(monkeypatch):
     """The steps of the consumer of queue T:0, in order: ("ask", offset), ("read", count)."""
     seen: list[tuple[str, int]] = []
-    call, decode = Connection.call, queue_calls.decode_records
+    call, decode = Connection.call, pulls.decode_records
 
     def asked(connection, command, *rest):
         call(connection, command, *rest)
@@ -30,7 +30,7 @@ def steps(monkeypatch):
         return found
 
     monkeypatch.setattr(Connection, "call", asked)
-    monkeypatch.setattr(queue_calls, "decode_records", read)
+    monkeypatch.setattr(pulls, "decode_records", read)
     return seen
 
 
@@ -44,6 +44,7 @@ def full(cluster):
 
 
 def consumer(cluster, **kwargs):
+    kwargs.setdefault("max_cached_messages", 128)  # pulls of 32 messages
     return Consumer("cg", "T", cluster.nameserver, start="earliest", **kwargs)
 
 
@@ -75,13 +76,13 @@ async def test_sends_the_next_pull_before_decoding_the_reply(full, steps):
 async def test_does_not_commit_undecoded_messages(full, steps):
     async with consumer(full) as c:
         await bodies(c, 70)
-    pulls = [p.ext for p in full.broker.requests(PULL) if p.ext["topic"] == "T"]
-    assert [(p["queueOffset"], p["commitOffset"]) for p in pulls[:2]] == [("0", "0"), ("32", "0")]
+    sent = [p.ext for p in full.broker.requests(PULL) if p.ext["topic"] == "T"]
+    assert [(p["queueOffset"], p["commitOffset"]) for p in sent[:2]] == [("0", "0"), ("32", "0")]
 
 
 async def test_undecoded_messages_count_towards_the_limits(full, steps):
     async with consumer(full, max_cached_messages=32) as c:
-        await until(lambda: len(c._member._ready) == 32)
+        await until(lambda: len(c._member.ready.messages) == 32)
         assert steps == [("ask", 0), ("read", 32)]
         assert await bodies(c, 70) == [b"%d" % i for i in range(70)]
 
@@ -99,7 +100,7 @@ async def test_does_not_deliver_a_reply_of_a_revoked_queue(full, steps, monkeypa
         await until(lambda: ("ask", 32) in steps)
         lost = assignment(c)
         await until(lambda: lost._undecoded is None)
-        assert not c._member._ready
+        assert not c._member.ready.messages
         assert lost.process_queue.committable == 0
     assert steps == [("ask", 0), ("ask", 32)]
 

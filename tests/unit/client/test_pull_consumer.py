@@ -56,7 +56,7 @@ class TestPoll:
         for i in range(10):
             cluster.put("T", 0, b"%d" % i)
         async with consumer(cluster) as c:
-            await until(lambda: len(c._member._ready) == 10)
+            await until(lambda: len(c._member.ready.messages) == 10)
             assert len(await c.poll(max=4)) == 4
             assert len(await c.poll(max=100)) == 6
 
@@ -97,7 +97,7 @@ class TestCommit:
         for i in range(10):
             cluster.put("T", 0, b"%d" % i)
         async with consumer(cluster) as c:
-            await until(lambda: len(c._member._ready) == 10)
+            await until(lambda: len(c._member.ready.messages) == 10)
             await c.poll(max=4)
             assert offset(cluster) is None
             await c.commit()

@@ -141,7 +141,7 @@ class TestPull:
         answer = await calls.pull(
             arguments.pop("queue", Q), arguments.pop("offset", 0), ALL, **arguments
         )
-        return answer.decode()
+        return answer.pulled._replace(messages=answer.decode())
 
     async def test_pull_without_suspension_has_no_suspend_flag(self, calls, trio):
         await self.pull(calls)
@@ -218,7 +218,7 @@ class TestSendBack:
     async def test_send_back_request_fields(self, calls, trio):
         trio.put("T", 0, b"x")
         answer = await calls.pull(Q, 0, ALL, max_messages=1, suspend_ms=0)
-        (got,) = answer.decode().messages
+        (got,) = answer.decode()
         await calls.send_back(got, 5, 1000, delay_level=2)
         (back,) = trio.broker.requests(BACK)
         assert back.ext == {

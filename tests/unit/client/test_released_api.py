@@ -10,6 +10,7 @@ import inspect
 import os
 import time
 from collections.abc import Iterator, Sized
+from importlib import import_module
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -56,6 +57,37 @@ def takes_the_calls_of(released: str, today: str) -> bool:
         and set(old) <= set(new)
         and all("=" in parameter or parameter == "*" for parameter in added)
     )
+
+
+# The modules that defined the public names in the release b96b76e8.
+RELEASED_MODULES = {
+    "client.admin": "Admin GroupMember QueueLag TopicSettings",
+    "client.decisions": "Reject Retry",
+    "client.errors": "AdminError BackgroundFailure BrokerRefused ClientClosed ClientError"
+    " ForkedClient InvalidArgument NameServerUnreachable NoLeader NoReply RequestFailed"
+    " SendManyFailed SendTimeout TopicNotFound WrongLoop WrongType",
+    "client.hooks": "Hooks",
+    "client.producer": "Producer",
+    "client.pull_consumer": "PullConsumer",
+    "client.push_consumer": "Consumer",
+    "client.queue_calls": "Pulled",
+    "client.reader": "Reader",
+    "client.result": "MessageQueue SendResult SendStatus Transaction",
+    "client.simple_consumer": "SimpleConsumer",
+    "client.stats": "ConsumerStats ProducerStats",
+    "client.sync": "Admin Consumer MessageExt Producer PullConsumer Reader SimpleConsumer"
+    " TransactionProducer",
+    "client.transaction_producer": "TransactionProducer",
+    "remoting.errors": "LedgerMQError",
+    "remoting.message.types": "Message MessageExt",
+}
+
+
+@pytest.mark.parametrize("module", RELEASED_MODULES)
+def test_released_import_paths_remain(module):
+    public = ledgermq.sync if module == "client.sync" else ledgermq
+    for name in RELEASED_MODULES[module].split():
+        assert getattr(import_module(f"ledgermq.{module}"), name) is getattr(public, name)
 
 
 def test_released_names_and_arguments_remain():

@@ -9,11 +9,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
+from ledgermq import sync
 from ledgermq.client.decisions import Retry
 from ledgermq.client.errors import ClientClosed, ForkedClient, NameServerUnreachable, NoLeader
 from ledgermq.client.errors import WrongLoop as WrongLoopError
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.sync import clients as sync
 from ledgermq.remoting.codes import RequestCode
 from tests.support import free_ports, wait_until
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq import sync
 from ledgermq.broker.state import order_locks
 from ledgermq.client.admin.session import Session
 from ledgermq.client.consumer.pull_consumer import PullConsumer
@@ -16,7 +17,6 @@ from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.decisions import Retry
 from ledgermq.client.errors import AdminError, BrokerRefused, InvalidArgument, NoReply
 from ledgermq.client.producer.producer import Producer
-from ledgermq.client.sync import clients as sync
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from ledgermq import sync
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
@@ -16,7 +17,6 @@ from ledgermq.client.hooks import Hooks
 from ledgermq.client.outgoing import COMPRESS_FROM_BYTES, MAX_BODY_BYTES
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.producer.transaction_producer import TransactionProducer
-from ledgermq.client.sync import clients as sync
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_record
 

@@ -1,0 +1,61 @@
+"""The iterator of an `async for` loop over a consumer."""
+
+import asyncio
+from types import CodeType
+from typing import Any, Self
+
+from ledgermq.remoting.cancellation import current_task_cancelled
+from ledgermq.remoting.message import MessageExt
+
+from .assignment import Received
+from .loop_exit import exited_without_error
+from .work import Work
+
+
+class AsyncLoop:
+    """The iterator of one `async for` loop; has at most one unacknowledged message."""
+
+    def __init__(self, work: Work, loop_code: CodeType) -> None:
+        self._messages = work
+        self._loop_code = loop_code
+        self._received: Received | None = None
+        # The task that received the message.
+        self._task: asyncio.Task[Any] | None = None
+
+    def finish(self, task: asyncio.Task[Any] | None, *, failed: bool) -> None:
+        """Settle the message if `task` received it.
+
+        It may also have been received by a helper task that has returned, for example that of
+        `asyncio.wait_for(anext(…))`.
+        """
+        if self._received is not None and (self._task is task or _returned_normally(self._task)):
+            settle = self._messages.abandon if failed else self._messages.acknowledge
+            settle(self._received)
+            self._received = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> MessageExt:
+        self._task = asyncio.current_task()
+        received, self._received = self._received, None
+        # Try the fast path first: it saves a coroutine per message.
+        following = None if received is None else self._messages.advance_now(received, self._task)
+        if following is None:
+            following = await self._messages.advance(self._task)
+        self._received = following
+        if following is None:
+            raise StopAsyncIteration
+        return following.message
+
+    def __del__(self) -> None:
+        if self._received is None:
+            return
+        if exited_without_error(self._loop_code):
+            self._messages.acknowledge(self._received)
+        else:
+            self._messages.abandon(self._received, cancelled=current_task_cancelled())
+
+
+def _returned_normally(task: asyncio.Task[Any] | None) -> bool:
+    return task is not None and task.done() and not task.cancelled() and task.exception() is None

@@ -1,0 +1,72 @@
+"""The tasks that call the handler of `Consumer.run`."""
+
+import asyncio
+from typing import Protocol
+
+from ledgermq.client.errors import ClientClosed
+
+from .work import Handler, Work
+
+
+class Run(Protocol):
+    """The workers of one `run`: tasks, or the threads of a blocking consumer."""
+
+    @property
+    def handler(self) -> Handler:
+        """Processes a message that an operator has chosen."""
+
+    async def finish(self, drain_timeout_s: float, /) -> None:
+        """Wait until the consumer is closed or a worker has failed."""
+
+    def cancel(self) -> None:
+        """Stop waiting for handlers: the consumer's `drain_timeout` is over."""
+
+
+class HandlerTasks:
+    """`concurrency` tasks; each calls the handler for one message at a time."""
+
+    def __init__(self, work: Work, handler: Handler, concurrency: int) -> None:
+        self._messages = work
+        self.handler = handler
+        self._stopping = False
+        self._idle: set[asyncio.Task[None]] = set()
+        create = asyncio.get_running_loop().create_task
+        self._workers = {create(self._work()) for _ in range(concurrency)}
+        work.workers.update(self._workers)
+
+    async def finish(self, drain_timeout_s: float) -> None:
+        """Wait for the workers; if this task is cancelled, let them finish their messages."""
+        try:
+            await asyncio.wait(self._workers, return_when=asyncio.FIRST_EXCEPTION)
+        except asyncio.CancelledError:
+            self._stopping = True
+            for worker in self._idle:
+                worker.cancel()
+            await asyncio.wait(self._workers, timeout=drain_timeout_s)
+            raise
+        finally:
+            self.cancel()
+            outcomes = await asyncio.gather(*self._workers, return_exceptions=True)
+        for outcome in outcomes:
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    def cancel(self) -> None:
+        """Cancel the handlers that still run, except one that calls this."""
+        for worker in self._workers - {asyncio.current_task()}:
+            worker.cancel()
+
+    async def _work(self) -> None:
+        worker = asyncio.current_task()
+        assert worker is not None
+        while not self._stopping:
+            received = self._messages.take_now(worker)
+            if received is None:
+                self._idle.add(worker)
+                try:
+                    received = await self._messages.take(worker)
+                except ClientClosed:
+                    return
+                finally:
+                    self._idle.discard(worker)
+            await self._messages.handle(received, self.handler)

@@ -1,0 +1,33 @@
+"""The blocking `Admin`."""
+
+from ledgermq.client.admin import admin
+
+from .blocking import BlockingClient, blocking, constructor_of
+
+
+class Admin(BlockingClient[admin.Admin]):
+    """The blocking twin of `ledgermq.Admin`, with the same arguments.
+
+    Example:
+        with sync.Admin() as admin:
+            admin.create_topic("Orders", queues=16)
+            print(sum(queue.lag for queue in admin.lag("stock")))
+    """
+
+    @constructor_of(admin.Admin)
+    def __init__(self, client: admin.Admin) -> None:
+        super().__init__(client, "sync.Admin")
+
+    topics = blocking(admin.Admin.topics)
+    settings = blocking(admin.Admin.settings)
+    create_topic = blocking(admin.Admin.create_topic)
+    delete_topic = blocking(admin.Admin.delete_topic)
+    groups = blocking(admin.Admin.groups)
+    create_group = blocking(admin.Admin.create_group)
+    delete_group = blocking(admin.Admin.delete_group)
+    members = blocking(admin.Admin.members)
+    lag = blocking(admin.Admin.lag)
+    offsets = blocking(admin.Admin.offsets)
+    reset = blocking(admin.Admin.reset)
+    dead_letters = blocking(admin.Admin.dead_letters)
+    redeliver = blocking(admin.Admin.redeliver)

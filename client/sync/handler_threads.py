@@ -1,0 +1,124 @@
+"""The threads that call the handler of a blocking consumer's `run`."""
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from ledgermq.client.consumer.work import check_handler
+from ledgermq.client.errors import ClientClosed, WrongType
+
+from .message_loop import Handoff, MessageLoop
+
+_COROUTINE_REFUSED = "a coroutine function as handler", "Write def, or use ledgermq.Consumer"
+
+
+def check_blocking_handler(handler: Callable[..., object]) -> None:
+    """Raise if a thread cannot call the handler.
+
+    Raises:
+        WrongType: see `check_handler`; or it is a coroutine function.
+    """
+    check_handler(handler)
+    if inspect.iscoroutinefunction(handler):
+        raise WrongType(*_COROUTINE_REFUSED)
+
+
+class HandlerThreads:
+    """A `Run` whose workers are threads; each is a `for` loop that calls the handler.
+
+    `with` starts the threads. At its end it waits for their handlers, and raises the error that
+    ended a thread, such as a handler's `SystemExit`.
+    """
+
+    def __init__(
+        self, handoff: Handoff, handler: Callable[[Any], object], concurrency: int, name: str
+    ) -> None:
+        self._handoff = handoff
+        self._handler = handler
+        self._name = name
+        self._loops = [MessageLoop(handoff, self._consume.__code__) for _ in range(concurrency)]
+        # A thread holds its lock while it calls the handler.
+        self._locks = [threading.Lock() for _ in self._loops]
+        self._threads: list[threading.Thread] = []
+        self._errors: list[BaseException] = []
+        self._ended = asyncio.Event()
+
+    def __enter__(self) -> None:
+        try:
+            for number in range(len(self._loops)):
+                name = f"{self._name} handler_{number}"
+                thread = threading.Thread(target=self._work, args=[number], name=name, daemon=True)
+                thread.start()
+                self._threads.append(thread)
+        except BaseException:
+            self._join()
+            raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._join()
+        if self._errors and kind is None:
+            raise self._errors[0]
+
+    async def handler(self, message: Any) -> None:
+        """Call the handler in place of the first thread, so that `concurrency` holds."""
+
+        def call() -> None:
+            with self._locks[0]:
+                self._call_handler(message)
+
+        await asyncio.to_thread(call)
+
+    async def finish(self, _drain_timeout_s: float) -> None:
+        """Wait until a thread has ended."""
+        await self._ended.wait()
+
+    def cancel(self) -> None:
+        """End `finish`; a thread cannot be cancelled."""
+        self._ended.set()
+
+    def _stop(self) -> None:
+        for loop in self._loops:
+            loop.is_cancelled = True
+        self._handoff.member.ready.wake_all()
+
+    def _join(self) -> None:
+        self._stop()
+        for thread in self._threads:
+            thread.join()
+
+    def _work(self, number: int) -> None:
+        try:
+            with suppress(ClientClosed):
+                self._consume(self._loops[number], self._locks[number])
+        except BaseException as e:  # noqa: BLE001 (`run` raises it)
+            self._errors.append(e)
+            self._stop()
+        self._handoff.thread().call_soon(self.cancel)
+
+    def _consume(self, loop: MessageLoop, lock: threading.Lock) -> None:
+        call, handler = self._handoff.work.call_in_thread, self._call_handler
+        for message in loop:
+            try:
+                with lock:
+                    call(handler, message)
+            except (Exception, asyncio.CancelledError) as e:  # noqa: BLE001 (the application's code)
+                self._fail(loop, e)
+            except BaseException as e:
+                with suppress(ClientClosed):
+                    self._fail(loop, RuntimeError(f"the handler has raised {e!r}"))
+                raise
+
+    def _fail(self, loop: MessageLoop, error: BaseException) -> None:
+        received, loop.received = loop.received, None
+        if received is not None:  # else the handler has closed the consumer
+            self._handoff.thread().call(partial(self._handoff.work.fail, received, error))
+
+    def _call_handler(self, message: Any) -> None:
+        outcome = self._handler(message)
+        if outcome is not None and inspect.iscoroutine(outcome):
+            outcome.close()
+            raise WrongType(*_COROUTINE_REFUSED)
