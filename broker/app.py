@@ -106,8 +106,8 @@ class BrokerApp:
         self.node = self.engine.node
         self.reader = self.engine.reader
         self.clients: ClientTable[Connection] = ClientTable()
-        ask = ProducerChecks(self.clients, config.broker_name, self.access).ask
-        self.delivery = DeliveryServices(config, self.engine, ask)
+        checks = ProducerChecks(self.clients, config.broker_name, self.access)
+        self.delivery = DeliveryServices(config, self.engine, checks.send)
         self.gate = Gate(
             self.node,
             0 if config.is_slave else config.leader_wait_ms,

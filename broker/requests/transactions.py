@@ -62,7 +62,7 @@ class ProducerChecks:
     broker_name: str
     access: Access
 
-    def ask(self, group: str, record: bytes, number: int) -> bool:
+    def send(self, group: str, record: bytes, number: int) -> bool:
         """Send the `number`th check to one producer of the group; False: none is connected.
 
         The producer responds with a request 37.
