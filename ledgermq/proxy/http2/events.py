@@ -1,4 +1,4 @@
-"""What the bytes of a client bring; `Session` returns it."""
+"""The events that `Session` reports to its connection."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ from .stream import Stream
 
 
 class Opened(NamedTuple):
-    """A call began."""
+    """A call has started."""
 
     stream: Stream
 
@@ -31,19 +31,19 @@ class MemoryNeeded(NamedTuple):
 
 
 class Drained(NamedTuple):
-    """The client has taken the messages that waited."""
+    """The pending messages of a stream have been sent."""
 
     stream: Stream
 
 
 class Ended(NamedTuple):
-    """A call ended before its answer: the client gave it up, or did something wrong."""
+    """A call ended early: the client cancelled it, timed out, or violated the protocol."""
 
     stream: Stream
 
 
 class Faulty(NamedTuple):
-    """The client did something wrong; the text continues "127.0.0.1 …"."""
+    """The client violated the protocol; the text is logged after the client's address."""
 
     text: str
 

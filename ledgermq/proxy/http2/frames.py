@@ -1,4 +1,4 @@
-"""Frames of HTTP/2 (RFC 9113 §4 and §6): their numbers, how they are built, and what a fault is."""
+"""Frames of HTTP/2 (RFC 9113 §4 and §6): constants, encoding and protocol errors."""
 
 from enum import IntEnum
 from struct import Struct
@@ -8,14 +8,14 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 # Length in two parts, type, flags, stream.
 HEAD: Final = Struct(">HBBBI")
 HEAD_BYTES: Final = 9
-# Largest payload that we take, and that a client takes before it says otherwise.
+# Maximum payload that this server accepts, and the default for clients.
 MAX_PAYLOAD_BYTES: Final = 16_384
 MAX_WINDOW: Final = (1 << 31) - 1
 DEFAULT_WINDOW: Final = 65_535
-# Streams have 31 bits; the one before them is reserved.
+# A stream id has 31 bits; the highest bit of its field is reserved.
 MAX_ID: Final = (1 << 31) - 1
 
-# Types; numbers because comparing members of an enum takes longer.
+# Frame types; plain integers, because comparing enum members is slower.
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY: Final = 2
@@ -53,7 +53,7 @@ class ErrorCode(IntEnum):
 
 
 class Fault(Exception):
-    """What a client does wrong: the text continues "127.0.0.1 …"."""
+    """A client's protocol violation; the text is logged after the client's address."""
 
     def __init__(self, code: ErrorCode, text: str) -> None:
         super().__init__(text)
@@ -61,15 +61,15 @@ class Fault(Exception):
 
 
 class ConnectionFault(Fault):
-    """Ends the connection."""
+    """A connection error, which closes the connection."""
 
 
 class StreamFault(Fault):
-    """Resets one stream."""
+    """A stream error, which resets one stream."""
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """Return a frame."""
+    """Encode a frame."""
     size = len(payload)
     return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream_id) + payload
 
@@ -92,10 +92,10 @@ def without_padding(payload: bytes) -> bytes:
 
 
 def wrong(text: str) -> ConnectionFault:
-    """Return the fault of a client that breaks a rule of the protocol."""
+    """Return a connection error with the code PROTOCOL_ERROR."""
     return ConnectionFault(ErrorCode.PROTOCOL_ERROR, text)
 
 
 def wrong_size(text: str) -> ConnectionFault:
-    """Return the fault of a client whose frame has a length that its type does not allow."""
+    """Return a connection error for a frame whose length is invalid for its type."""
     return ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, text)

@@ -1,4 +1,4 @@
-"""Puts a header block together from its frames (RFC 9113 §4.3, §6.2 and §6.10)."""
+"""Assembles a header block from its frames (RFC 9113 §4.3, §6.2 and §6.10)."""
 
 from typing import Final
 
@@ -25,7 +25,7 @@ class HeaderBlock:
         self._parts: list[bytes] = []
 
     def begin(self, flags: int, stream_id: int, payload: bytes) -> bytes | None:
-        """Take a HEADERS frame; return the block if it is complete."""
+        """Process a HEADERS frame; return the block if it is complete."""
         if not stream_id & 1:
             raise wrong("opens a stream with an even number")
         if flags & frames.PADDED:
@@ -42,9 +42,9 @@ class HeaderBlock:
         return self._add(flags, payload)
 
     def extend(self, flags: int, stream_id: int, payload: bytes) -> bytes | None:
-        """Take a CONTINUATION frame; return the block if it is complete."""
+        """Process a CONTINUATION frame; return the block if it is complete."""
         if not self.is_open or stream_id != self._stream_id:
-            raise wrong("continues headers that it has not begun")
+            raise wrong("continues headers that it has not started")
         return self._add(flags, payload)
 
     def _add(self, flags: int, payload: bytes) -> bytes | None:
@@ -65,6 +65,6 @@ def check_priority(stream_id: int, payload: bytes) -> None:
         ConnectionFault: it is malformed.
     """
     if len(payload) != _PRIORITY_BYTES:
-        raise wrong_size("sends a priority of a wrong length")
+        raise wrong_size("sends a priority of an invalid length")
     if int.from_bytes(payload[:4], "big") & frames.MAX_ID == stream_id:
         raise wrong("makes a stream depend on itself")

@@ -1,6 +1,6 @@
 """Decodes header blocks (RFC 7541); the static table and the Huffman code are those of `hpack`.
 
-`hpack`'s own decoder takes longer than all else in a call: it makes several objects of each field.
+`hpack`'s own decoder takes longer than the rest of a call: it creates several objects per field.
 """
 
 import re
@@ -43,7 +43,7 @@ class HeaderDecoder:
         self._table = _STATIC.copy()
         self._table_bytes = 0
         self._max_table_bytes = TABLE_BYTES
-        # Fields that no request may have. The table has no older ones: it forgets the oldest first.
+        # Recent fields that are invalid in a request. The table has evicted any older ones.
         self._malformed: deque[Field] = deque(maxlen=TABLE_BYTES // _FIELD_BYTES)
 
     def decode(self, block: bytes) -> list[Field]:
@@ -51,7 +51,7 @@ class HeaderDecoder:
 
         Raises:
             ConnectionFault: the block is damaged; later ones cannot be decoded either.
-            StreamFault: a field is one that no request may have.
+            StreamFault: a field is not allowed in a request.
         """
         fields: list[Field] = []
         table, at, end = self._table, 0, len(block)
@@ -76,7 +76,7 @@ class HeaderDecoder:
         return fields
 
     def _literal(self, block: bytes, at: int) -> tuple[Field, int]:
-        """Decode a field that brings a text; return it and the position behind it."""
+        """Decode a literal field; return it and the position after it."""
         first = block[at]
         if first == 0x80 or 0x20 <= first < 0x40:
             raise _damage("refers to header 0, or resizes the header table too late")
@@ -120,14 +120,14 @@ def _damage(text: str) -> ConnectionFault:
 
 
 def _integer(block: bytes, at: int, value: int) -> tuple[int, int]:
-    """Decode the further bytes of a number that begins with `value`."""
+    """Decode the continuation bytes of an integer whose prefix is `value`."""
     for shift in range(0, 7 * _MAX_INTEGER_BYTES, 7):
         byte = block[at]
         at += 1
         value += (byte & 0x7F) << shift
         if byte < 0x80:
             return value, at
-    raise _damage("sends a header block with an endless number")
+    raise _damage("sends a header block with an integer that is too long")
 
 
 def _text(block: bytes, at: int) -> tuple[str, int]:

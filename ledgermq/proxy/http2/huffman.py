@@ -1,6 +1,6 @@
-"""Decodes Huffman's code of header texts, with the table of `hpack`, a byte at a time.
+"""Decodes Huffman-coded header strings a byte at a time, with the table of `hpack`.
 
-`hpack` itself takes half a byte at a time, and most of the time of a call.
+`hpack` itself decodes half a byte at a time, which would take most of a call's CPU time.
 """
 
 from typing import Final
@@ -15,7 +15,7 @@ from hpack.huffman_table import (
 
 
 class _State(dict[int, tuple["_State", str]]):
-    """What follows each byte: the next state, and the text. It is filled as texts need it."""
+    """Maps an input byte to the next state and the decoded text; filled on demand."""
 
     def __init__(self, number: int) -> None:
         super().__init__()
@@ -41,7 +41,7 @@ _BEGIN: Final = (_STATES[0], "")
 
 
 def decode(data: bytes) -> str:
-    """Return a text.
+    """Decode a Huffman-coded string.
 
     Raises:
         HPACKDecodingError: the code is invalid, or ends within a character.

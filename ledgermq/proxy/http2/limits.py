@@ -1,4 +1,4 @@
-"""What a client may make this server hold or do."""
+"""Limits on the memory and the work that clients can cause."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -14,14 +14,14 @@ class Limits:
     """Limits for each connection.
 
     Attributes:
-        message_bytes: of one message; a longer one ends its call with RESOURCE_EXHAUSTED.
-        header_bytes: of a header block, in all its frames.
-        header_fields: in a header block.
-        streams: open at the same time; further ones are refused, and clients wait with them.
-        unfinished_ms: for the first message of a call, for one that has begun, and until the client
-            takes something of an answer.
-        idle_ms: without a stream; then the connection is closed.
-        silent_ms: without a byte, though the client was asked with a PING; then it is closed, too.
+        message_bytes: maximum size of a message; a longer one gets RESOURCE_EXHAUSTED.
+        header_bytes: maximum size of a header block, in all its frames.
+        header_fields: maximum number of fields in a header block.
+        streams: maximum number of open streams; clients queue further calls.
+        unfinished_ms: timeout for the first message of a call, for the rest of a partly received
+            message, and for a client that reads nothing of a response.
+        idle_ms: a connection without a stream is closed after this time.
+        silent_ms: a connection is closed if nothing arrives for this long, despite a PING.
     """
 
     message_bytes: int = _MESSAGE_BYTES
@@ -34,10 +34,10 @@ class Limits:
 
 
 class CallMemory:
-    """Limits what the running calls of all connections hold of their requests.
+    """Limits the memory for the requests of all running calls.
 
     Attributes:
-        used_bytes: what they hold.
+        used_bytes: the memory in use.
     """
 
     def __init__(self, limit_bytes: int) -> None:
@@ -45,40 +45,40 @@ class CallMemory:
         self._limit_bytes = limit_bytes
 
     def use(self, size: int) -> bool:
-        """Count bytes of a call; return whether it may go on."""
+        """Add bytes to the usage; return whether it is within the limit."""
         self.used_bytes += size
         return self.used_bytes <= self._limit_bytes
 
 
 class Allowance:
-    """Limits frames that give work and bring nothing, such as pings and quick resets.
+    """A token bucket for frames that cause work but carry no request, such as pings and resets.
 
-    Each takes one from a supply. Time and answers fill it again: clients measure with pings how
-    fast they receive.
+    Each such frame takes a token. Time refills the bucket, and so do responses, because clients
+    send pings to measure their bandwidth.
     """
 
-    _MOST: Final = 2000
+    _CAPACITY: Final = 2000
     _PER_MS: Final = 0.1
-    _PER_ANSWER: Final = 10
+    _PER_RESPONSE: Final = 10
 
     def __init__(self, now_ms: int) -> None:
-        self._left: float = self._MOST
+        self._left: float = self._CAPACITY
         self._since_ms = now_ms
 
     def take(self, now_ms: int, what: str) -> None:
-        """Accept a frame.
+        """Take a token for a frame.
 
         Raises:
             ConnectionFault: there were too many.
         """
         if self._left < 1:
-            self._left = min((now_ms - self._since_ms) * self._PER_MS, self._MOST)
+            self._left = min((now_ms - self._since_ms) * self._PER_MS, self._CAPACITY)
             self._since_ms = now_ms
             if self._left < 1:
                 raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"sends too many {what}")
         self._left -= 1
 
     def restore(self) -> None:
-        """Fill the supply a little, because a client gets an answer."""
-        if self._left < self._MOST:
-            self._left += self._PER_ANSWER
+        """Add the tokens for one response."""
+        if self._left < self._CAPACITY:
+            self._left += self._PER_RESPONSE

@@ -1,4 +1,4 @@
-"""Cuts the bytes of a request into gRPC's messages."""
+"""Splits the bytes of a request into length-prefixed gRPC messages."""
 
 from typing import Final
 
@@ -12,7 +12,7 @@ class MessageReader:
     """Collects the messages of one stream.
 
     Attributes:
-        size: of the unfinished message; 0: its prefix is not complete, or there is none.
+        size: the length of the unfinished message; 0: none, or its prefix is incomplete.
     """
 
     __slots__ = ("_buffer", "_max_bytes", "size")
@@ -24,7 +24,7 @@ class MessageReader:
 
     @property
     def received_bytes(self) -> int:
-        """What has been received of the unfinished message, or of its prefix."""
+        """The bytes received of the unfinished message, or of its prefix."""
         return len(self._buffer)
 
     @property
@@ -34,7 +34,7 @@ class MessageReader:
 
     @property
     def missing_bytes(self) -> int:
-        """What the client has still to send of the unfinished message, once its size is known."""
+        """The bytes that are missing of the unfinished message, once its size is known."""
         return self.size - len(self._buffer) if self.size else 0
 
     def feed(self, data: bytes) -> list[bytes]:
@@ -66,7 +66,7 @@ class MessageReader:
         if data[at]:
             raise GrpcError(
                 GrpcStatus.UNIMPLEMENTED,
-                "compressed messages are not read here; turn the compression of gRPC off",
+                "compressed messages are not supported; turn the compression of gRPC off",
             )
         size = int.from_bytes(data[at + 1 : at + PREFIX_BYTES], "big")
         if size > self._max_bytes:

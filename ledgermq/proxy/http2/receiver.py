@@ -1,7 +1,7 @@
-"""Takes the messages of requests, and tells the client how much more it may send.
+"""Receives the messages of requests, and manages the flow-control windows for them.
 
-A client may send 64 KB on a stream. A longer message first needs memory; then the client may send
-all of it. So it is known how much a connection holds, and few frames are needed for long messages.
+A stream's window is 64 KB. For a longer message the server first reserves memory, and then opens
+the window for all of it. This bounds a connection's memory, and needs few WINDOW_UPDATE frames.
 """
 
 from typing import Final
@@ -17,11 +17,11 @@ _CONNECTION_WINDOW: Final = 16 << 20
 
 
 class Receiver:
-    """The requests of one connection.
+    """The receiving side of one connection.
 
     Attributes:
-        held_bytes: memory that unfinished messages count for.
-        missing_bytes: what the client has still to send of them.
+        held_bytes: memory reserved for unfinished messages.
+        missing_bytes: the bytes that are missing of these messages.
         waiting: number of long messages that wait for `grant`.
     """
 
@@ -35,7 +35,7 @@ class Receiver:
         self._return_window()
 
     def count(self, size: int) -> None:
-        """Count the payload of a DATA frame, whatever becomes of it."""
+        """Count the payload of a DATA frame, even if it is discarded."""
         self._window -= size
         if self._window < _CONNECTION_WINDOW // 2:
             self._return_window()
@@ -45,11 +45,11 @@ class Receiver:
         self._window = _CONNECTION_WINDOW
 
     def receive(self, stream: Stream, data: bytes, size: int) -> list[bytes]:
-        """Take the data of a frame whose payload had `size` bytes; return complete messages.
+        """Process the data of a frame whose payload had `size` bytes; return complete messages.
 
         Raises:
             GrpcError: a message is compressed or too long.
-            StreamFault: the client was not allowed to send so much.
+            StreamFault: the client has exceeded the stream's window.
         """
         stream.receive_window -= size
         if stream.receive_window < 0:
@@ -72,7 +72,7 @@ class Receiver:
             Whether that must wait for `grant`.
         """
         reader = stream.reader
-        if reader is None:  # whatever it is, it is not kept
+        if reader is None:  # not a gRPC request: its data is discarded
             self._widen(stream, STREAM_WINDOW)
             return False
         if stream.unfinished_ms is None and not reader.is_empty:
@@ -118,7 +118,7 @@ class Receiver:
         )
 
     def forget(self, stream: Stream) -> None:
-        """Release what a stream holds."""
+        """Release the memory that is reserved for a stream."""
         self._stop_waiting(stream)
         if stream.held_bytes:
             self._set_held(stream, 0, 0)

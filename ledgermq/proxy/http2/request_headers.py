@@ -1,4 +1,4 @@
-"""The header fields of a request, as its call sees them."""
+"""Validates and reads the header fields of a request."""
 
 from collections.abc import Mapping, Sequence
 from itertools import islice
@@ -13,7 +13,7 @@ _MAX_DIGITS: Final = 8
 
 
 def request_headers(fields: Sequence[Field]) -> Mapping[str, str]:
-    """Return the fields by name; several of one name are joined.
+    """Return the fields by name; repeated fields are joined with commas.
 
     Raises:
         StreamFault: a pseudo-header is missing, repeated or in the wrong place (RFC 9113 §8.3).
@@ -29,7 +29,7 @@ def request_headers(fields: Sequence[Field]) -> Mapping[str, str]:
 
 
 def check_trailers(fields: Sequence[Field], *, ends_stream: bool) -> None:
-    """Raise a `StreamFault` if fields must not follow the messages of a request."""
+    """Raise a `StreamFault` if the fields are not valid trailers of a request."""
     if not ends_stream or any(name[0] == ":" for name, _ in fields):
         raise _malformed("sends headers within a request")
 
@@ -40,7 +40,7 @@ def content_length(headers: Mapping[str, str]) -> int | None:
     if text is None:
         return None
     if not text.isdecimal() or len(text) > _MAX_DIGITS + _MAX_DIGITS:
-        raise _malformed("sends a wrong content-length")
+        raise _malformed("sends an invalid content-length")
     return int(text)
 
 
@@ -61,11 +61,11 @@ def _malformed(text: str) -> StreamFault:
 
 
 def deadline_ms(headers: Mapping[str, str], now_ms: int) -> int | None:
-    """Return until when the client waits, by `grpc-timeout`: up to 8 digits and a unit."""
+    """Return the call's deadline from `grpc-timeout`, which has up to 8 digits and a unit."""
     text = headers.get("grpc-timeout")
     if text is None:
         return None
     digits, unit = text[:-1], text[-1:]
     if unit not in _MS or not digits.isdecimal() or len(digits) > _MAX_DIGITS:
-        raise _malformed("sends a wrong grpc-timeout")
+        raise _malformed("sends an invalid grpc-timeout")
     return now_ms + int(int(digits) * _MS[unit])

@@ -1,13 +1,13 @@
-"""Turns answers into frames, as far as the client's windows allow (RFC 9113 §5.2 and §6.9)."""
+"""Turns responses into frames, as far as the client's windows allow (RFC 9113 §5.2 and §6.9)."""
 
 from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Final
 
 from . import frames
-from .answers import HEADERS
 from .frames import ConnectionFault, ErrorCode, Fault, StreamFault
 from .messages import PREFIX_BYTES
+from .response_headers import HEADERS
 from .stream import Stream
 
 # The head of a DATA frame, and the prefix of the message in it.
@@ -16,12 +16,12 @@ _TOO_WIDE: Final = "opens a window to more than 2 GiB"
 
 
 class Sender:
-    """The answers of one connection.
+    """The sending side of one connection.
 
     Attributes:
-        stream_window: bytes that the client takes on a new stream.
-        max_payload: of a frame.
-        pending_bytes: of messages that wait until the client takes more.
+        stream_window: the client's initial window for a stream.
+        max_payload: the client's maximum frame size.
+        pending_bytes: the size of the messages that wait for a window.
     """
 
     def __init__(
@@ -31,12 +31,12 @@ class Sender:
         on_end: Callable[[Stream], None],
         on_drain: Callable[[Stream], None],
     ) -> None:
-        """Start with what holds before the client's settings.
+        """Start with the protocol's default settings.
 
         Args:
             output: gets the frames.
-            on_end: an answer is complete.
-            on_drain: the client has taken what waited of a stream.
+            on_end: called when a response is complete.
+            on_drain: called when the pending messages of a stream have been sent.
         """
         self.stream_window = frames.DEFAULT_WINDOW
         self.max_payload = frames.MAX_PAYLOAD_BYTES
@@ -49,7 +49,7 @@ class Sender:
         self._blocked: dict[int, Stream] = {}
 
     def send(self, stream: Stream, message: bytes) -> None:
-        """Send a message, or let it wait."""
+        """Send a message, or queue it until a window opens."""
         if not stream.has_headers:
             self.begin(stream, HEADERS)
         size = len(message) + PREFIX_BYTES
@@ -70,25 +70,25 @@ class Sender:
         self._output.append(frames.frame(frames.HEADERS, flags, stream.id, headers))
 
     def send_data(self, stream: Stream, data: bytes) -> None:
-        """Send bytes as they are, or let them wait."""
+        """Send bytes without a message prefix, or queue them."""
         stream.pending.append(memoryview(data))
         self.pending_bytes += len(data)
         self._flush(stream)
 
     def end(self, stream: Stream, trailers: bytes) -> None:
-        """End the answer after what waits."""
+        """Send the trailers after the pending messages."""
         stream.trailers = trailers if stream.has_headers else HEADERS + trailers
         self._flush(stream)
 
     def drop(self, stream: Stream) -> None:
-        """Forget what waits of a stream."""
+        """Discard the pending messages of a stream."""
         if stream.pending:
             del self._blocked[stream.id]
             self.pending_bytes -= stream.pending_bytes
             stream.pending.clear()
 
     def open(self, stream: Stream | None, increment: int) -> None:
-        """Take a WINDOW_UPDATE of a stream, or of the connection."""
+        """Process a WINDOW_UPDATE of a stream, or of the connection."""
         if not increment:
             raise _fault(stream, ErrorCode.PROTOCOL_ERROR, "opens a window by 0 bytes")
         window = stream.send_window if stream else self._window
@@ -100,11 +100,11 @@ class Sender:
                 self._resume((stream,))
             return
         self._window += increment
-        if window <= 0:  # else all that wait do so for their own windows
+        if window <= 0:  # else the blocked streams wait only for their own windows
             self._resume(list(self._blocked.values()))
 
     def resize(self, stream_window: int, streams: Iterable[Stream]) -> None:
-        """Take the client's new window for streams; open ones change by the difference."""
+        """Apply the client's new initial window; those of open streams change by the difference."""
         difference = stream_window - self.stream_window
         self.stream_window = stream_window
         for stream in streams:
@@ -123,7 +123,7 @@ class Sender:
                 self._on_drain(stream)
 
     def _flush(self, stream: Stream) -> None:
-        """Send what waits of a stream, as far as the client takes it."""
+        """Send the pending messages of a stream, as far as the windows allow."""
         pending = stream.pending
         if pending:
             self._blocked.pop(stream.id, None)

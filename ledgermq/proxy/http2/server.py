@@ -22,7 +22,7 @@ _CHECK_S = 1.0
 # How long clients have to read the end of their connections.
 _END_S = 1.0
 _MAX_LOGGED = 64
-# For all connections.
+# Limit on the requests of running calls, over all connections.
 _MEMORY_BYTES = 256 << 20
 
 
@@ -46,13 +46,13 @@ class GrpcServer:
         """Prepare a server.
 
         Args:
-            serve: serves a call.
-            host: to listen on.
+            serve: the handler of calls.
+            host: the address to listen on.
             tls: for connections that begin with it; made with `protocols=("h2",)`.
-            balancers: the hosts whose PROXY headers are believed.
-            limits: of each connection.
-            shared: of all connections together, for messages that are partly received, and answers
-                that are not read.
+            balancers: the hosts whose PROXY headers are trusted.
+            limits: the limits of each connection.
+            shared: the limits of all connections together, on partly received messages and on
+                unread responses.
         """
         self.connections: set[GrpcProtocol] = set()
         self._serve = serve
@@ -85,7 +85,7 @@ class GrpcServer:
         return int(self._servers[0].sockets[0].getsockname()[1])
 
     async def close(self, *, wait_s: float = 3.0) -> None:
-        """Stop listening, let running calls end for some time, and close every connection."""
+        """Stop listening, wait up to `wait_s` for running calls, and close every connection."""
         self._is_closed = True
         await stop_listening(self._servers)
         self._gate.close()
@@ -130,14 +130,14 @@ class GrpcServer:
             self._unused.set()
 
     def _check(self) -> None:
-        """End what takes too long."""
+        """Enforce the deadlines and timeouts of all connections."""
         now_ms = mono_ms()
         for connection in list(self.connections):
             connection.check(now_ms)
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check)
 
     def _log_fault(self, host: str, what: str) -> None:
-        """Log what a host does wrong once."""
+        """Log a protocol violation, once for each host."""
         if (host, what) not in self._logged:
             if len(self._logged) >= _MAX_LOGGED:
                 self._logged.clear()

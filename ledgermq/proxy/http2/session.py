@@ -8,7 +8,6 @@ from struct import pack
 from typing import Final
 
 from . import frames
-from .answers import NOT_GRPC, NOT_GRPC_TEXT, trailers
 from .call import GrpcError, GrpcStatus
 from .events import Drained, Ended, Event, Faulty, MemoryNeeded, Opened, Received, RequestOver
 from .frames import ConnectionFault, ErrorCode, StreamFault, wrong, wrong_size
@@ -18,19 +17,20 @@ from .limits import Allowance, Limits
 from .messages import MessageReader
 from .receiver import STREAM_WINDOW, Receiver
 from .request_headers import check_trailers, content_length, deadline_ms, request_headers
+from .response_headers import NOT_GRPC, NOT_GRPC_TEXT, trailers
 from .sender import Sender
 from .settings import own_settings, read_settings
 from .shapes import check_shape
 from .stream import Stream
 
-# The number of open streams hardly limits those that are reset sooner.
+# Streams that a client resets sooner are rate-limited: the limit on open streams misses them.
 _QUICK_MS: Final = 100
 _SMALL_INCREMENT: Final = 1024
-# More than the answers to a few pings.
-_ANSWER_BYTES: Final = 1024
-# For the settings of the client, with which it begins.
+# Output of this size contains a response, not only the acknowledgements of a few pings.
+_RESPONSE_BYTES: Final = 1024
+# Timeout for the client's first SETTINGS frame.
 _GREETING_MS: Final = 30_000
-# Streams that were reset here, whose frames may still be on their way.
+# Number of reset streams to remember: their frames may still be in flight, and are ignored.
 _KNOWN_RESETS: Final = 128
 
 
@@ -43,7 +43,7 @@ class Session:
     """
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
-        """Begin with the settings of this server."""
+        """Queue the server's SETTINGS frame."""
         self.streams: dict[int, Stream] = {}
         self.is_over = False
         self._limits = limits
@@ -55,10 +55,10 @@ class Session:
         self._receiver = Receiver(self._output)
         self._sender = Sender(
             self._output,
-            on_end=self._answered,
+            on_end=self._responded,
             on_drain=lambda stream: self._events.append(Drained(stream)),
         )
-        # The beginning of a frame, or of the preface.
+        # A partly received frame or preface.
         self._rest = b""
         self._has_preface = False
         self._has_settings = False
@@ -66,10 +66,10 @@ class Session:
         self._last_id = 0
         self._resets: deque[int] = deque(maxlen=_KNOWN_RESETS)
         self._block = HeaderBlock(limits.header_bytes)
-        # When there was a stream, and when the client was last asked whether it is there.
+        # When a stream was last open, and when the last PING was sent.
         self._used_ms = now_ms
         self._pinged_ms = now_ms
-        self._takers = {
+        self._frame_handlers = {
             frames.DATA: self._take_data,
             frames.HEADERS: self._take_headers,
             frames.PRIORITY: self._take_priority,
@@ -84,12 +84,12 @@ class Session:
 
     @property
     def held_bytes(self) -> int:
-        """Memory that unfinished messages count for."""
+        """The memory that is reserved for unfinished messages."""
         return self._receiver.held_bytes
 
     @property
     def missing_bytes(self) -> int:
-        """What the client has still to send of them."""
+        """The bytes that are missing of unfinished messages."""
         return self._receiver.missing_bytes
 
     @property
@@ -99,21 +99,21 @@ class Session:
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits of answers until the client takes more."""
+        """The size of the response data that waits for a window."""
         return self._sender.pending_bytes
 
-    # --- answers ------------------------------------------------------------------------------
+    # --- responses ----------------------------------------------------------------------------
 
     def take_output(self) -> bytes:
-        """Return what must be written."""
+        """Return the bytes to write to the socket, and clear them."""
         data = b"".join(self._output)
         self._output.clear()
-        if len(data) >= _ANSWER_BYTES:
+        if len(data) >= _RESPONSE_BYTES:
             self._allowance.restore()
         return data
 
     def send(self, stream: Stream, message: bytes) -> None:
-        """Send a message; without effect once the stream is closed, or its answer ended."""
+        """Send a message; without effect once the stream is closed, or its response has ended."""
         if stream.id in self.streams and not stream.trailers:
             self._sender.send(stream, message)
 
@@ -123,7 +123,7 @@ class Session:
             self._sender.end(stream, trailers(status, text))
 
     def abort(self, stream: Stream, error: GrpcError) -> None:
-        """End a call without the messages that wait."""
+        """End a call and discard its pending messages."""
         self._sender.drop(stream)
         self.end(stream, error.status, str(error))
 
@@ -138,7 +138,7 @@ class Session:
             self._receiver.grant(stream)
 
     def stop(self) -> None:
-        """Take no further calls; the open ones go on."""
+        """Send GOAWAY and refuse new streams; open streams continue."""
         if not self._is_stopping:
             self._is_stopping = True
             self._go_away(ErrorCode.NO_ERROR)
@@ -147,7 +147,7 @@ class Session:
         payload = pack(">II", self._last_id, code) + text.encode()
         self._output.append(frames.frame(frames.GOAWAY, 0, 0, payload))
 
-    def _answered(self, stream: Stream) -> None:
+    def _responded(self, stream: Stream) -> None:
         self._allowance.restore()
         if not stream.is_request_over:
             self._write_reset(stream.id, ErrorCode.NO_ERROR)
@@ -166,13 +166,13 @@ class Session:
     # --- time ---------------------------------------------------------------------------------
 
     def check(self, now_ms: int) -> list[Event]:
-        """End what takes too long; call it about once a second."""
+        """Enforce deadlines and timeouts; call this about once a second."""
         for stream in list(self.streams.values()):
             if stream.deadline_ms is not None and now_ms >= stream.deadline_ms:
-                self._refuse(stream, _late("the client does not wait any longer"))
+                self._cancel(stream, _late("the deadline of the call has expired"))
             elif fault := stream.overdue(now_ms, self._limits.unfinished_ms):
                 self._events.append(Faulty(fault))
-                self._refuse(stream, _late(f"the client {fault}"))
+                self._cancel(stream, _late(f"the client {fault}"))
         if self.streams:
             self._used_ms = now_ms
         silent_ms, unused_ms = now_ms - self._now_ms, now_ms - self._used_ms
@@ -181,7 +181,7 @@ class Session:
                 ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "connects and sends no settings")
             )
         elif silent_ms >= self._limits.silent_ms:
-            self._fail(ConnectionFault(ErrorCode.NO_ERROR, "does not answer a PING"))
+            self._fail(ConnectionFault(ErrorCode.NO_ERROR, "does not respond to a PING"))
         elif unused_ms >= self._limits.idle_ms:
             self.stop()
             self.is_over = True
@@ -193,7 +193,7 @@ class Session:
     # --- from the client ----------------------------------------------------------------------
 
     def receive(self, data: bytes, now_ms: int) -> list[Event]:
-        """Take bytes of the client; return what they bring."""
+        """Process bytes from the client, and return the resulting events."""
         if self.is_over:
             return []
         self._now_ms = now_ms
@@ -227,7 +227,7 @@ class Session:
         return self._take_frames(data, size)
 
     def _take_frames(self, data: bytes, at: int = 0) -> int:
-        """Take whole frames; return the position behind them."""
+        """Process the complete frames; return the position after them."""
         end = len(data)
         while end - at >= frames.HEAD_BYTES:
             high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
@@ -243,7 +243,7 @@ class Session:
                 raise wrong("sends other frames between those of its headers")
             if not (self._has_settings or kind == frames.SETTINGS):
                 raise wrong("does not begin with its settings")
-            take = self._takers.get(kind)
+            take = self._frame_handlers.get(kind)
             if not take:
                 self._allowance.take(self._now_ms, "unknown frames")
                 continue
@@ -276,7 +276,7 @@ class Session:
         self._check_opened(stream_id)
         if stream_id in self._resets:
             return None
-        raise StreamFault(ErrorCode.STREAM_CLOSED, "goes on with a request that it has ended")
+        raise StreamFault(ErrorCode.STREAM_CLOSED, "continues a request that it has ended")
 
     def _check_opened(self, stream_id: int) -> None:
         if stream_id > self._last_id or not stream_id & 1:
@@ -303,26 +303,26 @@ class Session:
                 self._events.append(MemoryNeeded(stream))
         except GrpcError as e:
             stream.is_request_over = bool(flags & frames.END_STREAM)
-            self._refuse(stream, e)
+            self._cancel(stream, e)
 
-    def _refuse(self, stream: Stream, error: GrpcError) -> None:
-        """End a call from outside."""
+    def _cancel(self, stream: Stream, error: GrpcError) -> None:
+        """End a call with an error, and have its handler cancelled."""
         self.abort(stream, error)
         self._events.append(Ended(stream))
 
     def _end_request(self, stream: Stream) -> None:
         if stream.length:
-            text = "sends another length than its content-length"
+            text = "sends a body that does not match its content-length"
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, text)
         stream.is_request_over = True
         if stream.reader is None:
             self._sender.begin(stream, NOT_GRPC)
             self._sender.send_data(stream, NOT_GRPC_TEXT)
-            self.end(stream, GrpcStatus.UNIMPLEMENTED, "this is no request of gRPC")
+            self.end(stream, GrpcStatus.UNIMPLEMENTED, "this is not a gRPC request")
             return
         if not stream.reader.is_empty:
             error = GrpcError(GrpcStatus.INVALID_ARGUMENT, "the last message is cut off")
-            self._refuse(stream, error)
+            self._cancel(stream, error)
             return
         self._receiver.forget(stream)
         self._events.append(RequestOver(stream))
@@ -417,7 +417,7 @@ class Session:
             self._output.append(frames.frame(frames.PING, frames.ACK, 0, payload))
 
     def _take_goaway(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
-        """Go on: the client opens no further streams, and closes the connection after the last."""
+        """Ignore GOAWAY: the client closes the connection itself after its last stream."""
         self._allowance.take(self._now_ms, "GOAWAY frames")
 
     def _take_window(self, _flags: int, stream_id: int, payload: bytes) -> None:

@@ -15,14 +15,14 @@ _MAX_HEADER_BYTES: Final = 6
 
 
 class Settings(NamedTuple):
-    """The settings of a client that matter here; None: as before."""
+    """The settings of a client that matter here; None: unchanged."""
 
     stream_window: int | None
     max_payload: int | None
 
 
 def own_settings(limits: Limits) -> bytes:
-    """Return the frame with which the server begins."""
+    """Return the server's first SETTINGS frame."""
     values = (_MAX_STREAMS, limits.streams, _MAX_HEADER_BYTES, limits.header_bytes)
     return frames.frame(frames.SETTINGS, 0, 0, pack(">HIHI", *values))
 
@@ -31,15 +31,15 @@ def read_settings(payload: bytes) -> Settings:
     """Return the settings of a client.
 
     Raises:
-        ConnectionFault: a value is wrong.
+        ConnectionFault: a value is invalid.
     """
     values = dict(iter_unpack(">HI", payload))
     if values.get(_ENABLE_PUSH, 0) > 1:
-        raise wrong("sends a wrong value of SETTINGS_ENABLE_PUSH")
+        raise wrong("sends an invalid value of SETTINGS_ENABLE_PUSH")
     window, size = values.get(_STREAM_WINDOW), values.get(_MAX_PAYLOAD)
     if window is not None and window > frames.MAX_WINDOW:
-        text = "sends a wrong value of SETTINGS_INITIAL_WINDOW_SIZE"
+        text = "sends an invalid value of SETTINGS_INITIAL_WINDOW_SIZE"
         raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, text)
     if size is not None and not frames.MAX_PAYLOAD_BYTES <= size < 1 << 24:
-        raise wrong("sends a wrong value of SETTINGS_MAX_FRAME_SIZE")
+        raise wrong("sends an invalid value of SETTINGS_MAX_FRAME_SIZE")
     return Settings(window, size)

@@ -1,4 +1,4 @@
-"""Checks length and stream of the frames that control a connection (RFC 9113 §6)."""
+"""Checks the length and the stream id of control frames (RFC 9113 §6)."""
 
 from typing import Final
 
@@ -34,6 +34,6 @@ def check_shape(kind: int, flags: int, stream_id: int, size: int) -> None:
     else:
         is_good = size == _BYTES.get(kind, size)
     if not is_good:
-        raise wrong_size(f"sends a {_NAMES[kind]} frame of a wrong length")
+        raise wrong_size(f"sends a {_NAMES[kind]} frame of an invalid length")
     if kind in (_OF_THE_CONNECTION if stream_id else _OF_STREAMS):
         raise wrong(f"sends a {_NAMES[kind]} frame for {'a stream' if stream_id else 'no stream'}")

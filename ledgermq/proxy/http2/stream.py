@@ -1,4 +1,4 @@
-"""One stream of a connection, as both sides have left it."""
+"""The state of an HTTP/2 stream."""
 
 from collections import deque
 from collections.abc import Mapping
@@ -12,24 +12,25 @@ class Stream:
     """State of one stream.
 
     Attributes:
-        id: its number.
-        headers: the client's.
-        reader: collects the client's messages; None: the request is not one of gRPC.
-        opened_ms: when it began.
-        receive_window: bytes that the client may still send.
-        send_window: bytes that the client still takes.
-        deadline_ms: when the client stops waiting for the answer; None: never.
+        id: the stream id.
+        headers: the request headers.
+        reader: collects the client's messages; None: this is not a gRPC request.
+        opened_ms: when the stream was opened.
+        receive_window: the bytes that the client may still send.
+        send_window: the bytes that the server may still send.
+        deadline_ms: when the client stops waiting for the response; None: never.
         is_request_over: the client has ended its side.
-        length: what is missing of the length that the client has announced, if it has.
-        unfinished_ms: since when the first message is missing, or the rest of one; None: neither.
-        untaken_bytes: of complete messages that the call has not taken.
-        held_bytes: memory that the unfinished message counts for.
-        missing_bytes: what the client has still to send of it.
-        needs_memory: the unfinished message is long, and its rest may not be sent yet.
-        has_headers: the first header block of the answer was sent.
-        pending: what waits until the client takes more.
-        stuck: the length of `pending` at the last look, and since when it is the same.
-        trailers: the last header block, which follows `pending`; b"": the answer goes on.
+        length: the bytes that are missing of the request's content-length, if it has one.
+        unfinished_ms: since when the server has been waiting for the first message, or for the
+            rest of a message; None: it is not waiting.
+        untaken_bytes: the size of the complete messages that the call has not read yet.
+        held_bytes: the memory that is reserved for the unfinished message.
+        missing_bytes: the bytes that are missing of that message.
+        needs_memory: that message is long, and its window stays closed until memory is reserved.
+        has_headers: the response headers have been sent.
+        pending: response data that waits for a window.
+        stuck: the size of `pending` at the last check, and since when it has been unchanged.
+        trailers: the header block that follows `pending`; b"": the response has not ended.
     """
 
     id: int
@@ -53,11 +54,11 @@ class Stream:
 
     @property
     def pending_bytes(self) -> int:
-        """Length of what waits until the client takes more."""
+        """The size of the response data that waits for a window."""
         return sum(map(len, self.pending))
 
     def overdue(self, now_ms: int, limit_ms: int) -> str:
-        """Return what the client has not done for `limit_ms`, or ""."""
+        """Return the error text if the client has stalled for `limit_ms`, else ""."""
         since_ms = None if self.is_request_over else self.unfinished_ms
         if since_ms is not None and now_ms - since_ms >= limit_ms:
             return "does not finish a request"
@@ -65,4 +66,4 @@ class Stream:
         if pending_bytes != self.stuck[0]:
             self.stuck = pending_bytes, now_ms
         is_stuck = pending_bytes > 0 and now_ms - self.stuck[1] >= limit_ms
-        return "does not read an answer" if is_stuck else ""
+        return "does not read a response" if is_stuck else ""

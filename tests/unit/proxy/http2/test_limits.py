@@ -96,7 +96,7 @@ LATE = {
     "an empty frame": (headers(1) + frame(DATA, 0, 1), "HEADERS 1 END 4", UNFINISHED),
     "half a message": (headers(1) + HALF, "HEADERS 1 END 4", UNFINISHED),
     "half of the next": (headers(1) + data(1, b"hello") + HALF, "HEADERS 1 END 4", UNFINISHED),
-    "unread": (settings(window=5) + request(1), "HEADERS 1 END 4", "does not read an answer"),
+    "unread": (settings(window=5) + request(1), "HEADERS 1 END 4", "does not read a response"),
 }
 
 
@@ -113,7 +113,7 @@ def test_a_silent_connection_is_closed():
     peer = Peer()
     peer.say(headers(1), data(1, b"hello"))
     assert [peer.wait(ms) for ms in (60_000, 59_000, 1000)] == [["PING"], [], ["GOAWAY NO_ERROR"]]
-    assert peer.faults == ["does not answer a PING"]
+    assert peer.faults == ["does not respond to a PING"]
 
 
 def test_each_message_has_its_own_time():

@@ -1,4 +1,4 @@
-"""Header blocks of answers; they refer to no table that has to be kept."""
+"""Encodes the header blocks of responses, without HPACK's dynamic table."""
 
 from typing import Final
 from urllib.parse import quote
@@ -11,7 +11,7 @@ _PLAIN: Final = " !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~"
 
 
 def field(name: str, value: str) -> bytes:
-    """Return a field of a header block."""
+    """Encode a header field as a literal."""
     return b"\0%b%b" % (_text(name), _text(value))
 
 
@@ -25,7 +25,7 @@ def _text(text: str) -> bytes:
 
 
 def trailers(status: GrpcStatus, text: str = "") -> bytes:
-    """Return the last block, with the status of the call."""
+    """Return the trailers, which carry the status of the call."""
     if status == GrpcStatus.OK:
         return _OK
     message = quote(text[:_MAX_TEXT_BYTES], safe=_PLAIN)
