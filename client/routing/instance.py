@@ -72,11 +72,12 @@ class Instance:
         on_failure: called when a background job has failed.
         keys: sign the requests.
         identity: registers another program's client instead of this one; it has connections of its
-            own.
+            own. Call `watch_brokers` before it sends other requests than heartbeats.
 
     Attributes:
         client_id: empty until started, unless `identity` gives it.
         local_ip: the local address of the connection to the name server.
+        watches_brokers: `watch_brokers` has been called.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Instance:
         self._identity = identity
         self.client_id = identity.client_id if identity else ""
         self.local_ip = "127.0.0.1"
+        self.watches_brokers = False
         self.transport = Transport(
             name,
             registry,
@@ -163,6 +165,16 @@ class Instance:
         self.client_id = self.client_id or client_id(self.local_ip)
         self.spawn("heartbeats", self._heartbeat_loop())
         self.spawn("route refresh", self._route_refresh_loop())
+        self.watches_brokers = False  # a restart in another event loop has lost the job
+        if self._identity is None:
+            self.watch_brokers()
+        self.send_heartbeats()
+
+    def watch_brokers(self) -> None:
+        """Start the `SilenceWatch`, unless it runs or the client is closed."""
+        if self.watches_brokers or self.transport.closed:
+            return
+        self.watches_brokers = True
         watch = SilenceWatch(
             self.transport,
             self.routes,
@@ -170,7 +182,6 @@ class Instance:
             masters_only=self._consumer_data is None,
         )
         self.spawn("watch for silent brokers", watch.run())
-        self.send_heartbeats()
 
     @asynccontextmanager
     async def closed_on_error(self) -> AsyncIterator[None]:

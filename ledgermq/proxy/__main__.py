@@ -22,7 +22,7 @@ _HELP = """usage: mqproxy [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-pc <arg>] [-pm 
  -pm,--proxyMode <arg>        Accepted for compatibility; always cluster
  -v,--version                 Print the version
 
-It takes the gRPC clients of RocketMQ 5, with TLS and without, on port 8081.
+It serves the gRPC clients of RocketMQ 5, with TLS and without, on port 8081.
 
 Examples:
  mqproxy -n localhost:9876                all defaults
@@ -34,7 +34,7 @@ Log: proxy.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/clie
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run an endpoint until SIGTERM or SIGINT; exit codes: 0 stopped, 1 failed, 2 bad usage."""
+    """Run mqproxy until SIGTERM or SIGINT; exit codes: 0 stopped, 1 failed, 2 bad usage."""
     sys.exit(_Endpoint().run(arguments))
 
 

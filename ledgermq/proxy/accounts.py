@@ -35,6 +35,8 @@ class Accounts:
         Raises:
             Rejection: with `aclEnable=true`, the client has no account or a wrong secret.
         """
+        if _HEADER not in headers and not self._access.enabled:
+            return None
         rules = self._access.rules
         match = _AUTHORIZATION.match(headers.get(_HEADER, ""))
         name, given = match.groups() if match else ("", "")

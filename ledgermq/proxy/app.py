@@ -1,4 +1,4 @@
-"""Assembles an endpoint from configuration, clients, calls and listener."""
+"""Assembles mqproxy from configuration, clients, calls and listener."""
 
 import asyncio
 
@@ -22,7 +22,7 @@ _READ_RULES_S = 1.0
 
 
 class ProxyApp:
-    """An endpoint's parts; it listens between `start` and `stop`.
+    """The parts of mqproxy; it listens between `start` and `stop`.
 
     Attributes:
         port: the listening port, set by `start`.
@@ -39,9 +39,9 @@ class ProxyApp:
         self._counts = CallCounts()
         self._metrics = MetricsServer(self._figures)
         endpoint = Endpoint(config, self._metadata, self._clients)
-        self._service = Service(endpoint, Accounts(self.access), self._counts.record)
+        self._service = Service(endpoint, Accounts(self.access), self._counts)
         self._listener = GrpcServer(
-            self._service,
+            self._service.serve,
             host=config.host,
             tls=server_tls(config.tls, protocols=("h2",)),
             balancers=config.balancers,
@@ -70,11 +70,10 @@ class ProxyApp:
         self._read_rules()
 
     async def stop(self) -> None:
-        """Stop listening, end the calls, and leave the brokers."""
+        """Stop listening, end the calls, and unregister from the brokers."""
         if self._rules_timer:
             self._rules_timer.cancel()
         await self._metrics.close()
-        self._service.stop()
         await self._listener.close()
         await self._clients.close()
         await self._metadata.close()
@@ -85,6 +84,6 @@ class ProxyApp:
         return figures_of(self.address, cluster, self._counts, clients.values(), connections)
 
     def _read_rules(self) -> None:
-        """Read the rules of access when their files have changed, and look again later."""
+        """Reload the access rules if their files have changed, and schedule the next check."""
         self._rules_timer = asyncio.get_running_loop().call_later(_READ_RULES_S, self._read_rules)
         self.access.reload()

@@ -1,4 +1,9 @@
-"""The gRPC clients: each is registered at the brokers as a client of its own."""
+"""The gRPC clients, and the connections to the brokers that carry their requests.
+
+Brokers identify a member of a group by its connection, so each client has its own connections for
+heartbeats and for the brokers' requests. A consumer also uses them for its requests. The producers
+of one account share connections for theirs, which lets a leader process their sends in batches.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping
@@ -7,8 +12,7 @@ from typing import Any, Final
 
 from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.errors import ClientError, NameServerUnreachable
-from ledgermq.client.producer.delivery import Sender
-from ledgermq.client.routing.instance import Identity
+from ledgermq.client.routing.instance import Identity, Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.acl.credentials import Credentials
@@ -30,11 +34,14 @@ log = get_logger(__name__)
 
 # Clients send a heartbeat every 10 to 30 s, and have a Telemetry stream unless they reconnect.
 _SILENT_MS: Final = 90_000
-_LOOK_S: Final = 5.0
+_CHECK_S: Final = 5.0
 _OPEN_MS: Final = 3000
 _PAUSE_S: Final = 1.0
 # Maximum number of topics that one client may publish or subscribe to.
 MAX_TOPICS: Final = 10_000
+# A larger request of a producer uses the client's own connection. On a shared one it would delay
+# other clients, and a broker would close that connection if the request exceeded its limits.
+_MAX_SHARED_BYTES: Final = 64 << 10
 
 # Writes a command to a client's Telemetry stream.
 SendCommand = Callable[[pb.TelemetryCommand], None]
@@ -43,22 +50,22 @@ Handlers = Mapping[int, Callable[["Client", Connection, RemotingCommand], Handle
 
 
 class Client:
-    """One gRPC client with its connections to the brokers.
+    """One gRPC client, as it is registered at the brokers.
 
     Attributes:
-        id: as it calls itself.
-        language: in which it is written.
-        group: of a consumer; "" for a producer.
-        topics: those to which a producer sends.
-        subscriptions: those of a consumer, by topic.
-        is_ordered: its consumer group reads in order.
-        created_ms: when it first called, ms since 1970.
-        streams: its Telemetry streams; each takes messages for the client.
+        id: the id that the client reports.
+        language: its programming language.
+        group: its consumer group; "" for a producer.
+        keys: the keys of its account.
+        topics: the topics of a producer.
+        subscriptions: the subscriptions of a consumer, by topic.
+        is_ordered: its consumer group is a FIFO group.
+        created_ms: the time of its first call, in ms since 1970.
+        streams: its Telemetry streams.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
-        calls: sends requests to leaders.
-        sender: sends messages.
-        renewals: the messages that it still handles.
-        open: connects to name servers and brokers; see `Upstream`.
+        upstream: its own connections to the cluster.
+        calls: sends requests to leaders on these connections.
+        renewals: the messages that a push consumer is handling.
     """
 
     def __init__(
@@ -74,6 +81,7 @@ class Client:
         self.id = identity.client_id
         self.language = identity.language
         self.group = group
+        self.keys = keys
         self.topics: set[str] = set()
         self.streams: list[SendCommand] = []
         self.subscriptions: dict[str, Subscription] = {}
@@ -84,21 +92,19 @@ class Client:
         registry = ProcessorRegistry()
         for code, handler in handlers.items():
             registry.add(code, partial(handler, self))
-        self._upstream = Upstream(
+        self._instance = Instance(
             f"gRPC client {self.id}",
-            config,
-            tls,
-            keys,
+            config.name_servers,
+            tls=tls or False,
+            keys=keys,
             producer_groups=lambda: self.topics,
             consumer_data=self._consumer_data if group else None,
             registry=registry,
             identity=identity,
         )
-        self._instance = self._upstream.instance
-        self.calls = self._upstream.calls
-        self.sender = Sender(self._instance)
+        self.upstream = Upstream(self._instance)
+        self.calls = self.upstream.calls
         self.renewals = new_renewals(self.calls, config, renewal_queue)
-        self.open = self._upstream.open
         self._jobs: set[asyncio.Task[None]] = set()
 
     def _consumer_data(self) -> ConsumerData:
@@ -116,15 +122,15 @@ class Client:
         return self._instance.healthy
 
     def touch(self) -> None:
-        """Note that the client lives."""
+        """Record that the client is alive."""
         self._last_call_ms = mono_ms()
 
     def is_silent(self, now_ms: int) -> bool:
-        """Whether the client seems to have gone without a word."""
+        """Whether the client has no Telemetry stream and has made no call for a long time."""
         return not self.streams and now_ms - self._last_call_ms > _SILENT_MS
 
     def publish(self, topics: Iterable[str]) -> None:
-        """Register the client as a producer of topics: brokers ask it for open transactions."""
+        """Register the client as a producer of topics: brokers send it transaction checks."""
         new = set(topics) - self.topics
         if new:
             _check_topic_count(len(self.topics) + len(new))
@@ -148,14 +154,14 @@ class Client:
         """Send heartbeats to the brokers of topics, as soon as there is a name server."""
         while True:
             try:
-                await self.open(_OPEN_MS)
+                await self.upstream.register(_OPEN_MS)
                 break
             except NameServerUnreachable as e:
                 log.warning("%s is not registered at the brokers yet: %s", self.id, e)
                 await asyncio.sleep(_PAUSE_S)
         for topic in topics:
             try:
-                await self.route(topic, _OPEN_MS)
+                await self.upstream.route(topic, _OPEN_MS)
             except ClientError as e:
                 log.info("%s: %s", self.id, e)
         self._instance.send_heartbeats()
@@ -166,23 +172,24 @@ class Client:
         self._jobs.add(task)
         task.add_done_callback(self._jobs.discard)
 
-    async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
-        """Return the route of a topic; see `Routes.get`."""
+    def follow(self, route: TopicRoute) -> None:
+        """Refresh a producer's route if it differs from one that the shared connections have got.
+
+        The new route causes a heartbeat to a new leader, which can then check transactions.
+        """
         routes = self._instance.routes
-        cached = routes.cached(topic)
-        # The topic may have been created since, with another number of queues.
-        find = routes.fetch if cached and cached.provisional else routes.get
-        return await find(topic, timeout_ms, create=True)
+        is_registered = route.topic in self.topics and self.upstream.is_open
+        if is_registered and not route.same_as(routes.cached(route.topic)):
+            routes.refresh_in_background(route.topic)
 
     async def close(self) -> None:
-        """Give back the messages that the client still has, and leave the brokers."""
+        """Release the messages that the client still holds, and unregister from the brokers."""
         for job in self._jobs:
             job.cancel()
         await asyncio.gather(*self._jobs, return_exceptions=True)
         receipts = [await held.current() for held in self.renewals.remove_all()]
         await release(self.calls, receipts, failed=True)
-        self.sender.close()
-        await self._upstream.close()
+        await self.upstream.close()
 
 
 def _check_topic_count(count: int) -> None:
@@ -202,20 +209,22 @@ class Clients:
         # By client id, then by consumer group and account.
         self._clients: dict[str, dict[tuple[str, Credentials | None], Client]] = {}
         self._count = 0
+        # The connections that producers share, by account.
+        self._shared: dict[Credentials | None, Upstream] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def all(self) -> list[Client]:
-        """Return all of them."""
+        """Return all clients."""
         return [client for roles in self._clients.values() for client in roles.values()]
 
     def get(self, identity: Identity, group: str, keys: Credentials | None) -> Client:
-        """Return a client, which is new perhaps.
+        """Get or create a client.
 
         Args:
             identity: its id and language.
-            group: of a consumer; "" for a producer.
-            keys: of its account.
+            group: its consumer group; "" for a producer.
+            keys: the keys of its account.
 
         Raises:
             Rejection: there are too many clients.
@@ -241,6 +250,36 @@ class Clients:
         client.touch()
         return client
 
+    def upstream_of_producer(
+        self, identity: Identity, keys: Credentials | None, request_bytes: int
+    ) -> Upstream:
+        """Get or create a producer, and return the connections for a request of this size.
+
+        Raises:
+            Rejection: see `get`.
+        """
+        client = self.get(identity, "", keys)
+        if request_bytes > _MAX_SHARED_BYTES:
+            return client.upstream
+        shared = self._shared.get(keys)
+        if shared is None or not shared.instance.healthy:
+            if shared is not None:
+                self._close_later(shared)
+            instance = Instance(
+                "mqproxy",
+                self._config.name_servers,
+                tls=self._tls or False,
+                keys=keys,
+                on_route=self._route_changed,
+            )
+            shared = self._shared[keys] = Upstream(instance)
+        return shared
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        if not route.provisional:
+            for client in self.all():
+                client.follow(route)
+
     def find(self, client_id: str) -> list[Client]:
         """Return the clients with an id: usually one, or none."""
         return list(self._clients.get(client_id, {}).values())
@@ -251,18 +290,27 @@ class Clients:
         if others := {role: other for role, other in roles.items() if other is not client}:
             self._clients[client.id] = others
         self._count -= 1
-        task = asyncio.get_running_loop().create_task(client.close())
+        self._close_later(client)
+
+    def _close_unused(self) -> None:
+        """Close the shared connections of accounts without a client."""
+        for keys in self._shared.keys() - {client.keys for client in self.all()}:
+            self._close_later(self._shared.pop(keys))
+
+    def _close_later(self, unused: Client | Upstream) -> None:
+        task = asyncio.get_running_loop().create_task(unused.close())
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
     def watch(self) -> None:
-        """Drop silent clients from now on."""
+        """Drop silent clients and unused connections, and schedule the next check."""
         now_ms = mono_ms()
         for client in self.all():
             if client.is_silent(now_ms):
-                log.info("gRPC client %s has gone", client.id)
+                log.info("gRPC client %s has expired", client.id)
                 self.drop(client)
-        self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self.watch)
+        self._close_unused()
+        self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self.watch)
 
     async def close(self) -> None:
         """Close all clients."""
@@ -270,4 +318,5 @@ class Clients:
             self._timer.cancel()
         for client in self.all():
             self.drop(client)
+        self._close_unused()
         await asyncio.gather(*self._closing, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The configuration of the gRPC endpoint: the keys of upstream's rmq-proxy.json that apply here.
+"""The configuration of mqproxy: the keys of upstream's rmq-proxy.json that apply here.
 
 A file has lines `key = value`, or is upstream's JSON.
 """
@@ -45,8 +45,8 @@ def check_mode(mode: str) -> None:
     """Raise ValueError for another mode than "cluster"."""
     if mode.lower() == "local":
         raise ValueError(
-            "is 'local', a broker inside the endpoint's process. Here brokers are processes of"
-            " their own: start one with mqbroker, and the endpoint with -n or the mode 'cluster'"
+            "is 'local', a broker inside the process of mqproxy. Here brokers are processes of"
+            " their own: start one with mqbroker, and mqproxy with -n or the mode 'cluster'"
         )
     if mode.lower() != "cluster":
         raise ValueError(f"is {mode!r}; write cluster")

@@ -1,4 +1,4 @@
-"""What the functions that answer calls share, and what they know about the caller."""
+"""What the handlers of gRPC calls share, and what they know about the calling client."""
 
 from dataclasses import dataclass
 
@@ -9,15 +9,16 @@ from ledgermq.remoting.clock import mono_ms
 from .clients import Client, Clients
 from .config import ProxyConfig
 from .metadata import Metadata
+from .upstream import Upstream
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """The parts of an endpoint that answer calls.
+    """The parts of an mqproxy that the handlers use.
 
     Attributes:
         config: its configuration.
-        metadata: what brokers say about topics and groups.
+        metadata: the settings of topics and consumer groups.
         clients: the connected clients.
     """
 
@@ -26,15 +27,15 @@ class Endpoint:
     clients: Clients
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Caller:
-    """The client that has sent a call.
+    """The client that has made a call.
 
     Attributes:
-        endpoint: see there.
-        identity: as the client calls itself.
-        keys: of its account.
-        deadline_ms: when it stops waiting, on the clock of `mono_ms`.
+        endpoint: the mqproxy that serves it.
+        identity: the id and the language that the client reports.
+        keys: the keys of its account.
+        deadline_ms: when the response is due, on the clock of `mono_ms`.
     """
 
     endpoint: Endpoint
@@ -44,19 +45,19 @@ class Caller:
 
     @property
     def left_ms(self) -> int:
-        """How long the client still waits."""
+        """The time until the deadline; at least 1 ms."""
         return max(self.deadline_ms - mono_ms(), 1)
 
-    async def producer(self) -> Client:
-        """Return the client as a producer, connected to the cluster.
-
-        Raises:
-            NameServerUnreachable: no name server answered.
-        """
-        return await self.consumer("")
+    def producer(self, request_bytes: int) -> Upstream:
+        """Return the connections for a producer's request of this size; they may not be open."""
+        return self.endpoint.clients.upstream_of_producer(self.identity, self.keys, request_bytes)
 
     async def consumer(self, group: str) -> Client:
-        """Return the client as a consumer of a group; see `producer`."""
+        """Return the client as a member of a consumer group, connected to the cluster.
+
+        Raises:
+            NameServerUnreachable: no name server responded.
+        """
         client = self.endpoint.clients.get(self.identity, group, self.keys)
-        await client.open(self.left_ms)
+        await client.upstream.open(self.left_ms)
         return client

@@ -1,4 +1,4 @@
-"""Upstream's keys without effect in this endpoint, each with the reason."""
+"""Upstream's keys without effect in mqproxy, each with the reason."""
 
 from typing import Final
 
@@ -28,7 +28,7 @@ _NAMES: Final = {
         remotingWaitTimeMillsInSendQueue remotingWaitTimeMillsInPullQueue
         remotingWaitTimeMillsInHeartbeatQueue remotingWaitTimeMillsInUpdateOffsetQueue
         remotingWaitTimeMillsInTopicRouteQueue remotingWaitTimeMillsInDefaultQueue""",
-    "endpoints do not tell each other about their clients": """
+    "several mqproxy processes do not exchange their lists of clients": """
         heartbeatSyncerTopicClusterName heartbeatSyncerThreadPoolNums
         heartbeatSyncerThreadPoolQueueCapacity heartbeatSyncerTopicName proxyClusterName proxyName
         enableProxyClientReadServiceCleaner enableProxyClientAdminCrossProxyQuery
@@ -37,17 +37,17 @@ _NAMES: Final = {
         proxyClientReadServiceCleanerIntervalMillis""",
     "routes name the address that the client itself has dialled": """
         localServeAddr useEndpointPortFromRequest""",
-    "how long answers of brokers and name servers are kept is fixed": """
+    "responses of brokers and name servers are cached for a fixed time": """
         topicRouteServiceCacheExpiredSeconds topicRouteServiceCacheRefreshSeconds
         topicRouteServiceCacheMaxNum topicConfigCacheExpiredSeconds topicConfigCacheRefreshSeconds
         topicConfigCacheMaxNum subscriptionGroupConfigCacheExpiredSeconds
         subscriptionGroupConfigCacheRefreshSeconds subscriptionGroupConfigCacheMaxNum
         userCacheExpiredSeconds userCacheRefreshSeconds userCacheMaxNum aclCacheExpiredSeconds
         aclCacheRefreshSeconds aclCacheMaxNum""",
-    "a transaction's id has all that its end needs, so nothing is kept": """
+    "a transaction's id has everything that is needed to end it, so nothing is stored": """
         transactionDataExpireScanPeriodMillis transactionDataMaxWaitClearMillis
         transactionDataExpireMillis transactionDataMaxNum""",
-    "this time, or number, is fixed": """
+    "this value is fixed": """
         grpcShutdownTimeSeconds grpcClientConsumerMinLongPollingTimeoutMillis
         grpcServerPermitKeepAliveTimeMillis grpcServerPermitKeepAliveWithoutCalls
         grpcProxyRelayRequestTimeoutInSeconds channelExpiredInSeconds contextExpiredInSeconds
@@ -64,12 +64,12 @@ _NAMES: Final = {
     "acknowledgements are sent as they come": "enableBatchAck",
     "brokers are processes of their own": "brokerConfigPath",
     "write the addresses into namesrvAddr": "namesrvDomain namesrvDomainSubgroup",
-    "clients are told to send no figures": "metricCollectorMode metricCollectorAddress",
+    "mqproxy turns the metrics of clients off": "metricCollectorMode metricCollectorAddress",
     "messages are not traced here": "regionId traceOn",
-    "metricsPromExporterPort alone turns the figures on, for Prometheus": """
+    "metricsPromExporterPort alone turns the metrics on, for Prometheus": """
         metricsExporterType metricsGrpcExporterTarget metricsGrpcExporterHeader
         metricGrpcExporterTimeOutInMills metricGrpcExporterIntervalInMills
         metricLoggingExporterIntervalInMills metricsLabel metricsInDelta""",
-    "the figures are served at bindAddress": "metricsPromExporterHost",
+    "the metrics are served at bindAddress": "metricsPromExporterHost",
 }
 INERT: Final = {name: reason for reason, names in _NAMES.items() for name in names.split()}

@@ -59,25 +59,25 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     Raises:
         Rejection: a part of it is missing, too long or malformed.
     """
-    system = message.system_properties
-    topic = message.topic.name
+    # Each access to a protobuf field creates an object, so fields are read once.
+    system, topic = message.system_properties, message.topic.name
+    message_id, kind, group = system.message_id, system.message_type, system.message_group
     check_topic_name(topic)
-    if not system.message_id:
+    if not message_id:
         raise Rejection(Code.ILLEGAL_MESSAGE_ID, "the message has no id")
-    if not _UNSPECIFIED <= system.message_type <= TRANSACTION:
+    if not _UNSPECIFIED <= kind <= TRANSACTION:
         reason = (
-            f"message type {system.message_type} (5: LITE, 6: PRIORITY) is not supported; send a"
+            f"message type {kind} (5: LITE, 6: PRIORITY) is not supported; send a"
             " normal, FIFO, delayed or transactional message"
         )
         raise Rejection(Code.NOT_SUPPORTED, reason)
-    properties = _user_properties(message.user_properties, config)
-    properties |= _system_properties(system, config, now_ms)
-    properties |= {
-        PropertyName.PGROUP: topic,  # gRPC producers have no producer group
-        PropertyName.UNIQ_KEY: system.message_id,
-        PropertyName.WAIT: "true",
-    }
-    is_half = system.message_type == TRANSACTION
+    properties = _system_properties(system, group, config, now_ms)
+    if entries := message.user_properties:
+        properties = _user_properties(entries, config) | properties
+    properties[PropertyName.PGROUP] = topic  # gRPC producers have no producer group
+    properties[PropertyName.UNIQ_KEY] = message_id
+    properties[PropertyName.WAIT] = "true"
+    is_half = kind == TRANSACTION
     if is_half:
         properties[PropertyName.TRAN_MSG] = "true"
     try:
@@ -85,19 +85,17 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     except CallerError as e:
         raise Rejection(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, str(e)) from e
     sys_flag = SysFlag.TRANSACTION_PREPARED if is_half else 0
-    body = _body(message, config)
-    return Outgoing(topic, body, 0, sys_flag, text, system.message_id, system.message_group)
+    body = _body(message.body, system.body_encoding, config)
+    return Outgoing(topic, body, 0, sys_flag, text, message_id, group)
 
 
-def _body(message: pb.Message, config: ProxyConfig) -> bytes:
-    body = message.body
-    encoding = message.system_properties.body_encoding
+def _body(body: bytes, encoding: int, config: ProxyConfig) -> bytes:
     if encoding == _GZIP:
         try:
             body = decompress_all(body, _start_gzip, zlib.error, config.max_message_size)
         except PeerError as e:
             raise Rejection(Code.BAD_REQUEST, f"the gzip-{e.remark}") from e
-    elif encoding not in {_UNSPECIFIED, _PLAIN}:
+    elif not _UNSPECIFIED <= encoding <= _PLAIN:
         raise Rejection(Code.BAD_REQUEST, f"body encoding {encoding} is unknown; use none or gzip")
     if not body and config.enable_message_body_empty_check:
         raise Rejection(Code.MESSAGE_BODY_EMPTY, "the body is empty")
@@ -124,7 +122,7 @@ def _user_properties(entries: Sequence[pb.Property], config: ProxyConfig) -> dic
 
 
 def _system_properties(
-    system: pb.SystemProperties, config: ProxyConfig, now_ms: int
+    system: pb.SystemProperties, group: str, config: ProxyConfig, now_ms: int
 ) -> dict[str, str]:
     found = {_BORN_HOST: system.born_host, _BORN_TIME: str(to_ms(system.born_timestamp))}
     # An empty tag, key or message group means that there is none.
@@ -133,11 +131,9 @@ def _system_properties(
             text = f"the tag {system.tag!r} is blank, or has | or control characters"
             raise Rejection(Code.ILLEGAL_MESSAGE_TAG, text)
         found[PropertyName.TAGS] = system.tag
-    keys = " ".join(filter(None, system.keys))
-    if _CONTROL.search(keys) or any(map(str.isspace, system.keys)):
-        raise Rejection(Code.ILLEGAL_MESSAGE_KEY, "a key is blank, or has control characters")
-    found[PropertyName.KEYS] = keys
-    if group := system.message_group:
+    if keys := system.keys:
+        found[PropertyName.KEYS] = _join_keys(keys[:])
+    if group:
         if not _is_clean(group) or len(group) >= config.max_message_group_size:
             text = (
                 f"the message group {group[:80]!r} is blank, has control characters, or has"
@@ -161,6 +157,13 @@ def _system_properties(
     if system.trace_context:
         found[_TRACE] = system.trace_context
     return found
+
+
+def _join_keys(keys: list[str]) -> str:
+    text = " ".join(filter(None, keys))
+    if _CONTROL.search(text) or any(map(str.isspace, keys)):
+        raise Rejection(Code.ILLEGAL_MESSAGE_KEY, "a key is blank, or has control characters")
+    return text
 
 
 def _is_clean(text: str) -> bool:

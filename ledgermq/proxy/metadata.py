@@ -5,6 +5,7 @@ from typing import Final, TypeVar, cast
 
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -44,7 +45,9 @@ class Metadata:
     def __init__(
         self, config: ProxyConfig, tls: ClientTls | None, keys: Credentials | None
     ) -> None:
-        self._upstream = Upstream("mqproxy", config, tls, keys)
+        self._upstream = Upstream(
+            Instance("mqproxy", config.name_servers, tls=tls or False, keys=keys)
+        )
         self._cluster = config.rocketmq_cluster_name
         # Expiry time and value, by kind and name.
         self._cache: dict[tuple[str, str], tuple[int, object]] = {}
@@ -74,6 +77,11 @@ class Metadata:
             ClientError: see `route`, and `LeaderCalls.ask`.
         """
         return await self._cached(("topic", topic), lambda: self._types(topic, timeout_ms))
+
+    def cached_types(self, topic: str) -> tuple[int, ...] | None:
+        """Return the result of `types` if it is cached."""
+        until_ms, types = self._cache.get(("topic", topic), (0, None))
+        return cast("tuple[int, ...]", types) if mono_ms() < until_ms else None
 
     async def _types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
         route = await self.route(topic, timeout_ms)

@@ -32,10 +32,14 @@ class CallCounts:
             seconds: from the request to the response.
         """
         first = responses[0]
-        self._calls[call, first.status.code] += 1
+        code = first.status.code
+        self._calls[call, code] += 1
         self._seconds[call] = self._seconds.get(call, 0.0) + seconds
         if isinstance(first, pb.SendMessageResponse):
-            self._messages[call] += sum(e.status.code == Code.OK for e in first.entries)
+            entries = first.entries
+            self._messages[call] += (
+                len(entries) if code == Code.OK else sum(e.status.code == Code.OK for e in entries)
+            )
         elif call == "ReceiveMessage":
             self._messages[call] += max(len(responses) - _WITHOUT_MESSAGE, 0)
 

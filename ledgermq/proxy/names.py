@@ -1,5 +1,6 @@
 """The topic and consumer group names that gRPC clients may use. Pure."""
 
+from functools import lru_cache
 from typing import Final
 
 from ledgermq.client.errors import InvalidArgument
@@ -26,6 +27,7 @@ _SYSTEM_TOPIC_PREFIXES: Final = ("rmq_sys_", "RMQ_SYS_LEDGERMQ_")
 _SYSTEM_GROUP_PREFIX: Final = "CID_RMQ_SYS_"
 
 
+@lru_cache(maxsize=4096)  # every send checks its topic
 def check_topic_name(name: str) -> None:
     """Reject a malformed topic name, and the name of a system topic."""
     try:

@@ -1,52 +1,77 @@
 """Connections to name servers and brokers, opened when they are first needed."""
 
 import asyncio
-from typing import Any
 
+from ledgermq.client.errors import NameServerUnreachable
+from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
-from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.tls.contexts import ClientTls
-
-from .config import ProxyConfig
+from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.remoting.clock import mono_ms
 
 
 class Upstream:
-    """A client of the cluster.
+    """A remoting client of the cluster.
 
     Attributes:
         instance: its connections, routes and heartbeats.
         calls: sends requests to leaders.
+        sender: sends messages.
+        is_open: `open` or `register` has succeeded.
     """
 
-    def __init__(
-        self,
-        name: str,
-        config: ProxyConfig,
-        tls: ClientTls | None,
-        keys: Credentials | None,
-        **options: Any,
-    ) -> None:
-        """Prepare the connections; `options` are further ones of `Instance`."""
-        self.instance = Instance(name, config.name_servers, tls=tls or False, keys=keys, **options)
-        self.calls = LeaderCalls(self.instance)
+    def __init__(self, instance: Instance) -> None:
+        self.instance = instance
+        self.calls = LeaderCalls(instance)
+        self.sender = Sender(instance)
+        self.is_open = False
         self._opening: asyncio.Task[None] | None = None
 
     async def open(self, timeout_ms: int) -> None:
-        """Connect, unless that was done; concurrent calls share the attempt.
+        """Prepare for requests: `register`, and watch for leaders that stop responding."""
+        await self.register(timeout_ms)
+        self.instance.watch_brokers()
+
+    async def register(self, timeout_ms: int) -> None:
+        """Connect and start the heartbeats, once; concurrent calls share the attempt.
 
         Raises:
-            NameServerUnreachable: no name server answered in time.
+            NameServerUnreachable: no name server responded in time.
         """
-        if self._opening is None or (self._opening.done() and self._opening.exception()):
-            self._opening = asyncio.get_running_loop().create_task(
-                self.instance.start(timeout_ms=timeout_ms)
-            )
-        await asyncio.shield(self._opening)
+        deadline_ms = mono_ms() + timeout_ms
+        while not self.is_open:
+            is_own = self._opening is None or self._opening.done()
+            if self._opening is None or is_own:
+                left_ms = max(deadline_ms - mono_ms(), 1)
+                self._opening = asyncio.get_running_loop().create_task(self._start(left_ms))
+            try:
+                await asyncio.shield(self._opening)
+            except NameServerUnreachable:
+                # The attempt of another call may have had a shorter timeout than this one.
+                if is_own or mono_ms() >= deadline_ms:
+                    raise
+
+    async def _start(self, timeout_ms: int) -> None:
+        await self.instance.start(timeout_ms=timeout_ms)
+        self.is_open = True
+
+    def ready_route(self, topic: str) -> TopicRoute | None:
+        """Return the route of a topic if a request can use it without `open` and `route`."""
+        route = self.instance.routes.cached(topic) if self.instance.watches_brokers else None
+        return None if route is None or route.provisional else route
+
+    async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
+        """Return the route of a topic; see `Routes.get`."""
+        routes = self.instance.routes
+        cached = routes.cached(topic)
+        # The topic may have been created since, with another number of queues.
+        find = routes.fetch if cached and cached.provisional else routes.get
+        return await find(topic, timeout_ms, create=True)
 
     async def close(self) -> None:
-        """Leave the brokers and close the connections."""
+        """Fail the sends in flight, unregister from the brokers, and close the connections."""
         if self._opening is not None:
             self._opening.cancel()
             await asyncio.gather(self._opening, return_exceptions=True)
+        self.sender.close()
         await self.instance.close()

@@ -18,9 +18,13 @@ H2SPEC = "github.com/summerwind/h2spec/cmd/h2spec"
 VERSION = "v2.2.1+incompatible"
 
 
-async def _serve(call: Call) -> None:
-    while (message := await call.receive()) is not None:
-        call.send(message)
+def _serve(call: Call) -> None:
+    async def echo() -> None:
+        while (message := await call.receive()) is not None:
+            call.send(message)
+        call.end()
+
+    call.run(echo)
 
 
 @pytest.mark.parametrize("options", [[], ["--tls", "--insecure"]], ids=["plain text", "TLS"])

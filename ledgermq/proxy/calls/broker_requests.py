@@ -16,7 +16,7 @@ from ledgermq.remoting.headers.transaction import CheckTransactionStateRequest
 from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import decode_record
 
-from .sends import TransactionId
+from .transactions import TransactionId
 
 log = get_logger(__name__)
 

@@ -1,7 +1,7 @@
 """Consumer calls: receive, acknowledge, change the invisible time, dead-letter."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
@@ -56,13 +56,13 @@ class Received(NamedTuple):
     attempt: int
 
 
-def needs_to_receive(request: pb.ReceiveMessageRequest) -> Iterable[Need]:
+def needs_to_receive(request: pb.ReceiveMessageRequest) -> Sequence[Need]:
     """The permissions for `receive_message`."""
     topic = Need.topic(request.message_queue.topic.name, Perm.SUB)
     return topic, Need.group(request.group.name)
 
 
-def needs_to_read(request: SettleRequest) -> Iterable[Need]:
+def needs_to_read(request: SettleRequest) -> Sequence[Need]:
     """The permissions for requests about messages that were received."""
     return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
 

@@ -1,131 +1,102 @@
-"""Producer calls: send, end a transaction, recall a delayed message."""
+"""The SendMessage call.
 
-from collections.abc import Iterable
+Normally it needs no task: the request is written to the leader at once, and the leader's response
+ends the call. Only a send that must wait for the topic's settings or its route starts a task.
+"""
+
+from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import NamedTuple, Self
 
 from ledgermq.client.errors import ClientError
 from ledgermq.client.outgoing import Outgoing
-from ledgermq.client.producer.delivery import Stored, deliver
+from ledgermq.client.producer.delivery import Delivery, Outcome, Stored
 from ledgermq.client.producer.send_request import send_request
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing.route_table import TopicRoute, jump_hash
-from ledgermq.proxy.clients import Client
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, outgoing, sent_type
+from ledgermq.proxy.metadata import ALL_TYPES
 from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
+from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.send import RecallMessageRequest
-from ledgermq.remoting.headers.transaction import EndTransactionRequest
 from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
-from ledgermq.remoting.message.recall_handle import RecallHandle
 
-_UNKNOWN = 0
-_OUTCOMES = {1: SysFlag.TRANSACTION_COMMIT, 2: SysFlag.TRANSACTION_ROLLBACK}
-_AFTER_CHECK = 2
-_STATUSES = {
+from .responder import Responder
+from .transactions import TransactionId
+
+_CODES = {
     SendStatus.SEND_OK: Code.OK,
     SendStatus.FLUSH_DISK_TIMEOUT: Code.PERSISTENCE_TIMEOUT,
     SendStatus.FLUSH_SLAVE_TIMEOUT: Code.REPLICATION_TIMEOUT,
     SendStatus.SLAVE_NOT_AVAILABLE: Code.HA_NOT_AVAILABLE,
 }
+# The code and the text of a send's status.
+_STATUSES = {status: (int(code), status.name) for status, code in _CODES.items()}
 
 
-class TransactionId(NamedTuple):
-    """Everything that a broker needs to end a transaction, so that any mqproxy can end it.
-
-    Attributes:
-        broker_name: the broker group that stores the half message.
-        queue_offset: its offset in the queue of half messages.
-        physical_offset: its offset in the log.
-        message_id: the id that the client gave it.
-    """
-
-    broker_name: str
-    queue_offset: int
-    physical_offset: int
-    message_id: str
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Parse a client's transaction id.
-
-        Raises:
-            Rejection: the text is malformed.
-        """
-        try:
-            name, queue_offset, physical_offset, message_id = text.split(" ")
-            return cls(name, int(queue_offset), int(physical_offset), message_id)
-        except ValueError:
-            reason = f"{text[:100]!r} is not the id of a transaction that was sent here"
-            raise Rejection(Code.INVALID_TRANSACTION_ID, reason) from None
-
-    def text(self) -> str:
-        """Return the transaction id for the client."""
-        return " ".join(map(str, self))
-
-
-def needs_to_send(request: pb.SendMessageRequest) -> Iterable[Need]:
+def needs_to_send(request: pb.SendMessageRequest) -> Sequence[Need]:
     """The permissions for `send_message`, which rejects messages of different topics."""
-    return [Need.topic(message.topic.name, Perm.PUB) for message in request.messages[:1]]
+    messages = request.messages
+    return (Need.topic(messages[0].topic.name, Perm.PUB),) if messages else ()
 
 
-def needs_to_write(request: pb.EndTransactionRequest | pb.RecallMessageRequest) -> Iterable[Need]:
-    """The permissions for requests about one topic."""
-    return (Need.topic(request.topic.name, Perm.PUB),)
-
-
-async def send_message(caller: Caller, request: pb.SendMessageRequest) -> pb.SendMessageResponse:
+def send_message(caller: Caller, request: pb.SendMessageRequest, responder: Responder) -> None:
     """Send the messages one after the other; the response has a status for each."""
-    check_entries(request.messages)
-    topic = request.messages[0].topic.name
-    if any(message.topic.name != topic for message in request.messages):
-        raise Rejection(Code.BAD_REQUEST, "the messages of a request must have one topic")
-    config = caller.endpoint.config
-    outs = _outgoing(request.messages, config)
-    if config.enable_topic_message_type_check:
-        await _check_types(
-            caller, topic, {sent_type(m.system_properties) for m in request.messages}
-        )
-    client = await caller.producer()
-    response = pb.SendMessageResponse()
-    try:
-        for out in outs:
-            stored = await _send(client, out, caller.left_ms)
-            _add_result(response.entries.add(), out, stored)
-    except ClientError as e:
-        if not response.entries:
-            raise
-        # The earlier messages are stored. The later ones are not sent, which keeps their order.
-        for out in outs[len(response.entries) :]:
-            set_error(response.entries.add(message_id=out.msg_id).status, e)
-    summarize(response)
-    return response
+    config, metadata = caller.endpoint.config, caller.endpoint.metadata
+    messages = request.messages
+    check_entries(messages)
+    # A slice is faster to iterate over than protobuf's container.
+    outs, types, size = _convert(messages[:], config)
+    topic, upstream = outs[0].topic, caller.producer(size)
+    checks_types = config.enable_topic_message_type_check
+    accepted = metadata.cached_types(topic) if checks_types else ALL_TYPES
+    route = upstream.ready_route(topic)
+    if accepted and route:
+        if checks_types:
+            _check_types(topic, types, accepted)
+        _Send(caller, responder, upstream, route, outs).send_next()
+        return
+
+    async def look_up_and_send() -> None:
+        if checks_types:
+            _check_types(topic, types, await metadata.types(topic, caller.left_ms))
+        await upstream.open(caller.left_ms)
+        route = await upstream.route(topic, caller.left_ms)
+        _Send(caller, responder, upstream, route, outs).send_next()
+
+    responder.run(look_up_and_send)
 
 
-def _outgoing(messages: Iterable[pb.Message], config: ProxyConfig) -> list[Outgoing]:
-    """Convert the messages of a request; decompressed, they must still fit into one request."""
+def _convert(
+    messages: Iterable[pb.Message], config: ProxyConfig
+) -> tuple[list[Outgoing], set[int], int]:
+    """Validate and convert the messages of a request; also return their types and total size."""
     outs: list[Outgoing] = []
-    size, limit = 0, config.limits.message_bytes
+    types: set[int] = set()
+    body_bytes = property_chars = 0
     for message in messages:
-        outs.append(outgoing(message, config, wall_ms()))
-        size += len(outs[-1].body)
-        if size > limit:
+        out = outgoing(message, config, wall_ms())
+        outs.append(out)
+        if out.topic != outs[0].topic:
+            raise Rejection(Code.BAD_REQUEST, "the messages of a request must have one topic")
+        types.add(sent_type(message.system_properties))
+        body_bytes += len(out.body)
+        property_chars += len(out.properties)
+        if len(outs) > 1 and body_bytes > (limit := config.limits.message_bytes):
             reason = (
                 f"the decompressed bodies of the request exceed {limit} bytes (maxMessageSize);"
                 " send fewer messages per request"
             )
             raise Rejection(Code.MESSAGE_BODY_TOO_LARGE, reason)
-    return outs
+    return outs, types, body_bytes + property_chars
 
 
-async def _check_types(caller: Caller, topic: str, sent: set[int]) -> None:
-    accepted = await caller.endpoint.metadata.types(topic, caller.left_ms)
+def _check_types(topic: str, sent: set[int], accepted: Sequence[int] | None) -> None:
+    """Reject message types that a topic does not accept; `accepted` is None for a missing topic."""
     if accepted is None and sent != {NORMAL}:
         reason = (
             f"topic {topic} does not exist, and only a normal message creates a topic. Create it:"
@@ -137,12 +108,69 @@ async def _check_types(caller: Caller, topic: str, sent: set[int]) -> None:
         raise Rejection(Code.MESSAGE_TYPE_MISMATCH, reason)
 
 
-async def _send(client: Client, out: Outgoing, timeout_ms: int) -> Stored:
-    queue = None
-    if out.key:
-        queue = queue_of(await client.route(out.topic, timeout_ms), out.key)
-    build = partial(send_request, out.topic, out)
-    return await deliver(client.sender, out.topic, build, timeout_ms, queue)
+class _Send:
+    """The messages of one request on their way to the brokers; one is in flight at a time."""
+
+    __slots__ = ("_caller", "_outs", "_responder", "_response", "_route", "_sent", "_upstream")
+
+    def __init__(
+        self,
+        caller: Caller,
+        responder: Responder,
+        upstream: Upstream,
+        route: TopicRoute,
+        outs: list[Outgoing],
+    ) -> None:
+        self._caller = caller
+        self._responder = responder
+        self._upstream = upstream
+        self._route = route
+        self._outs = outs
+        self._sent = 0
+        self._response = pb.SendMessageResponse()
+
+    def send_next(self) -> None:
+        """Send the next message; `_on_outcome` continues."""
+        out = self._outs[self._sent]
+        queue = queue_of(self._route, out.key) if out.key else None
+        build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
+        delivery = Delivery(
+            self._upstream.sender, out.topic, build, timeout_ms, self._on_outcome, queue
+        )
+        self._responder.call.on_cancel = delivery.abandon
+        try:
+            delivery.start()
+        except Exception:
+            delivery.abandon()
+            raise
+
+    def _on_outcome(self, outcome: Outcome) -> None:
+        try:
+            if isinstance(outcome, Stored):
+                self._on_stored(outcome)
+            else:
+                self._on_error(outcome)
+        except Exception as e:  # noqa: BLE001 (it would close a connection that clients share)
+            self._responder.fail(e)
+
+    def _on_stored(self, stored: Stored) -> None:
+        _add_result(self._response.entries.add(), self._outs[self._sent], stored)
+        self._sent += 1
+        if self._sent < len(self._outs):
+            self.send_next()
+        else:
+            summarize(self._response)
+            self._responder.respond(self._response)
+
+    def _on_error(self, error: ClientError) -> None:
+        if not self._sent:
+            self._responder.fail(error)
+            return
+        # The earlier messages are stored. The later ones are not sent, which keeps their order.
+        for out in self._outs[self._sent :]:
+            set_error(self._response.entries.add(message_id=out.msg_id).status, error)
+        summarize(self._response)
+        self._responder.respond(self._response)
 
 
 def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
@@ -153,8 +181,8 @@ def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
 
 def _add_result(entry: pb.SendResultEntry, out: Outgoing, stored: Stored) -> None:
     header = stored.header
-    entry.status.code = _STATUSES[stored.status]
-    entry.status.message = stored.status.name
+    status = entry.status
+    status.code, status.message = _STATUSES[stored.status]
     entry.message_id = out.msg_id
     entry.offset = header.queue_offset
     if header.recall_handle:
@@ -164,51 +192,3 @@ def _add_result(entry: pb.SendResultEntry, out: Outgoing, stored: Stored) -> Non
         entry.transaction_id = TransactionId(
             stored.queue.broker_name, header.queue_offset, physical_offset, out.msg_id
         ).text()
-
-
-async def end_transaction(
-    caller: Caller, request: pb.EndTransactionRequest
-) -> pb.EndTransactionResponse:
-    """Commit a transaction, roll it back, or leave it open."""
-    transaction, topic = TransactionId.parse(request.transaction_id), request.topic.name
-    if request.resolution == _UNKNOWN:
-        return pb.EndTransactionResponse()  # the broker checks the transaction again later
-    if request.resolution not in _OUTCOMES:
-        reason = f"resolution {request.resolution} is neither COMMIT (1) nor ROLLBACK (2)"
-        raise Rejection(Code.BAD_REQUEST, f"{reason}; the transaction stays open")
-    header = EndTransactionRequest(
-        producer_group=topic,
-        tran_state_table_offset=transaction.queue_offset,
-        commit_log_offset=transaction.physical_offset,
-        commit_or_rollback=_OUTCOMES[request.resolution],
-        msg_id=request.message_id,
-        from_transaction_check=request.source == _AFTER_CHECK,
-        transaction_id=transaction.message_id,
-        topic=topic,
-    )
-    client = await caller.producer()
-    queue = MessageQueue(topic, transaction.broker_name, 0)
-    await client.calls.ask(
-        "end transaction", queue, RequestCode.END_TRANSACTION, header, caller.left_ms
-    )
-    return pb.EndTransactionResponse()
-
-
-async def recall_message(
-    caller: Caller, request: pb.RecallMessageRequest
-) -> pb.RecallMessageResponse:
-    """Cancel a delayed message that is not due yet."""
-    topic = request.topic.name
-    header = RecallMessageRequest(
-        topic=topic, recall_handle=request.recall_handle, producer_group=topic
-    )
-    client = await caller.producer()
-    try:
-        broker_name = RecallHandle.parse(request.recall_handle).broker_name
-    except ValueError as e:
-        raise Rejection(Code.BAD_REQUEST, f"the recall handle is invalid: {e}") from e
-    queue = MessageQueue(topic, broker_name, 0)
-    reply = await client.calls.ask(
-        "recall", queue, RequestCode.RECALL_MESSAGE, header, caller.left_ms
-    )
-    return pb.RecallMessageResponse(message_id=reply.ext.get("msgId", ""))

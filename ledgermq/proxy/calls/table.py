@@ -1,9 +1,14 @@
-"""All calls of RocketMQ's gRPC service, except `Telemetry`, whose stream does not end."""
+"""The methods of RocketMQ's gRPC service."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from google.protobuf.message import Message
+
 from ledgermq.proxy.context import Caller
+from ledgermq.proxy.requests import Request
+from ledgermq.proxy.schema import pb
+from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.rules import Need
 
 from .receives import (
@@ -14,44 +19,103 @@ from .receives import (
     needs_to_receive,
     receive_message,
 )
+from .responder import Responder
 from .routes import query_assignment, query_route
-from .sends import (
-    end_transaction,
-    needs_to_send,
-    needs_to_write,
-    recall_message,
-    send_message,
-)
+from .sends import needs_to_send, send_message
 from .telemetry import heartbeat, notify_client_termination
+from .transactions import end_transaction, needs_to_write, recall_message
+
+_PREFIX: Final = "/apache.rocketmq.v2.MessagingService/"
+# The only method whose client streams; it is not in `METHODS`.
+TELEMETRY_PATH: Final = f"{_PREFIX}Telemetry"
 
 
-class Row(NamedTuple):
-    """A call.
+class Method(NamedTuple):
+    """A method with a single request; `_method` checks that its functions accept that request.
 
     Attributes:
-        name: of its method; its messages are called nameRequest and nameResponse.
-        answer: returns the answer to a request, or a list of answers.
+        name: the last part of its path.
+        request: the class of its request.
+        response: the class of its responses.
+        start: handles a request, and has the responder end the call, now or later.
         needs: returns the permissions that a request needs; the service validates their names.
+        is_long_poll: a shutdown does not wait for such a call.
     """
 
     name: str
-    answer: Callable[[Caller, Any], Awaitable[Any]]
-    needs: Callable[[Any], Iterable[Need]] = lambda _request: ()
+    request: type[Message]
+    response: type[Response]
+    start: Callable[[Caller, Any, Responder], None]
+    needs: Callable[[Any], Sequence[Need]]
+    is_long_poll: bool
 
 
-CALLS: Final = {
-    row.name: row
-    for row in (
-        Row("QueryRoute", query_route),
-        Row("QueryAssignment", query_assignment),
-        Row("SendMessage", send_message, needs_to_send),
-        Row("EndTransaction", end_transaction, needs_to_write),
-        Row("RecallMessage", recall_message, needs_to_write),
-        Row("ReceiveMessage", receive_message, needs_to_receive),
-        Row("AckMessage", ack_message, needs_to_read),
-        Row("ChangeInvisibleDuration", change_invisible_duration, needs_to_read),
-        Row("ForwardMessageToDeadLetterQueue", forward_to_dead_letters, needs_to_read),
-        Row("Heartbeat", heartbeat),
-        Row("NotifyClientTermination", notify_client_termination),
-    )
-}
+def _method(
+    request: type[Request],
+    response: type[Response],
+    start: Callable[[Caller, Request, Responder], None],
+    needs: Callable[[Request], Sequence[Need]] = lambda _request: (),
+    *,
+    is_long_poll: bool = False,
+) -> Method:
+    name = request.__name__.removesuffix("Request")
+    return Method(name, request, response, start, needs, is_long_poll)
+
+
+def _in_task(
+    handler: Callable[[Caller, Request], Awaitable[Response | Sequence[Response]]],
+) -> Callable[[Caller, Request, Responder], None]:
+    """Adapt a coroutine function that returns its response, or a list of them."""
+
+    def start(caller: Caller, request: Request, responder: Responder) -> None:
+        async def work() -> None:
+            result = await handler(caller, request)
+            responder.respond(*([result] if isinstance(result, Message) else result))
+
+        responder.run(work)
+
+    return start
+
+
+_ALL: Final = (
+    _method(pb.QueryRouteRequest, pb.QueryRouteResponse, _in_task(query_route)),
+    _method(pb.QueryAssignmentRequest, pb.QueryAssignmentResponse, _in_task(query_assignment)),
+    _method(pb.SendMessageRequest, pb.SendMessageResponse, send_message, needs_to_send),
+    _method(
+        pb.EndTransactionRequest,
+        pb.EndTransactionResponse,
+        _in_task(end_transaction),
+        needs_to_write,
+    ),
+    _method(
+        pb.RecallMessageRequest, pb.RecallMessageResponse, _in_task(recall_message), needs_to_write
+    ),
+    _method(
+        pb.ReceiveMessageRequest,
+        pb.ReceiveMessageResponse,
+        _in_task(receive_message),
+        needs_to_receive,
+        is_long_poll=True,
+    ),
+    _method(pb.AckMessageRequest, pb.AckMessageResponse, _in_task(ack_message), needs_to_read),
+    _method(
+        pb.ChangeInvisibleDurationRequest,
+        pb.ChangeInvisibleDurationResponse,
+        _in_task(change_invisible_duration),
+        needs_to_read,
+    ),
+    _method(
+        pb.ForwardMessageToDeadLetterQueueRequest,
+        pb.ForwardMessageToDeadLetterQueueResponse,
+        _in_task(forward_to_dead_letters),
+        needs_to_read,
+    ),
+    _method(pb.HeartbeatRequest, pb.HeartbeatResponse, heartbeat),
+    _method(
+        pb.NotifyClientTerminationRequest,
+        pb.NotifyClientTerminationResponse,
+        notify_client_termination,
+    ),
+)
+# By the path of a call.
+METHODS: Final = {_PREFIX + method.name: method for method in _ALL}

@@ -16,6 +16,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.logger import get_logger
 
 from .receives import subscription_of
+from .responder import Responder
 
 log = get_logger(__name__)
 
@@ -131,17 +132,17 @@ def _pass_stack_trace(client: Client, command: pb.TelemetryCommand) -> None:
         trace.set_result(command.thread_stack_trace.thread_stack_trace or missing)
 
 
-async def heartbeat(caller: Caller, _request: pb.HeartbeatRequest) -> pb.HeartbeatResponse:
+def heartbeat(caller: Caller, _request: pb.HeartbeatRequest, responder: Responder) -> None:
     """Record that the client is alive; mqproxy sends its own heartbeats to the brokers."""
     for client in caller.endpoint.clients.find(caller.identity.client_id):
         client.touch()
-    return pb.HeartbeatResponse()
+    responder.respond(pb.HeartbeatResponse())
 
 
-async def notify_client_termination(
-    caller: Caller, _request: pb.NotifyClientTerminationRequest
-) -> pb.NotifyClientTerminationResponse:
+def notify_client_termination(
+    caller: Caller, _request: pb.NotifyClientTerminationRequest, responder: Responder
+) -> None:
     """Unregister a client that is shutting down, and release its messages."""
     for client in caller.endpoint.clients.find(caller.identity.client_id):
         caller.endpoint.clients.drop(client)
-    return pb.NotifyClientTerminationResponse()
+    responder.respond(pb.NotifyClientTerminationResponse())

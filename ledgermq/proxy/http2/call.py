@@ -1,4 +1,4 @@
-"""What the functions that answer gRPC calls see of one call."""
+"""The interface between the HTTP/2 server and the handlers of gRPC calls."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from enum import IntEnum
@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 class GrpcStatus(IntEnum):
-    """Outcomes of a call for gRPC itself; a request that is refused ends with OK."""
+    """The status of a call in gRPC's trailers; a request that mqproxy rejects still has OK."""
 
     OK = 0
     INVALID_ARGUMENT = 3
@@ -19,7 +19,7 @@ class GrpcStatus(IntEnum):
 
 
 class GrpcError(Exception):
-    """Ends a call with another status than OK."""
+    """Ends a call with a status other than OK."""
 
     def __init__(self, status: GrpcStatus, text: str) -> None:
         super().__init__(text)
@@ -27,30 +27,44 @@ class GrpcError(Exception):
 
 
 class Call(Protocol):
-    """One gRPC call.
+    """One gRPC call. It lasts until `end`, or until its handler raises or it is cancelled.
+
+    A call is cancelled when the client resets it, its deadline expires, or its connection is lost.
 
     Attributes:
         path: "/package.Service/Method".
-        headers: the client's, with names in lower case.
+        headers: the request headers, with names in lower case.
         remote: "host:port" of the client.
         deadline_ms: on the clock of `mono_ms`; None: the client waits without a limit.
+        is_long_lived: set by the handler; a shutdown cancels the call instead of waiting for it.
+        on_cancel: set by the handler; called if the call is cancelled.
     """
 
     path: str
     headers: Mapping[str, str]
     remote: str
     deadline_ms: int | None
+    is_long_lived: bool
+    on_cancel: Callable[[], None] | None
+
+    def on_request(self, handler: Callable[[bytes], None]) -> None:
+        """Pass the client's first message to `handler`; a call without one fails."""
+
+    def run(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Continue the handler in a task, which is cancelled with the call."""
 
     async def receive(self) -> bytes | None:
-        """Return the client's next message; None after the last one."""
+        """Return the next message of a streaming client; None after the last one."""
 
     def send(self, message: bytes) -> None:
-        """Send a message; without effect once the client has gone."""
+        """Send a message; without effect after the end of the call."""
 
     async def drain(self) -> None:
         """Wait until the client reads, if it is far behind."""
 
+    def end(self) -> None:
+        """End the call with the status OK, after its messages."""
 
-# Serves a call, which ends when this returns or raises a `GrpcError`. It is cancelled when
-# the client gives the call up or its connection is lost.
-Serve = Callable[[Call], Awaitable[None]]
+
+# The handler of new calls. It must not block: it continues in `Call.on_request` or `Call.run`.
+Serve = Callable[[Call], None]

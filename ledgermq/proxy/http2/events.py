@@ -1,48 +1,55 @@
 """The events that `Session` reports to its connection."""
 
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from .stream import Stream
 
 
-class Opened(NamedTuple):
+@dataclass(slots=True)
+class Opened:
     """A call has started."""
 
     stream: Stream
 
 
-class Received(NamedTuple):
+@dataclass(slots=True)
+class Received:
     """A message is complete."""
 
     stream: Stream
     message: bytes
 
 
-class RequestOver(NamedTuple):
+@dataclass(slots=True)
+class RequestOver:
     """The client sends no further message."""
 
     stream: Stream
 
 
-class MemoryNeeded(NamedTuple):
+@dataclass(slots=True)
+class MemoryNeeded:
     """The rest of a long message waits until `Session.grant` lets the client send it."""
 
     stream: Stream
 
 
-class Drained(NamedTuple):
+@dataclass(slots=True)
+class Drained:
     """The pending messages of a stream have been sent."""
 
     stream: Stream
 
 
-class Ended(NamedTuple):
+@dataclass(slots=True)
+class Ended:
     """A call ended early: the client cancelled it, timed out, or violated the protocol."""
 
     stream: Stream
 
 
-class Faulty(NamedTuple):
+@dataclass(slots=True)
+class Faulty:
     """The client violated the protocol; the text is logged after the client's address."""
 
     text: str

@@ -1,4 +1,4 @@
-"""One connection with gRPC calls: socket, tasks and memory around `Session`."""
+"""One gRPC connection: joins the socket, its `Session` and its running calls."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,8 +11,8 @@ from ledgermq.remoting.shared_limits import SharedLimits
 
 from .call import Call, GrpcError, GrpcStatus, Serve
 from .events import Drained, Ended, Event, Faulty, MemoryNeeded, Opened, Received, RequestOver
-from .grpc_call import GrpcCall
 from .limits import CallMemory, Limits
+from .running_calls import GrpcCall, RunningCalls
 from .session import Session
 from .stream import Stream
 
@@ -20,9 +20,6 @@ log = get_logger(__name__)
 
 # With more unsent bytes, calls wait in `drain`, and no further requests are read.
 _HIGH_WATER_BYTES = 64 << 10
-# Memory that a call needs besides its messages.
-_CALL_BYTES = 4 << 10
-_STOPPING = "the server is stopping"
 
 
 class GrpcProtocol(asyncio.Protocol):
@@ -47,38 +44,41 @@ class GrpcProtocol(asyncio.Protocol):
         """Prepare for a connection.
 
         Args:
-            serve: serves its calls.
-            limits: of the connection.
-            shared: of all connections together.
-            memory: what the requests of all running calls hold.
+            serve: the handler of its calls.
+            limits: the limits of this connection.
+            shared: the limits of all connections together.
+            memory: counts the requests of all running calls.
             remote: the client's address, if it is not the peer of the socket.
-            on_open: the connection is open.
-            on_close: it is lost.
-            on_fault: gets the client's host, and what it does wrong.
+            on_open: called when the connection is open.
+            on_close: called when it is lost.
+            on_fault: gets the client's host, and the text of a protocol violation.
         """
         self.host = "?"
-        self._remote = remote
-        self._serve = serve
-        self._limits = limits
         self._shared = shared
-        self._memory = memory
         self._on_open = on_open
         self._on_close = on_close
         self._on_fault = on_fault
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = Session(limits, mono_ms())
-        self._calls: dict[int, GrpcCall] = {}
-        # Calls that were ended from outside and still hold memory, by their tasks.
-        self._cancelled: dict[asyncio.Task[None], GrpcCall] = {}
-        self._is_stopping = False
         self._will_write = False
         # Cleared while the client does not read.
         self._writable = asyncio.Event()
         self._writable.set()
-        # Whether the shared limits know of memory for requests, and for answers.
+        self._calls = RunningCalls(
+            serve,
+            self._session,
+            memory,
+            self._writable,
+            self._write_soon,
+            remote=remote,
+            max_cancelled=limits.streams,
+        )
+        # Created by `stop`.
+        self._finished: asyncio.Event | None = None
+        # Whether this connection counts for the shared limits on requests, and on responses.
         self._holds_requests = False
-        self._holds_answers = False
+        self._holds_responses = False
 
     # --- asyncio.Protocol ---------------------------------------------------------------------
 
@@ -89,7 +89,7 @@ class GrpcProtocol(asyncio.Protocol):
         peer = transport.get_extra_info("peername")
         if peer:  # None: the client has reset the connection already
             self.host = peer[0]
-            self._remote = self._remote or join_address(*peer[:2])
+            self._calls.remote = self._calls.remote or join_address(*peer[:2])
         self._on_open(self, transport)
         self._write_soon()
 
@@ -100,16 +100,16 @@ class GrpcProtocol(asyncio.Protocol):
             self._count_requests()
 
     def pause_writing(self) -> None:
-        """Asyncio: the client does not read; take no further requests until it does."""
+        """Asyncio: the client does not read; read no further requests until it does."""
         self._writable.clear()
-        self._count_answers()
+        self._count_responses()
         if self._transport and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume_writing(self) -> None:
         """Asyncio: the client reads again."""
         self._writable.set()
-        self._count_answers()
+        self._count_responses()
         if self._transport and not self._transport.is_closing():
             self._transport.resume_reading()
 
@@ -119,50 +119,33 @@ class GrpcProtocol(asyncio.Protocol):
         self._writable.set()
         self._shared.requests.set_usage(self, 0)
         self._shared.answers.set_usage(self, 0)
-        for call in list(self._calls.values()):
-            self._cancel(call)
+        self._calls.abort_all()
+        if self._finished:
+            self._finished.set()
         self._on_close(self)
 
     # --- calls --------------------------------------------------------------------------------
 
     def _handle(self, events: list[Event]) -> None:
         for event in events:
-            if isinstance(event, Faulty):
+            if isinstance(event, Opened):
+                self._calls.start(event.stream)
+            elif isinstance(event, Faulty):
                 self._on_fault(self.host, event.text)
-            elif isinstance(event, Opened):
-                self._start(event.stream)
-            elif call := self._calls.get(event.stream.id):
+            elif call := self._calls.by_stream.get(event.stream.id):
                 self._pass(event, call)
-        self._write_soon()
-
-    def _start(self, stream: Stream) -> None:
-        if len(self._cancelled) >= self._limits.streams:
-            text = "too many calls that the client has given up are still being ended"
-            self._session.abort(stream, GrpcError(GrpcStatus.RESOURCE_EXHAUSTED, text))
-            return
-        call = GrpcCall(
-            stream, self._session, self._remote, self._write_soon, self._writable, self._memory
-        )
-        self._calls[stream.id] = call
-        call.task = self._loop.create_task(self._run(call))
-        if not call.hold(_CALL_BYTES):
-            self._end_for_memory(call)
-
-    def _end_for_memory(self, call: GrpcCall) -> None:
-        text = "the requests of running calls fill the memory of the server; try again later"
-        self._session.abort(call.stream, GrpcError(GrpcStatus.RESOURCE_EXHAUSTED, text))
-        self._cancel(call)
+        if self._session.has_output or self._holds_responses or self._finished:
+            self._write_soon()
 
     def _pass(self, event: Event, call: GrpcCall) -> None:
         if isinstance(event, Received):
-            if not call.put(event.message):
-                self._end_for_memory(call)
+            call.put(event.message)
         elif isinstance(event, RequestOver):
             call.end_request()
         elif isinstance(event, Drained):
             call.resume()
         elif isinstance(event, Ended):
-            self._cancel(call)
+            self._calls.cancel(call)
         elif isinstance(event, MemoryNeeded):
             stream, size = event.stream, event.stream.missing_bytes
             if self._shared.requests.admit(size, lambda: self._grant(stream)):
@@ -174,75 +157,35 @@ class GrpcProtocol(asyncio.Protocol):
         self._count_requests()
         self._write_soon()
 
-    async def _run(self, call: GrpcCall) -> None:
-        status, text = GrpcStatus.OK, ""
-        try:
-            await self._serve(call)
-        except GrpcError as e:
-            status, text = e.status, str(e)
-        except asyncio.CancelledError:
-            if call.stream.id not in self._calls:
-                raise
-            status, text = GrpcStatus.INTERNAL, "the call was cancelled"
-        except Exception as e:
-            log.exception("%s failed for %s", call.path, call.remote)
-            status, text = GrpcStatus.INTERNAL, f"{type(e).__name__}: {e}"
-        if self._is_stopping and not call.stream.is_request_over:
-            status, text = GrpcStatus.UNAVAILABLE, _STOPPING
-        if self._calls.pop(call.stream.id, None):
-            self._memory.use(-call.held_bytes)
-        self._session.end(call.stream, status, text)
-        self._write_soon()
-
-    def _cancel(self, call: GrpcCall) -> None:
-        del self._calls[call.stream.id]
-        task = call.task
-        assert task
-        self._cancelled[task] = call
-        task.add_done_callback(self._forget)
-        task.cancel()
-
-    def _forget(self, task: asyncio.Task[None]) -> None:
-        """Release what a call held that was cancelled."""
-        self._memory.use(-self._cancelled.pop(task).held_bytes)
-
     # --- for the server -----------------------------------------------------------------------
 
-    @property
-    def tasks(self) -> list[asyncio.Task[None]]:
-        """The tasks of the running calls."""
-        return [call.task for call in self._calls.values() if call.task]
-
     def refuse(self, reason: str) -> None:
-        """End each call with the same error."""
+        """Fail every call with the same error."""
 
-        async def refuse(_call: Call) -> None:
+        def refuse(_call: Call) -> None:
             raise GrpcError(GrpcStatus.UNAUTHENTICATED, reason)
 
-        self._serve = refuse
+        self._calls.serve = refuse
 
     def check(self, now_ms: int) -> None:
-        """End what takes too long."""
+        """Enforce the deadlines and timeouts of the connection."""
         if self._transport and self._transport.is_closing():
-            self._transport.abort()  # the client does not read the end
+            self._transport.abort()  # the client does not read the last frames
         else:
             self._handle(self._session.check(now_ms))
 
-    def stop(self) -> None:
-        """Tell the client to open another connection; end calls that wait for further messages."""
-        self._is_stopping = True
+    def stop(self) -> asyncio.Event:
+        """Start a shutdown; return an event that is set once all responses are written."""
+        self._finished = asyncio.Event()
         self._session.stop()
-        for call in self._calls.values():
-            if call.stream.unfinished_ms is None:
-                call.end_request()
+        self._calls.stop()
         self._write_soon()
+        return self._finished
 
     def close(self) -> None:
-        """Close after what is written; running calls are cancelled."""
+        """Cancel the running calls, and close after writing the output."""
         self._session.stop()
-        for call in list(self._calls.values()):
-            self._session.abort(call.stream, GrpcError(GrpcStatus.UNAVAILABLE, _STOPPING))
-            self._cancel(call)
+        self._calls.abort_all()
         self._write()
         if self._transport:
             self._transport.close()
@@ -251,13 +194,13 @@ class GrpcProtocol(asyncio.Protocol):
         """Close at once; log a reason if there is one."""
         if self._transport:
             if reason:
-                log.warning("closing the connection to %s: %s", self._remote, reason)
+                log.warning("closing the connection to %s: %s", self._calls.remote, reason)
             self._transport.abort()
 
     # --- output and memory --------------------------------------------------------------------
 
     def _write_soon(self) -> None:
-        """Write at the end of this turn, so that all its frames are one write."""
+        """Write at the end of this loop iteration, so that all its frames are one write."""
         if not self._will_write:
             self._will_write = True
             self._loop.call_soon(self._write)
@@ -269,19 +212,21 @@ class GrpcProtocol(asyncio.Protocol):
             return
         if data := self._session.take_output():
             transport.write(data)
-        if self._session.unsent_bytes or self._holds_answers:
-            self._count_answers()
+        if self._session.unsent_bytes or self._holds_responses:
+            self._count_responses()
+        if self._finished and not self._session.streams:
+            self._finished.set()
         if self._session.is_over:
             transport.close()
 
     @property
     def missing_bytes(self) -> int:
-        """What the client has still to send of unfinished messages."""
+        """The bytes that are missing of unfinished messages."""
         return self._session.missing_bytes
 
     @property
     def backlog_bytes(self) -> int:
-        """What the client has still to read of answers."""
+        """The bytes of responses that the client has not read."""
         written = self._transport.get_write_buffer_size() if self._transport else 0
         return written + self._session.unsent_bytes
 
@@ -291,8 +236,8 @@ class GrpcProtocol(asyncio.Protocol):
             self._holds_requests = held > 0
             self._shared.requests.set_usage(self, held, waits=self._session.needs_memory)
 
-    def _count_answers(self) -> None:
+    def _count_responses(self) -> None:
         if self._transport:
             backlog = self.backlog_bytes
-            self._holds_answers = backlog > 0
+            self._holds_responses = backlog > 0
             self._shared.answers.set_usage(self, backlog)

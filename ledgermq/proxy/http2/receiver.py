@@ -59,9 +59,8 @@ class Receiver:
         if stream.reader is None:
             return []
         messages = stream.reader.feed(data)
-        if messages:
-            stream.unfinished_ms = None
         for message in messages:
+            stream.unfinished_ms = None
             stream.untaken_bytes += PREFIX_BYTES + len(message)
         return messages
 
@@ -119,7 +118,8 @@ class Receiver:
 
     def forget(self, stream: Stream) -> None:
         """Release the memory that is reserved for a stream."""
-        self._stop_waiting(stream)
+        if stream.needs_memory:
+            self._stop_waiting(stream)
         if stream.held_bytes:
             self._set_held(stream, 0, 0)
 

@@ -22,8 +22,8 @@ def request_headers(fields: Sequence[Field]) -> Mapping[str, str]:
     if len(headers) < len(fields):
         headers = _joined(fields)
     pseudo = PSEUDO if ":authority" in headers else _REQUIRED
-    is_good = pseudo == set(islice(headers, len(pseudo))) and headers[":path"][:1] == "/"
-    if not is_good or ":status" in headers:
+    is_first = len(headers) >= len(pseudo) and pseudo.issuperset(islice(headers, len(pseudo)))
+    if not is_first or headers[":path"][:1] != "/" or ":status" in headers:
         raise _malformed("does not begin a request with :method, :scheme and :path")
     return headers
 

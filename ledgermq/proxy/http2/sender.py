@@ -141,7 +141,7 @@ class Sender:
             if size < len(data):
                 pending[0] = data[size:]
             else:
-                pending.popleft()
+                del pending[0]
         if stream.trailers:
             flags = frames.END_HEADERS | frames.END_STREAM
             self._output.append(frames.frame(frames.HEADERS, flags, stream.id, stream.trailers))

@@ -89,10 +89,11 @@ class GrpcServer:
         self._is_closed = True
         await stop_listening(self._servers)
         self._gate.close()
-        for connection in list(self.connections):
-            connection.stop()
-        if tasks := [task for connection in self.connections for task in connection.tasks]:
-            await asyncio.wait(tasks, timeout=wait_s)
+        finishing = [connection.stop() for connection in list(self.connections)]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                for finished in finishing:
+                    await finished.wait()
         if self._timer:
             self._timer.cancel()
         for connection in list(self.connections):

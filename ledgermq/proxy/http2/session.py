@@ -104,6 +104,11 @@ class Session:
 
     # --- responses ----------------------------------------------------------------------------
 
+    @property
+    def has_output(self) -> bool:
+        """Whether there are bytes to write."""
+        return bool(self._output)
+
     def take_output(self) -> bytes:
         """Return the bytes to write to the socket, and clear them."""
         data = b"".join(self._output)

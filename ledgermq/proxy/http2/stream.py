@@ -1,6 +1,5 @@
 """The state of an HTTP/2 stream."""
 
-from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -48,7 +47,7 @@ class Stream:
     missing_bytes: int = 0
     needs_memory: bool = False
     has_headers: bool = False
-    pending: deque[memoryview] = field(default_factory=deque)
+    pending: list[memoryview] = field(default_factory=list)
     stuck: tuple[int, int] = (0, 0)
     trailers: bytes = b""
 

@@ -16,7 +16,7 @@ from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support import until
-from tests.support.brokers import HOST, Brokers
+from tests.support.brokers import CLUSTER, HOST, Brokers
 from tests.support.requests import topic_request
 
 PREFIX = "/apache.rocketmq.v2.MessagingService/"
@@ -33,6 +33,8 @@ class FakeCall:
         self.answers = asyncio.Queue()
         self._messages = asyncio.Queue()
         self._stays = stays
+        self.is_long_lived, self.on_cancel, self.task = False, None, None
+        self.ended = asyncio.Event()
         for each in messages:
             self.say(each)
 
@@ -42,6 +44,21 @@ class FakeCall:
     async def command(self):
         """The next message to the client on a Telemetry stream."""
         return pb.TelemetryCommand.FromString(await self.answers.get())
+
+    def on_request(self, handler):
+        handler(self._messages.get_nowait())
+
+    def run(self, work):
+        self.task = asyncio.ensure_future(work())
+
+    def end(self):
+        self.ended.set()
+
+    def cancel(self):
+        if self.on_cancel:
+            self.on_cancel()
+        if self.task:
+            self.task.cancel()
 
     async def receive(self):
         return None if self._messages.empty() and not self._stays else await self._messages.get()
@@ -58,24 +75,35 @@ class Endpoint:
 
     def __init__(self, folder, *, config=None, **more):
         self.group = Brokers(folder, name_servers=1, **more)
+        self._first_topic = "TBW102" if more.get("auto_create_topic_enable", True) else CLUSTER
         self._config = {"min_invisible_time_mills_for_recv": 100} | (config or {})
 
     async def __aenter__(self):
         await self.group.__aenter__()
-        address = await self.group.name_server()
+        server = self.group.name_servers[0]
+        await until(lambda: server.server.table.route(self._first_topic), what="the registration")
+        address = f"{HOST}:{server.port}"
         self.app = ProxyApp(
             ProxyConfig(
                 grpc_server_port=0, bind_address=HOST, namesrv_addr=address,
-                rocketmq_cluster_name="RaftCluster", **self._config,
+                rocketmq_cluster_name=CLUSTER, **self._config,
             )
         )  # fmt: skip
         await self.app.start()
-        self.serve = self.app._service
         return self
 
     async def __aexit__(self, *_):
         await self.app.stop()
         await self.group.__aexit__()
+
+    async def serve(self, call):
+        """Wait for the end of a call; cancelling this cancels the call."""
+        self.app._service.serve(call)
+        try:
+            await call.ended.wait()
+        except asyncio.CancelledError:
+            call.cancel()
+            raise
 
     async def create(
         self, topic, kind="NORMAL", *, queues=1, ordered=False, retries=16, policy=None

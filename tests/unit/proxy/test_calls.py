@@ -263,18 +263,19 @@ async def test_an_unknown_resolution_leaves_the_transaction_open(tmp_path, resol
 
 
 async def test_a_send_that_fails_halfway_reports_each_message(tmp_path, monkeypatch):
-    deliver = sends.deliver
+    class BusyAfterTheFirst(sends.Delivery):
+        started = 0
 
-    async def deliver_once(*arguments):
-        monkeypatch.setattr(sends, "deliver", busy)
-        return await deliver(*arguments)
-
-    async def busy(*_):
-        raise BrokerRefused("broker", 2, "busy")
+        def start(self):
+            BusyAfterTheFirst.started += 1
+            if self.started == 1:
+                super().start()
+            else:
+                self.settle(BrokerRefused("broker", 2, "busy"))
 
     async with Endpoint(tmp_path) as endpoint:
         await endpoint.create("T")
-        monkeypatch.setattr(sends, "deliver", deliver_once)
+        monkeypatch.setattr(sends, "Delivery", BusyAfterTheFirst)
         answer = await endpoint.ask("SendMessage", messages=[message("T", b) for b in (b"a", b"b")])
         assert answer.status.code == 30000
         assert [(e.message_id, e.status.code) for e in answer.entries] == [
@@ -301,7 +302,7 @@ async def test_nothing_is_remembered_about_a_missing_topic(tmp_path):
             early = message("T", kind=FIFO, message_group="order-4")
             assert (await endpoint.ask("SendMessage", messages=[early])).status.code == 40402
             (client,) = endpoint.app._clients.all()
-            assert (await client.route("T", 9000)).provisional
+            assert (await client.upstream.route("T", 9000)).provisional
             await endpoint.create("T", "FIFO", queues=7)
             await endpoint.send("T", kind=FIFO, message_group="order-4")
         (got,) = await endpoint.receive("T")
@@ -432,15 +433,16 @@ async def test_a_consumer_reports_its_status_and_thread_stacks(tmp_path):
             assert (await asking).jstack == "main"
 
 
-async def test_a_stop_ends_the_calls_that_wait(tmp_path):
+async def test_a_stop_waits_neither_for_receives_nor_for_telemetry(tmp_path):
     async with Endpoint(tmp_path) as endpoint:
-        await endpoint.create("T")
-        waiting = asyncio.ensure_future(endpoint.receive("T", wait_ms=9000))
-        with endpoint.telemetry(pb.Settings(client_type=1)) as stream:
-            await stream.answers.get()
-            endpoint.serve.stop()
-            with pytest.raises(GrpcError, match="stops"):
-                await waiting
+        calls = [
+            FakeCall("ReceiveMessage", pb.ReceiveMessageRequest()),
+            FakeCall("Telemetry"),
+            FakeCall("SendMessage", pb.SendMessageRequest()),
+        ]
+        for call in calls:
+            await endpoint.serve(call)
+    assert [call.is_long_lived for call in calls] == [True, True, False]
 
 
 async def test_other_calls_are_not_implemented(tmp_path):

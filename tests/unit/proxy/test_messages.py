@@ -6,7 +6,8 @@ import pytest
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.route_table import TopicRoute
-from ledgermq.proxy.calls.sends import TransactionId, queue_of
+from ledgermq.proxy.calls.sends import queue_of
+from ledgermq.proxy.calls.transactions import TransactionId
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.messages import delivered, outgoing
 from ledgermq.proxy.receipts import Receipt

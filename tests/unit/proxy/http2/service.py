@@ -11,16 +11,36 @@ class Service:
     Attributes:
         running: the calls that have begun and not ended.
         ended: how calls ended.
+        hanging: the calls without a task that wait for a response.
     """
 
     def __init__(self):
         self.running = 0
         self.ended = []
+        self.hanging = []
 
-    async def serve(self, call):
+    def serve(self, call):
+        if call.path.endswith("/Unary"):
+            call.on_request(lambda body: self._unary(call, body))
+            return
+        call.run(lambda: self._serve(call))
+
+    def _unary(self, call, body):
+        """Without a task: b"fail" raises, b"hang" waits, anything else is echoed."""
+        if body == b"fail":
+            raise ZeroDivisionError("oh")
+        if body == b"hang":
+            self.hanging.append(call)
+            call.on_cancel = lambda: self.ended.append("on_cancel")
+        else:
+            call.send(body)
+            call.end()
+
+    async def _serve(self, call):
         self.running += 1
         try:
             await getattr(self, call.path.rpartition("/")[2])(call)
+            call.end()
             self.ended.append("returned")
         except BaseException as e:
             self.ended.append(type(e).__name__)
@@ -47,6 +67,10 @@ class Service:
         await gone
 
     async def Hang(self, call):
+        await asyncio.Event().wait()
+
+    async def Poll(self, call):
+        call.is_long_lived = True
         await asyncio.Event().wait()
 
     async def Brief(self, call):

@@ -1,5 +1,6 @@
 """Calls over sockets: what clients get from a `GrpcServer`."""
 
+import asyncio
 import logging
 import ssl
 
@@ -164,6 +165,38 @@ async def test_a_stop_lets_calls_end_and_says_goaway(serve, dial, service):
     assert sorted(service.ended) == ["CancelledError", "returned", "returned"]
     with pytest.raises(ConnectionRefusedError):
         await dial(port)
+
+
+async def test_a_call_without_a_task_responds_fails_and_is_cancelled(serve, dial, service):
+    _, port = await serve()
+    wire = await dial(port)
+    wire.say(to("Unary", 1))
+    assert await wire.answer(1) == ([b"hello"], "0", "")
+    wire.say(to("Unary", 3, b"fail"))
+    assert await wire.answer(3) == ([], "13", "ZeroDivisionError: oh")
+    wire.say(to("Unary", 5, b"")[:-14], frame(DATA, END, 5))
+    assert await wire.answer(5) == ([], "3", "the call has no request")
+    wire.say(to("Unary", 7, b"hang"))
+    await until(lambda: service.hanging)
+    wire.say(reset(7))
+    await until(lambda: service.ended == ["on_cancel"])
+    service.hanging[0].send(b"late")
+    service.hanging[0].end()
+    assert await wire.call(9) == ([b"hello"], "0", "")
+    assert not [f for f in wire.came if str(f).startswith(("DATA 7", "HEADERS 7"))]
+
+
+async def test_a_stop_waits_for_a_call_without_a_task_but_not_for_a_long_poll(serve, dial, service):
+    server, port = await serve()
+    wire = await dial(port)
+    wire.say(to("Unary", 1, b"hang"), to("Poll", 3))
+    await until(lambda: service.hanging and service.running)
+    closing = asyncio.ensure_future(server.close(wait_s=3600))
+    assert await wire.answer(3) == ([], "14", "the server is stopping")
+    service.hanging[0].send(b"stored")
+    service.hanging[0].end()
+    assert await wire.answer(1) == ([b"stored"], "0", "")
+    await closing
 
 
 async def test_faults_are_logged_once_for_each_host(serve, dial, caplog):

@@ -1,0 +1,256 @@
+"""The running calls of one connection: starts them, feeds them events, ends or cancels them."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.override import override
+
+from .call import Call, GrpcError, GrpcStatus, Serve
+from .limits import CallMemory
+from .session import Session
+from .stream import Stream
+
+log = get_logger(__name__)
+
+# Memory that a call needs besides its messages, and a message besides its bytes.
+_CALL_BYTES: Final = 4 << 10
+_MESSAGE_BYTES: Final = 64
+_STOPPING: Final = GrpcError(GrpcStatus.UNAVAILABLE, "the server is stopping")
+_NO_MEMORY: Final = GrpcError(
+    GrpcStatus.RESOURCE_EXHAUSTED,
+    "the requests of running calls fill the memory of the server; try again later",
+)
+
+
+class GrpcCall(Call):
+    """A call on a stream of a connection.
+
+    Attributes:
+        stream: its HTTP/2 stream.
+        task: the task of `run`; most calls have none.
+        held_bytes: the memory that is counted for its request.
+    """
+
+    # Defaults, so that a call that does not stream sets and allocates none of these.
+    is_long_lived = False
+    on_cancel: Callable[[], None] | None = None
+    task: asyncio.Task[None] | None = None
+    held_bytes = 0
+    _on_request: Callable[[bytes], None] | None = None
+    _inbox: deque[bytes] | None = None
+    # The last received message counts as held until the handler asks for the next one.
+    _taken_bytes = 0
+    _is_request_over = False
+    _arrived: asyncio.Event | None = None
+    _drained: asyncio.Event | None = None
+
+    def __init__(self, stream: Stream, calls: "RunningCalls") -> None:
+        self.path = stream.headers[":path"]
+        self.headers = stream.headers
+        self.remote = calls.remote
+        self.deadline_ms = stream.deadline_ms
+        self.stream = stream
+        self._calls = calls
+
+    @override
+    def on_request(self, handler: Callable[[bytes], None]) -> None:
+        self._on_request = handler
+
+    @override
+    def run(self, work: Callable[[], Awaitable[None]]) -> None:
+        self.task = asyncio.get_running_loop().create_task(self._run(work))
+
+    async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except asyncio.CancelledError:
+            if self.stream.id not in self._calls.by_stream:
+                raise
+            self._calls.end(self, GrpcStatus.INTERNAL, "the call was cancelled")
+        except Exception as e:  # noqa: BLE001 (`fail` logs it)
+            self._calls.fail(self, e)
+
+    @override
+    async def receive(self) -> bytes | None:
+        self.hold(-self._taken_bytes)
+        self._taken_bytes = 0
+        while not self._inbox:
+            if self._is_request_over:
+                return None
+            self._arrived = self._arrived or asyncio.Event()
+            self._arrived.clear()
+            await self._arrived.wait()
+        message = self._inbox.popleft()
+        self._taken_bytes = _MESSAGE_BYTES + len(message)
+        if not self.stream.is_request_over:
+            self._calls.session.release(self.stream, message)
+            self._calls.write_soon()
+        return message
+
+    @override
+    def send(self, message: bytes) -> None:
+        self._calls.session.send(self.stream, message)
+        self._calls.write_soon()
+
+    @override
+    async def drain(self) -> None:
+        await asyncio.sleep(0)  # messages of this loop iteration are written at its end
+        await self._calls.writable.wait()
+        while self.stream.pending:
+            self._drained = self._drained or asyncio.Event()
+            self._drained.clear()
+            await self._drained.wait()
+
+    @override
+    def end(self) -> None:
+        self._calls.end(self, GrpcStatus.OK, "")
+
+    # --- events of the connection -------------------------------------------------------------
+
+    def hold(self, size: int) -> bool:
+        """Count memory for the call; return whether the server is within its limit."""
+        self.held_bytes += size
+        return self._calls.memory.use(size)
+
+    def put(self, message: bytes) -> None:
+        """Pass a message of the client to the handler, or queue it for `receive`."""
+        if not self.hold(_MESSAGE_BYTES + len(message)):
+            self._calls.abort(self, _NO_MEMORY)
+        elif handler := self._on_request:
+            self._on_request = None
+            try:
+                handler(message)
+            except Exception as e:  # noqa: BLE001 (`fail` logs it)
+                self._calls.fail(self, e)
+        else:
+            self._inbox = self._inbox or deque()
+            self._inbox.append(message)
+            if self._arrived:
+                self._arrived.set()
+
+    def end_request(self) -> None:
+        """Record that the client sends no further message."""
+        self._is_request_over = True
+        if self._on_request:
+            self._calls.end(self, GrpcStatus.INVALID_ARGUMENT, "the call has no request")
+        elif self._arrived:
+            self._arrived.set()
+
+    def resume(self) -> None:
+        """Let `drain` return, because the pending messages have been sent."""
+        if self._drained:
+            self._drained.set()
+
+    def drop_callbacks(self) -> None:
+        """Break the reference cycles with the handler, so that an ended call is freed at once."""
+        self.on_cancel = self._on_request = None
+
+
+class RunningCalls:
+    """The calls of one connection that have started and not ended.
+
+    Attributes:
+        by_stream: the calls, by stream id.
+        serve: the handler of new calls.
+        session: the state of the connection.
+        memory: counts the requests of all connections.
+        remote: "host:port" of the client.
+        writable: cleared while the client does not read.
+        write_soon: schedules a write of the session's output.
+    """
+
+    def __init__(
+        self,
+        serve: Serve,
+        session: Session,
+        memory: CallMemory,
+        writable: asyncio.Event,
+        write_soon: Callable[[], None],
+        *,
+        remote: str,
+        max_cancelled: int,
+    ) -> None:
+        """`max_cancelled`: new calls fail while so many cancelled tasks are still running."""
+        self.by_stream: dict[int, GrpcCall] = {}
+        self.serve = serve
+        self.session = session
+        self.memory = memory
+        self.remote = remote
+        self.writable = writable
+        self.write_soon = write_soon
+        self._max_cancelled = max_cancelled
+        # Cancelled calls hold their memory until their tasks end.
+        self._cancelled: dict[asyncio.Task[None], GrpcCall] = {}
+        self._is_stopping = False
+
+    def start(self, stream: Stream) -> None:
+        """Pass the call of a new stream to the handler."""
+        if stream.id not in self.session.streams:  # it was reset in the same read
+            return
+        call = self.by_stream[stream.id] = GrpcCall(stream, self)
+        if len(self._cancelled) >= self._max_cancelled:
+            text = "too many calls that the client has cancelled are still being ended"
+            self.abort(call, GrpcError(GrpcStatus.RESOURCE_EXHAUSTED, text))
+        elif not call.hold(_CALL_BYTES):
+            self.abort(call, _NO_MEMORY)
+        else:
+            try:
+                self.serve(call)
+            except Exception as e:  # noqa: BLE001 (`fail` logs it)
+                self.fail(call, e)
+
+    def end(self, call: GrpcCall, status: GrpcStatus, text: str) -> None:
+        """End a call after its messages, unless it has ended or was cancelled."""
+        if self.by_stream.pop(call.stream.id, None) is None:
+            return
+        if self._is_stopping and not call.stream.is_request_over:
+            status, text = _STOPPING.status, str(_STOPPING)
+        call.drop_callbacks()
+        self.memory.use(-call.held_bytes)
+        self.session.end(call.stream, status, text)
+        self.write_soon()
+
+    def fail(self, call: GrpcCall, error: Exception) -> None:
+        """End a call whose handler has raised an exception."""
+        if isinstance(error, GrpcError):
+            self.end(call, error.status, str(error))
+        else:
+            log.error("%s failed for %s", call.path, call.remote, exc_info=error)
+            self.end(call, GrpcStatus.INTERNAL, f"{type(error).__name__}: {error}")
+
+    def abort(self, call: GrpcCall, error: GrpcError) -> None:
+        """Send the client an error, and cancel the call."""
+        self.session.abort(call.stream, error)
+        self.cancel(call)
+
+    def cancel(self, call: GrpcCall) -> None:
+        """Stop the handler of a call whose stream is closed."""
+        del self.by_stream[call.stream.id]
+        if call.on_cancel:
+            call.on_cancel()
+        call.drop_callbacks()
+        if call.task is not None and call.task.cancel():
+            self._cancelled[call.task] = call
+            call.task.add_done_callback(self._release)
+        else:
+            self.memory.use(-call.held_bytes)
+
+    def _release(self, task: asyncio.Task[None]) -> None:
+        self.memory.use(-self._cancelled.pop(task).held_bytes)
+
+    def stop(self) -> None:
+        """Start a shutdown: end the calls that only wait, and let the others finish."""
+        self._is_stopping = True
+        for call in list(self.by_stream.values()):
+            if call.is_long_lived:
+                self.abort(call, _STOPPING)
+            elif call.stream.unfinished_ms is None:
+                call.end_request()
+
+    def abort_all(self) -> None:
+        """Finish a shutdown, or the loss of the connection: cancel all calls."""
+        for call in list(self.by_stream.values()):
+            self.abort(call, _STOPPING)
