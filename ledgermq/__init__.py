@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from ledgermq import errors, sync
     from ledgermq.client.admin.admin import Admin, GroupMember, QueueLag, TopicSettings
     from ledgermq.client.admin.dead_letters import DeadLetter
+    from ledgermq.client.admin.users import UserSettings
     from ledgermq.client.consumer.pull_consumer import PullConsumer
     from ledgermq.client.consumer.pulls import Pulled
     from ledgermq.client.consumer.push_consumer import Consumer
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from ledgermq.client.producer.transaction_producer import TransactionProducer
     from ledgermq.client.result import MessageQueue, SendResult, SendStatus, Transaction
     from ledgermq.client.stats import ConsumerStats, ProducerStats
+    from ledgermq.remoting.acl.rules import Rule
     from ledgermq.remoting.errors import LedgerMQError
     from ledgermq.remoting.message import Message, MessageExt
 
@@ -88,6 +90,7 @@ __all__ = [
     "Reject",
     "RequestFailed",
     "Retry",
+    "Rule",
     "SendManyFailed",
     "SendResult",
     "SendStatus",
@@ -97,6 +100,7 @@ __all__ = [
     "TopicSettings",
     "Transaction",
     "TransactionProducer",
+    "UserSettings",
     "WrongLoop",
     "WrongType",
     "__version__",
@@ -123,12 +127,14 @@ _MODULES = {
     "Reader": "client.consumer.reader",
     "Reject": "client.decisions",
     "Retry": "client.decisions",
+    "Rule": "remoting.acl.rules",
     "SendResult": "client.result",
     "SendStatus": "client.result",
     "SimpleConsumer": "client.consumer.simple_consumer",
     "TopicSettings": "client.admin.admin",
     "Transaction": "client.result",
     "TransactionProducer": "client.producer.transaction_producer",
+    "UserSettings": "client.admin.users",
 }
 
 

@@ -18,6 +18,7 @@ from ledgermq.client.outgoing import check_group, check_topic
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.nameservers import NameServer, NameServers
 from ledgermq.client.routing.route_table import MASTER_ID
+from ledgermq.remoting.acl.rules import CUSTOM, Rule
 from ledgermq.remoting.bodies.consumer import ResetOffsetBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -30,10 +31,12 @@ from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest, UpdateCon
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 
+from . import users
 from .dead_letters import DEAD, DeadLetter, redeliver
 from .group_queries import connections_of
 from .session import Session, TopicMissingError
 from .session_reads import newest
+from .users import Change, UserSettings
 
 DEFAULT_TIMEOUT_S = 5.0
 DEFAULT_QUEUES = 8
@@ -123,7 +126,7 @@ class GroupMember:
 
 
 class Admin:
-    """Creates topics, and looks at groups and resets them without being a member.
+    """Creates topics and users, and looks at groups and resets them without being a member.
 
     Example:
         async with Admin() as admin:
@@ -248,6 +251,72 @@ class Admin:
         check_topic(topic)
         cluster = await self._cluster(cluster)
         await self._session.delete_topic(topic, cluster, await self._session.leaders(cluster))
+
+    # --- users --------------------------------------------------------------------------------
+
+    async def users(self, *, cluster: str | None = None) -> dict[str, UserSettings]:
+        """Return the users by name; for `cluster` see `create_topic`."""
+        found = await users.list_users(self._session, await self._user_broker(cluster))
+        return {user.username: users.settings_of(user) for user in found}
+
+    async def create_user(
+        self, name: str, password: str, *, is_super: bool = False, cluster: str | None = None
+    ) -> None:
+        """Create a user on all brokers; one that exists with the same values is not an error.
+
+        Args:
+            name: its clients' `access_key`.
+            password: their `secret_key`.
+            is_super: it may do everything; otherwise only what `set_rules` allows.
+            cluster: see `create_topic`.
+        """
+        info = users.user_info(password, is_super, enabled=True)
+        await self._change_users(Change.put_user(name, info, is_new=True), cluster)
+
+    async def update_user(
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        is_super: bool | None = None,
+        enabled: bool | None = None,
+        cluster: str | None = None,
+    ) -> None:
+        """Change the given values of a user; `enabled=False` also locks out connected clients."""
+        if password is not None and not password.strip():
+            raise InvalidArgument("password is blank", "Give a password, or omit the argument")
+        info = users.user_info(password, is_super, enabled)
+        await self._change_users(Change.put_user(name, info, is_new=False), cluster)
+
+    async def delete_user(self, name: str, *, cluster: str | None = None) -> None:
+        """Delete a user and its rules; an unknown one is not an error."""
+        await self._change_users(Change.delete_user(name), cluster)
+
+    async def rules(self, name: str, *, cluster: str | None = None) -> list[Rule]:
+        """Return the rules of a user."""
+        return await users.get_rules(self._session, await self._user_broker(cluster), name)
+
+    async def set_rules(
+        self, name: str, rules: Iterable[Rule], *, cluster: str | None = None
+    ) -> None:
+        """Give a user rules; each replaces those of the same resource and policy type."""
+        given = list(rules)
+        if any(isinstance(r.actions, str) or isinstance(r.source_ips, str) for r in given):
+            raise WrongType("a rule has a str as actions or source_ips", 'Give a list: ["Pub"]')
+        await self._change_users(Change.put_rules(name, given), cluster)
+
+    async def delete_rules(
+        self,
+        name: str,
+        resource: str | None = None,
+        *,
+        policy_type: str = CUSTOM,
+        cluster: str | None = None,
+    ) -> None:
+        """Delete a user's rules for a resource, such as "Topic:shop*"; without one, all rules."""
+        if resource == "":
+            raise InvalidArgument("resource is empty", "Name one, or omit it to delete all rules")
+        await self._change_users(Change.delete_rules(name, resource, policy_type), cluster)
 
     # --- groups -------------------------------------------------------------------------------
 
@@ -486,6 +555,13 @@ class Admin:
                 f"topic {topic} was created, but the name server does not have it yet",
                 "Check that the brokers reach this name server: mqadmin clusterList",
             ) from None
+
+    async def _user_broker(self, cluster: str | None) -> str:
+        """Return the address of a broker from which the users of a cluster can be read."""
+        return next(iter((await self._session.leaders(await self._cluster(cluster))).values()))
+
+    async def _change_users(self, change: Change, cluster: str | None) -> None:
+        await users.change_cluster(self._session, await self._cluster(cluster), change)
 
     async def _cluster(self, name: str | None) -> str:
         """Return the name, or that of the only cluster."""

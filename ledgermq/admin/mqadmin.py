@@ -85,7 +85,21 @@ _SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "importStore": ("store_files", "Fill an empty store from a Java DLedger group"),
         "exportStore": ("store_files", "Write the store for a Java DLedger group"),
     },
-    "Access control": {
+    "Users and rules": {
+        "createUser": ("users", "Create a user"),
+        "updateUser": ("users", "Change a user's password, type or status"),
+        "deleteUser": ("users", "Delete a user"),
+        "getUser": ("users", "Show a user"),
+        "listUser": ("users", "List users"),
+        "copyUser": ("users", "Copy users to another broker"),
+        "createAcl": ("users", "Give a user rules"),
+        "updateAcl": ("users", "Replace rules of a user"),
+        "deleteAcl": ("users", "Delete rules of a user"),
+        "getAcl": ("users", "Show the rules of a user"),
+        "listAcl": ("users", "List the rules of all users"),
+        "copyAcl": ("users", "Copy rules to another broker"),
+    },
+    "Accounts of plain_acl.yml": {
         "getAclConfig": ("access", "Show accounts, allow-listed addresses"),
         "clusterAclConfigVersion": ("access", "Show which rules the servers have"),
         "updateAclConfig": ("access", "Create an account or change it"),
@@ -120,10 +134,6 @@ _ELSEWHERE = {
     "cleanBrokerMetadata updateControllerConfig": "A group has no controller; removePeer removes a"
     " node.",
     "addBroker removeBroker": "There are no broker containers; mqbroker starts a broker.",
-    "createUser updateUser copyUser createAcl updateAcl copyAcl": "Accounts are those of RocketMQ"
-    " 4.9: use updateAclConfig.",
-    "deleteUser deleteAcl": "Accounts are those of RocketMQ 4.9: use deleteAclConfig.",
-    "getUser listUser getAcl listAcl": "Accounts are those of RocketMQ 4.9: use getAclConfig.",
     "updateStaticTopic remappingStaticTopic": "There are no static topics; use updateTopic.",
     "checkRocksdbCqWriteProgress exportMetadataInRocksDB rocksDBConfigToJson": "Brokers do not use"
     " RocksDB; exportMetadata writes topics and groups.",

@@ -1,6 +1,7 @@
 """Options that several subcommands have, and the brokers that -b and -c name."""
 
 import datetime
+import sys
 
 import click
 
@@ -21,6 +22,11 @@ CONSUMER_GROUP = click.option(
     "-g", "--consumerGroup", "group", required=True, help="Consumer group."
 )
 MESSAGE_ID = click.option("-i", "--msgId", "msg_id", required=True, help="Message id.")
+
+
+def read_secret(_ctx: click.Context, _option: click.Parameter, value: str | None) -> str | None:
+    """The callback of an option whose value "-" means a line of stdin, which `ps` does not show."""
+    return sys.stdin.readline().strip() if value == "-" else value
 
 
 async def chosen_leaders(

@@ -21,6 +21,7 @@ _MENU = {
     "/messages": "messages",
     "/dead-letters": "dead_letters",
     "/raft": "raft",
+    "/users": "users",
 }
 # Paths of details, and the entry of the menu that they belong to.
 _BELOW = {
@@ -28,6 +29,7 @@ _BELOW = {
     "/topic": "/topics",
     "/consumer": "/consumers",
     "/message": "/messages",
+    "/user": "/users",
 }
 
 

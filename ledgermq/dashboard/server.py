@@ -177,7 +177,7 @@ class Dashboard:
         form = {k: v for k, v in (await request.post()).items() if isinstance(v, str)}
         form.pop("token", None)
         user = self._guard.user(request)
-        told = {name: value[:200] for name, value in form.items()}
+        told = {name: value[:200] for name, value in form.items() if name != "password"}
         try:
             done = await ACTIONS[request.path](self._ask(request, form))
         except LedgerMQError as e:

@@ -63,7 +63,7 @@ class Field:
     """One value of a form.
 
     Attributes:
-        kind: "text", "number", "datetime-local", "area", "choice" or "hidden".
+        kind: "text", "password", "number", "datetime-local", "area", "choice" or "hidden".
         choices: of a "choice": value -> text; of a search, the values that it suggests.
     """
 

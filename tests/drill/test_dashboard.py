@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
-from ledgermq import Message, Reject, sync
+from ledgermq import Message, Reject, Rule, sync
 from ledgermq.local import Cluster, on_free_ports
 from tests.support import wait_until
 from tests.support.browser import browser_page, save_picture
@@ -23,7 +23,16 @@ from tests.support.output import read_line
 
 pytestmark = [pytest.mark.slow, pytest.mark.browser]
 
-MENU = ("Cluster", "Topics", "Consumers", "Producers", "Messages", "Dead letters", "Raft groups")
+MENU = (
+    "Cluster",
+    "Topics",
+    "Consumers",
+    "Producers",
+    "Messages",
+    "Dead letters",
+    "Raft groups",
+    "Users",
+)
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -219,3 +228,37 @@ def test_a_failover_by_clicks(page: Page, cluster: Cluster, tmp_path: Path) -> N
     save_picture(page, "dashboard.png", tmp_path)
     row.get_by_role("button", name="Resume").click()
     expect(row).to_contain_text("Follower")
+
+
+def test_users_and_rules_are_edited(page: Page, cluster: Cluster, tmp_path: Path) -> None:
+    def submit(button: str, **fields: str) -> None:
+        page.get_by_role("button", name=button).first.click()
+        dialog = page.locator("dialog[open]")
+        for name, value in fields.items():
+            dialog.locator(f"[name={name}]").fill(value)
+        dialog.get_by_role("button", name=button).click()
+
+    page.get_by_role("navigation").get_by_role("link", name="Users").click()
+    submit("Create user", name=MARKUP, password="typed-password")
+    expect(page.get_by_role("heading", level=1)).to_have_text(MARKUP)
+    submit("Add rule", resource="Topic:shop*", source_ips="10.0.0.300")
+    expect(page.get_by_text("source IP '10.0.0.300' is invalid")).to_be_visible()
+    page.reload()
+    submit("Add rule", resource="Topic:shop*", source_ips="10.0.0.0/8, ::1")
+    expect(page.get_by_role("cell", name="10.0.0.0/8, ::1")).to_be_visible()
+    submit("Disable")
+    expect(page.get_by_text("disabled", exact=True)).to_be_visible()
+    page.screenshot(path=tmp_path / "user.png")
+    with sync.Admin(cluster.settings.name_server) as admin:
+        assert not admin.users()[MARKUP].enabled
+        assert admin.rules(MARKUP) == [
+            Rule("Topic:shop*", ["Pub", "Sub"], "Allow", ["10.0.0.0/8", "::1"])
+        ]
+    page.get_by_role("table").get_by_role("button", name="Delete").first.click()
+    page.locator("dialog[open]").get_by_role("button", name="Delete").click()
+    expect(page.get_by_text("This user has no rules")).to_be_visible()
+    submit("Delete")
+    expect(page.get_by_text("There are no users")).to_be_visible()
+    logs = [path.read_text("utf-8") for path in tmp_path.parent.glob("dashboard*/**/*.log")]
+    assert any("/users/create" in text for text in logs)
+    assert not any("typed-password" in text for text in logs)

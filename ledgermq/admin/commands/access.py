@@ -4,14 +4,12 @@ Flags and texts: the subcommands of the same names of RocketMQ 4.9. With -c the 
 check accounts get a change too. Secret keys are never printed.
 """
 
-import sys
-
 import click
 import msgspec
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.options import BROKER, CLUSTER, chosen_brokers, local_time
+from ledgermq.admin.options import BROKER, CLUSTER, chosen_brokers, local_time, read_secret
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.acl import RulesBody
@@ -76,10 +74,6 @@ async def _change(
         )
 
 
-def _read_secret(_ctx: click.Context, _option: click.Parameter, value: str | None) -> str | None:
-    return sys.stdin.readline().strip() if value == "-" else value
-
-
 @subcommand(
     "updateAclConfig",
     help_text="Create an account, or change what is given of it, at all servers of a cluster.",
@@ -96,7 +90,7 @@ def _read_secret(_ctx: click.Context, _option: click.Parameter, value: str | Non
     "-s",
     "--secretKey",
     "secret_key",
-    callback=_read_secret,
+    callback=read_secret,
     help="Secret key; - reads it from stdin.",
 )
 @click.option("-w", "--whiteRemoteAddress", "white", help="Addresses that need no signature.")

@@ -38,6 +38,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 
 from .connections import consumers_of
+from .doctor_users import StoredUser, differences, stored_users
 from .group_progress import groups_in_use, running_info
 
 _PERM_READ, _PERM_WRITE = 4, 2
@@ -45,6 +46,7 @@ _PERM_READ, _PERM_WRITE = 4, 2
 _DISK_USED = 0.75
 _BEHIND_BYTES = 64 << 20
 _SKEW_MS = 5000
+_SHOWN_USERS = 5
 _RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
 
 # In a broker's report about missing nodes.
@@ -72,6 +74,7 @@ class Facts:
         vip: brokers whose port for old clients does not answer.
         routes: of the topics to check; None for a topic that is not there.
         consumers: by group and client id.
+        users: by cluster, broker address and name; of each broker that stores its own.
         now_ms: this machine's time, ms since 1970, when the brokers answered.
     """
 
@@ -82,6 +85,7 @@ class Facts:
     vip: Mapping[str, LedgerMQError] = field(default_factory=dict)
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
     consumers: dict[str, dict[str, ConsumerRunningInfo]] = field(default_factory=dict)
+    users: dict[str, dict[str, dict[str, StoredUser]]] = field(default_factory=dict)
     now_ms: int = 0
 
     def groups(self) -> list[BrokerData]:
@@ -185,7 +189,7 @@ def _wants_account(error: LedgerMQError) -> bool:
 def _without_account(kind: str, address: str, error: LedgerMQError) -> Finding:
     return Finding(
         f"the {kind} {address} refuses this program",
-        "It serves only accounts (aclEnable=true), and this program has no keys, or wrong ones",
+        "It serves only accounts or users, and this program has no keys, or wrong ones",
         str(error),
         "Set LEDGERMQ_ACCESS_KEY and LEDGERMQ_SECRET_KEY to the keys of an account",
     )
@@ -366,6 +370,24 @@ def machines(facts: Facts) -> Iterator[Finding]:
                 )
 
 
+def users(facts: Facts) -> Iterator[Finding]:
+    """Brokers whose users or rules differ from those of the broker with the most users."""
+    for stores in facts.users.values():
+        fullest = max(stores, key=lambda address: len(stores[address]))
+        for address, stored in stores.items():
+            if found := differences(stores[fullest], stored):
+                more = [f"{len(found) - _SHOWN_USERS} more"] if len(found) > _SHOWN_USERS else []
+                way = f"-f {fullest} -t {address}"
+                yield Finding(
+                    f"the broker {address} has other users or rules than {fullest}",
+                    "Each broker group, master and slave stores its own. One of the two is new, or"
+                    " was down during a change",
+                    "; ".join(found[:_SHOWN_USERS] + more),
+                    f"Repeat the missed changes with -c. If {fullest} is right:"
+                    f" {facts.command(f'copyUser {way}')}, then {facts.command(f'copyAcl {way}')}",
+                )
+
+
 def topics(facts: Facts) -> Iterator[Finding]:
     """Topics that are missing, or that clients may not use."""
     clusters = [name for info in facts.infos.values() for name in info.cluster_addr_table]
@@ -441,6 +463,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     broker_groups,
     group_addresses,
     machines,
+    users,
     topics,
     consumer_groups,
 )
@@ -489,6 +512,7 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     named = {f.get(GROUP_ADDRESS) for f in facts.figures.values() if isinstance(f, Mapping)}
     facts.at_group_address = await session.runtime_infos(sorted(filter(None, named)))
     facts.vip = await _silent_vip_ports(session, facts.figures)
+    await _add_users(session, facts)
     if topic is not None:
         await _add_route(session, facts, topic.strip())
     try:
@@ -503,6 +527,15 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
                 if subscription.topic not in facts.routes:
                     await _add_route(session, facts, subscription.topic)
     return facts
+
+
+async def _add_users(session: Session, facts: Facts) -> None:
+    for broker in facts.groups():
+        for broker_id, figures in facts.answers(broker).items():
+            if broker_id == LEADER_ID or NODE not in figures:  # followers have their leader's
+                address = broker.broker_addrs[broker_id]
+                if (stored := await stored_users(session, address)) is not None:
+                    facts.users.setdefault(broker.cluster, {})[address] = stored
 
 
 async def _add_route(session: Session, facts: Facts, topic: str) -> None:

@@ -10,6 +10,7 @@ from ledgermq.admin.commands.group_progress import running_info
 from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
 from ledgermq.client.admin.admin import is_own_group
 from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.admin.users import list_users
 from ledgermq.client.errors import AdminError
 from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.base import Body
@@ -33,10 +34,9 @@ from .facts import Broker, Cluster, Members, TopicTable
 from .remaining import Remaining, behind
 from .uncounted import uncounted
 
-# Request of RocketMQ 5.3 for the users of ACL 2.0; ledgermq and older brokers do not know it.
-_LIST_USERS = 3005
 # Request of RocketMQ 5 for the number of timer messages of each topic.
 _TIMER_METRICS = 61
+_WITHOUT_USERS = (ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR)
 _OF_GROUPS = (RETRY_PREFIX, "%DLQ%")
 _SCHEDULE_TOPIC, _HALF_TOPIC = "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"
 _TRANSACTIONS = "CID_RMQ_SYS_TRANS"
@@ -129,8 +129,15 @@ async def leading_brokers(session: Session) -> list[Broker]:
     found = []
     for name, broker in sorted(table.items()):
         address = broker.broker_addrs[LEADER_ID]
+        others = tuple(a for a in broker.broker_addrs.values() if a != address)
         found.append(
-            Broker(name, broker.cluster, address, stats=await runtime_stats(session, address))
+            Broker(
+                name,
+                broker.cluster,
+                address,
+                followers=others,
+                stats=await runtime_stats(session, address),
+            )
         )
     return found
 
@@ -160,9 +167,9 @@ async def with_details(session: Session, broker: Broker) -> Broker:
     topics = await _topic_table(session, address)
     response = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
     groups = SubscriptionGroupTable.decode(response.body).subscription_group_table
-    users = await session.ask_broker(address, _LIST_USERS)
+    broker = await with_config(session, broker)
     return replace(
-        await with_config(session, broker),
+        broker,
         topics={
             topic: found
             for topic, found in sorted(topics.topic_config_table.items())
@@ -171,8 +178,19 @@ async def with_details(session: Session, broker: Broker) -> Broker:
         static_topics=frozenset(topics.topic_queue_mapping_detail_map or ()),
         groups={group: found for group, found in sorted(groups.items()) if is_own_group(group)},
         unread=await unread(session, address),
-        has_accounts=users.code == ResponseCode.SUCCESS,
+        users=await _user_names(session, broker),
     )
+
+
+async def _user_names(session: Session, broker: Broker) -> tuple[str, ...]:
+    try:
+        return tuple(user.username for user in await list_users(session, broker.address))
+    except AdminError as e:
+        # Brokers before 5.3 do not know the request; later ones fail without a metadata provider.
+        has_none = isinstance(e.__cause__, PeerError) and e.__cause__.code in _WITHOUT_USERS
+        if has_none and not broker.is_on("authenticationEnabled"):
+            return ()
+        raise
 
 
 async def unread(session: Session, address: str, topic: str | None = None) -> dict[str, int]:

@@ -1,8 +1,7 @@
-"""`ledgermq move copy`: gives new brokers the topics and consumer groups of the old ones."""
+"""`ledgermq move copy`: gives new brokers the users, topics and consumer groups of the old ones."""
 
 import asyncio
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 import click
@@ -14,7 +13,6 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.namesrv import PutKVConfigRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 
@@ -23,15 +21,16 @@ from .copying import Plan, plan, wanted_topics, with_brokers
 from .facts import Broker
 from .options import TIMEOUT
 from .uncounted import uncounted
+from .users import copy_users
 
 T = TypeVar("T")
 
 
 @subcommand(
     "copy",
-    help_text="Give the brokers of ledgermq the topics and consumer groups of the Java brokers that"
-    " have the same name servers. Topics are read-only at first, until all consumers know them."
-    " After an interruption, repeat the command: it resumes.",
+    help_text="Give the brokers of ledgermq the users, topics and consumer groups of the Java"
+    " brokers that have the same name servers. Topics are read-only at first, until all consumers"
+    " know them. After an interruption, repeat the command: it resumes.",
     examples="""
         ledgermq move copy -n "OLD:9876;NEW:9876"
         ledgermq move copy -n "OLD:9876;NEW:9876" -t Orders -t Refunds   these topics only
@@ -56,7 +55,7 @@ T = TypeVar("T")
 async def copy(
     common: CommonOptions, names: Sequence[str], back: bool, pause_s: int, timeout_s: int
 ) -> None:
-    """Create groups (200) and topics (17), wait, then open the topics (17, 100)."""
+    """Create users, groups (200) and topics (17), wait, then open the topics (17, 100)."""
     async with common.session(timeout_s * 1000) as session:
         old = await read_cluster(session, own=back)
         targets = await brokers_of_side(session, own=not back)
@@ -69,6 +68,9 @@ async def copy(
         plans = {target.name: plan(topics, groups, target, ordered) for target in targets}
         for target in targets:
             found = plans[target.name]
+            await copy_users(session, old.brokers, target, found)
+            if found.users:
+                _print(common, f"{target.name}: {len(found.users)} users created, with their rules")
             await _create(session, target, found)
             created = f"{len(found.groups)} groups and {len(found.topics)} read-only topics"
             _print(common, f"{target.name}: {created} created")
@@ -108,23 +110,12 @@ async def _create(session: Session, target: Broker, found: Plan) -> None:
     """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
         code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        with _recording_rejection(found, f"group {group.group_name}"):
+        with found.recording_rejection(f"group {group.group_name}"):
             await session.call_broker(target.address, code, body=group.encode())
     for topic in found.topics:
-        with _recording_rejection(found, f"topic {topic.topic_name}"):
+        with found.recording_rejection(f"topic {topic.topic_name}"):
             await put_topic(session, target.address, topic, is_new=True)
     found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.rejected]
-
-
-@contextmanager
-def _recording_rejection(found: Plan, what: str) -> Iterator[None]:
-    """Record a broker's rejection in the plan, so that other topics and groups are still copied."""
-    try:
-        yield
-    except AdminError as e:
-        if not isinstance(e.__cause__, PeerError):
-            raise
-        found.rejected[what] = str(e.__cause__)
 
 
 async def put_topic(
@@ -166,6 +157,7 @@ def _report(common: CommonOptions, plans: Mapping[str, Plan], left_out: Mapping[
             name: {
                 "groups": [group.group_name for group in found.groups],
                 "topics": [topic.topic_name for topic in found.to_open],
+                **({"users": sorted(found.users)} if found.users else {}),
             }
             for name, found in plans.items()
         }

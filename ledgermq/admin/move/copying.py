@@ -3,13 +3,16 @@
 A new topic is read-only at first, so that consumers find its queues before producers do.
 """
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import msgspec
 
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.errors import PeerError
 
 from .facts import PERM_WRITE, Broker
 from .findings import missing_feature
@@ -23,17 +26,29 @@ class Plan:
         groups: consumer groups to create.
         topics: topics to create read-only.
         to_open: topics that get their real permission when consumers know them.
+        users: names of the users that were created.
         held: names of ordered topics that stay read-only.
-        different: names of topics and groups that exist with other settings.
-        rejected: names of topics and groups that the broker rejected, with the reason.
+        different: names of topics, groups and users that exist with other settings.
+        rejected: names of those that the broker rejected, with the reason.
     """
 
     groups: list[SubscriptionGroupConfig] = field(default_factory=list)
     topics: list[TopicConfig] = field(default_factory=list)
     to_open: list[TopicConfig] = field(default_factory=list)
+    users: set[str] = field(default_factory=set)
     held: list[str] = field(default_factory=list)
     different: list[str] = field(default_factory=list)
     rejected: dict[str, str] = field(default_factory=dict)
+
+    @contextmanager
+    def recording_rejection(self, what: str) -> Iterator[None]:
+        """Record a broker's rejection, so that other topics, groups and users are still copied."""
+        try:
+            yield
+        except AdminError as e:
+            if not isinstance(e.__cause__, PeerError):
+                raise
+            self.rejected[what] = str(e.__cause__)
 
 
 def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], dict[str, str]]:

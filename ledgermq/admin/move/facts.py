@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.route import NODE
 
 PERM_WRITE = 2
 # Prefix of the version that a ledgermq broker reports.
@@ -48,7 +49,8 @@ class Broker:
         static_topics: names of the topics whose queues are numbered across brokers.
         groups: its consumer groups, without system groups (201).
         unread: consumer group -> its backlog in messages (317).
-        has_accounts: whether it has users of ACL 2.0 (3005).
+        users: the names of its users (3005).
+        followers: the addresses of its followers or slaves.
     """
 
     name: str
@@ -60,12 +62,18 @@ class Broker:
     static_topics: frozenset[str] = frozenset()
     groups: Mapping[str, SubscriptionGroupConfig] = field(default_factory=dict)
     unread: Mapping[str, int] = field(default_factory=dict)
-    has_accounts: bool = False
+    users: tuple[str, ...] = ()
+    followers: tuple[str, ...] = ()
 
     @property
     def is_own(self) -> bool:
         """Whether it is a broker of ledgermq."""
         return self.stats.get("brokerVersionDesc", "").startswith(_OWN_VERSION)
+
+    @property
+    def user_stores(self) -> tuple[str, ...]:
+        """The addresses that store users; in a ledgermq group, only the leader."""
+        return (self.address,) if NODE in self.stats else (self.address, *self.followers)
 
     def is_on(self, *keys: str) -> bool:
         """Whether one of these keys of the configuration is true."""

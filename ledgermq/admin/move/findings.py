@@ -120,6 +120,19 @@ def rocksdb(cluster: Cluster) -> Iterator[Finding]:
             )
 
 
+def users(cluster: Cluster) -> Iterator[Finding]:
+    """The users of RocketMQ 5.3 and later."""
+    if names := [name for broker in cluster.brokers for name in broker.users]:
+        yield Finding(
+            Verdict.CARE,
+            f"users {_listed(names)}",
+            "ledgermq move copy copies them with their passwords and rules",
+            "Give the new brokers the old ones' authenticationEnabled, authorizationEnabled,"
+            " initAuthenticationUser and innerClientAuthenticationCredentials, and run the command"
+            " as a Super user of both sides: docs/security.md",
+        )
+
+
 def features(cluster: Cluster) -> Iterator[Finding]:
     """Features of brokers that ledgermq lacks, or has in another way."""
     by_check: tuple[tuple[Callable[[Broker], bool], Finding], ...] = (
@@ -151,12 +164,12 @@ def features(cluster: Cluster) -> Iterator[Finding]:
             ),
         ),
         (
-            lambda b: b.is_on("aclEnable") or b.has_accounts,
+            lambda b: b.is_on("aclEnable"),
             Finding(
                 Verdict.CARE,
-                "accounts",
-                "ledgermq has accounts with rules of its own, and secret keys are not copied",
-                "Create them before clients connect: docs/security.md",
+                "accounts of plain_acl.yml",
+                "ledgermq reads the same file, but no request can copy its secret keys",
+                "Copy the file to the new servers before clients connect: docs/security.md",
             ),
         ),
         (
@@ -263,6 +276,7 @@ _CHECKS: Final = (
     topics,
     group_attributes,
     rocksdb,
+    users,
     features,
     settings,
     order,

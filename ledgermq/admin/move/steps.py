@@ -27,7 +27,7 @@ def steps(cluster: Cluster, old: str, new: str = "NEW:9876") -> list[Step]:
             f"mqbroker -c broker-n0.conf    # with namesrvAddr={old};{new}",
         ),
     ]
-    found.append(Step("Copy consumer groups and topics", f"ledgermq move copy -n {both}"))
+    found.append(Step("Copy users, consumer groups and topics", f"ledgermq move copy -n {both}"))
     if ordered := sorted(cluster.ordered_topics()):
         found.append(
             Step(

@@ -11,6 +11,7 @@ from . import (
     raft,
     topic,
     topics,
+    users,
 )
 
 __all__ = [
@@ -24,4 +25,5 @@ __all__ = [
     "raft",
     "topic",
     "topics",
+    "users",
 ]

@@ -19,6 +19,7 @@ from .nemesis import Nemesis
 from .operator import Operator
 from .run_settings import RunSettings, settings_of
 from .traffic import Traffic
+from .user_admin import UserAdmin
 from .work import TOPICS, Work
 
 FORM_US = 10 * S
@@ -154,6 +155,7 @@ class Run:
         self.work = Work(group)
         self.nemesis = Nemesis(group)
         self.operator = Operator(group)
+        self.user_admin = UserAdmin(group)
         self.full_disk_rule = FullDiskRule(group)
         self.traffic = Traffic(group) if group.settings.clients else None
 
@@ -171,9 +173,11 @@ class Run:
             self.nemesis.start()
         self.work.start()
         self.operator.start()
+        self.user_admin.start()
         self.suffer(trouble_us, enough_faults)
         self.nemesis.stop()
         self.operator.stop()
+        self.user_admin.stop()
         self.work.leave_out("transfer", "terminate")
         self.recover()
         self.work.stop()
@@ -184,6 +188,7 @@ class Run:
         self.converge()
         self.new_work()
         self.converge()
+        self.user_admin.check_end()
         self.read_everything()
 
     def suffer(self, trouble_us: int, enough_faults: int) -> None:

@@ -84,7 +84,7 @@ async def test_unknown_subcommand_gets_a_suggestion_and_the_list(arguments):
     [
         ("startMonitoring", "doctor"),
         ("exportmetrics", "brokerStatus"),
-        ("updateAcl", "updateAclConfig"),
+        ("updateStaticTopic", "updateTopic"),
         ("electMaster", "transferLeader"),
     ],
 )

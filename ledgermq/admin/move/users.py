@@ -1,0 +1,43 @@
+"""The part of `ledgermq move copy` that copies users and their rules."""
+
+from collections.abc import Sequence
+
+from ledgermq.client.admin import users
+from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.users import Change
+
+from .copying import Plan
+from .facts import Broker
+
+
+async def copy_users(
+    session: Session, sources: Sequence[Broker], target: Broker, plan: Plan
+) -> None:
+    """Create the missing users and rules at a new broker, and note the outcome in `plan`.
+
+    A user that the new broker has with other values or other rules is kept: an operator may have
+    changed it there since an earlier copy.
+    """
+    # Of brokers that have the same user, the first one counts.
+    homes = {name: broker.address for broker in reversed(sources) for name in broker.users}
+    rules = {address: await users.list_rules(session, address) for address in set(homes.values())}
+    for address in target.user_stores if homes else ():
+        with plan.recording_rejection(f"the users at {address}"):
+            known = {user.username for user in await users.list_users(session, address)}
+            known_rules = await users.list_rules(session, address)
+            for name, home in sorted(homes.items()):
+                wanted, existing = rules[home].get(name, []), known_rules.get(name, [])
+                with plan.recording_rejection(f"user {name}"):
+                    user = await users.user_to_copy(session, home, name)
+                    if name not in known:
+                        await session.call_broker(
+                            address, *Change.put_user(name, user, is_new=True)
+                        )
+                        plan.users.add(name)
+                    elif await users.get_user(session, address, name) != user:
+                        plan.different.append(f"user {name}")
+                        continue
+                    if wanted and not existing:
+                        await session.call_broker(address, *Change.put_rules(name, wanted))
+                    elif not users.same_rules(wanted, existing):
+                        plan.different.append(f"the rules of user {name}")

@@ -1,0 +1,29 @@
+"""Users in the group simulation."""
+
+from contextlib import nullcontext
+from itertools import count, islice
+
+import pytest
+
+from ledgermq.broker.requests.user_changes import UserChanges
+from tests.sim.world import S
+
+from .run import run_seed
+from .user_admin import has_users
+
+SEEDS = list(islice(filter(has_users, count()), 5))
+
+
+def test_users_change_under_faults() -> None:
+    outcome = run_seed(SEEDS[0], trouble_us=10 * S)
+    assert not outcome.violation, outcome.text
+    assert outcome.operations["users changed"]
+
+
+@pytest.mark.thorough
+def test_runs_detect_changes_that_do_not_wait_for_each_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    unlocked = property(lambda _self: nullcontext(), lambda _self, _lock: None)
+    monkeypatch.setattr(UserChanges, "_lock", unlocked, raising=False)
+    assert any(run_seed(seed).violation == "no_lost_user_change" for seed in SEEDS)

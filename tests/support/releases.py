@@ -1,0 +1,56 @@
+"""Runs the servers of an earlier release, taken from this repository's history."""
+
+import io
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+import tomllib
+from pathlib import Path
+
+from tests.interop.jvm import cache_folder, locked
+from tests.support.cluster import ROOT, Node, PythonLauncher
+
+LAST_RELEASE = "b96b76e8"
+
+
+class ReleaseMissingError(Exception):
+    """The history lacks the commit, or the release's dependencies cannot be installed."""
+
+
+class ReleaseLauncher(PythonLauncher):
+    """Starts nodes from the sources of a commit, in pure Python.
+
+    Raises:
+        ReleaseMissingError: see there.
+    """
+
+    def __init__(self, commit: str = LAST_RELEASE) -> None:
+        self._folder = cache_folder() / f"ledgermq-{commit}"
+        with locked(self._folder):
+            if not self._folder.exists():
+                _unpack(commit, self._folder)
+
+    def env(self, node: Node) -> dict[str, str]:
+        """Return the environment, with the release in the place of today's sources."""
+        path = os.pathsep.join(map(str, (self._folder, self._folder / "dependencies")))
+        return super().env(node) | {"PYTHONPATH": path}
+
+
+def _unpack(commit: str, folder: Path) -> None:
+    part = folder.with_name(f"{folder.name}.part")
+    shutil.rmtree(part, ignore_errors=True)
+    with tarfile.open(fileobj=io.BytesIO(_run("git", "archive", commit))) as archive:
+        archive.extractall(part)
+    project = tomllib.loads((part / "pyproject.toml").read_text("utf-8"))["project"]
+    target = f"--target={part / 'dependencies'}"
+    _run(sys.executable, "-m", "pip", "install", "-q", target, *project["dependencies"])
+    part.rename(folder)
+
+
+def _run(*argv: str) -> bytes:
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        raise ReleaseMissingError(f"{' '.join(argv)}: {done.stderr.decode()[-1000:]}")
+    return done.stdout
