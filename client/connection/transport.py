@@ -10,6 +10,7 @@ from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.client import CONNECT_TIMEOUT_MS
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, OnLate
+from ledgermq.remoting.frame import EncodedRequest
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.tls.contexts import ClientTls
 
@@ -104,6 +105,11 @@ class Transport:
         """Return the open connection to `address`, if there is one."""
         connection = self._client.peek(address)
         return None if connection is None or connection.closed else connection
+
+    def signed(self, request: EncodedRequest) -> EncodedRequest:
+        """Return an encoded request with its signature, if the client has an account."""
+        keys = self.keys
+        return request if keys is None else request._replace(data=keys.sign_frame(request.data))
 
     def connections(self) -> list[tuple[str, Watched]]:
         """Return the open connections and links with their addresses."""

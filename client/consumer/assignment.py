@@ -1,15 +1,15 @@
-"""One queue assigned to a consumer: its pull loop and the messages not yet acknowledged."""
+"""One queue assigned to a consumer: its pulls and the messages not yet acknowledged."""
 
 import asyncio
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
-from ledgermq.client.routing.route_table import MASTER_ID
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import ResponseCode
@@ -17,7 +17,7 @@ from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .process_queue import ProcessQueue
-from .pulls import Pulled, PullReply
+from .pulls import PullReply, PullTarget
 from .queue_calls import QueueCalls
 from .start_offset import StartOffsets
 
@@ -29,9 +29,6 @@ _START_TIMEOUT_MS = 3000
 # A broker normally holds a pull until a message arrives. If an empty reply comes faster than this,
 # pause before the next pull, or the loop would spin.
 _FAST_REPLY_MS, _FAST_REPLY_PAUSE_S = 20, 0.05
-# Decode a reply with at most this many messages before the next pull: overlapping decoding with the
-# request would only add latency. Larger replies are decoded while the next pull is on its way.
-_DECODE_AT_ONCE_MAX = 8
 # Pulling pauses when this many messages behind an unfinished one are done, because a killed process
 # would repeat them; a higher limit of cached messages raises this one too.
 _MAX_DONE_AHEAD = 1000
@@ -88,6 +85,9 @@ class Received(msgspec.Struct, eq=False):
 class Assignment:
     """A queue assigned to this consumer; pulls it until `revoke`.
 
+    Each response causes the next pull. A task runs only while a pull must wait for the first
+    offset, a route, a connection or the end of a pause.
+
     Args:
         queue: the queue.
         subscription: the subscription of its topic.
@@ -100,7 +100,7 @@ class Assignment:
 
     Attributes:
         process_queue: None until the first offset is known.
-        is_paused: pulling waits for acknowledgements.
+        is_full: pulling waits for acknowledgements.
         last_pull_ms: time of the last pull request, ms since 1970.
         last_ack_ms: time of the last acknowledgement, at first that of the assignment.
     """
@@ -118,40 +118,30 @@ class Assignment:
     ) -> None:
         self.queue = queue
         self.process_queue: ProcessQueue | None = None
-        self.revoked = False
-        self.is_paused = False
+        self.is_full = False
         self.last_pull_ms = self.last_ack_ms = wall_ms()
-        self._subscription = subscription
         self._instance = instance
-        self._calls = calls
+        self._puller = calls.puller(queue, subscription, limits.batch)
         self._start_offsets = start_offsets
         self._limits = limits
-        self._batch = limits.batch
         self._deliver = deliver
         self._to_commit = to_commit
-        self._space_freed = asyncio.Event()
-        # The last reply, until its messages are decoded.
-        self._undecoded: PullReply | None = None
-        self._broker_id = MASTER_ID
         self._pause_s = _FIRST_RETRY_PAUSE_S
         self._last_error = ""
-        self._task = self._start()
-
-    def _start(self) -> asyncio.Task[None]:
-        return self._instance.spawn(f"pull {self.queue}", self._run())
+        # Increased whenever pulling stops, so that the response to an earlier pull is ignored.
+        self._stops = 0
+        self._task = self._spawn(self._connect_and_pull())
 
     def reset(self, offset: int) -> None:
         """Continue at another offset; messages pulled before are not delivered or committed."""
-        if self.process_queue is not None:
-            self.process_queue.dropped = True
-        self.process_queue = ProcessQueue(self.queue, offset)
-        # The broker may hold the last pull, at the old offset, for a while.
-        self._task.cancel()
-        self._undecoded = None
-        self._task = self._start()
+        self.pause()
+        self._restart_at(offset)
+        self._task = self._spawn(self._connect_and_pull())
 
     def pause(self) -> None:
         """Stop pulling; the messages that have arrived can still be acknowledged."""
+        self._stops += 1
+        self.is_full = False
         self._task.cancel()
 
     def retire(self) -> None:
@@ -162,110 +152,101 @@ class Assignment:
 
     def revoke(self) -> None:
         """Stop pulling; no further message of the queue is delivered or committed."""
-        self.revoked = True
+        self.pause()
         if self.process_queue is not None:
             self.process_queue.dropped = True
-        self._task.cancel()
 
     def acknowledge(self, received: Received) -> None:
-        """Record that the message was processed, and resume a paused pull loop."""
+        """Record that the message was processed; pull again if that makes room."""
         if received.process_queue.acknowledge(received.offset):
             self.last_ack_ms = wall_ms()
-            if self.is_paused:
-                self._resume()
-
-    def _resume(self) -> None:
-        self.is_paused = False
-        self._space_freed.set()
-
-    async def _run(self) -> None:
-        while not self.revoked:
-            try:
-                if self.process_queue is None:
-                    offset = await self._start_offsets.first_offset(self.queue, _START_TIMEOUT_MS)
-                    self.process_queue = ProcessQueue(self.queue, offset)
-                    log.info("%s: consuming from offset %d", self.queue, offset)
-                await self._pull_once(self.process_queue)
-            except ClientError as e:
-                await self._handle_error(e)
-            else:
-                self._pause_s = _FIRST_RETRY_PAUSE_S
-                self._last_error = ""
-
-    async def _pull_once(self, queue: ProcessQueue) -> None:
-        while self._is_full(queue):
-            self.is_paused = True
-            self._space_freed.clear()
-            await self._space_freed.wait()
-        started_ms, self.last_pull_ms = mono_ms(), wall_ms()
-        offset = self._undecoded.pulled.next_offset if self._undecoded else queue.next_pull
-        reply = await self._calls.pull(
-            self.queue,
-            offset,
-            self._subscription,
-            max_messages=self._batch,
-            commit=self._to_commit(self),
-            broker_id=self._broker_id,
-        )
-        pulled = reply.pulled
-        self._broker_id = pulled.suggested_id
-        if pulled.moved:
-            self._restart_at(queue, pulled)
-        elif pulled.next_offset - offset <= _DECODE_AT_ONCE_MAX:
-            self._deliver_reply(queue, reply)
-        else:
-            self._undecoded = reply
-            self._instance.spawn(f"decode {self.queue}", self._deliver_reply_later(queue, reply))
-        is_new = pulled.next_offset > offset and not pulled.moved
-        if not is_new and mono_ms() - started_ms < _FAST_REPLY_MS:
-            await asyncio.sleep(_FAST_REPLY_PAUSE_S)
+            if self.is_full:
+                # After the other acknowledgements of this loop iteration, which the pull commits.
+                self.is_full = False
+                self._task = self._spawn(self._pull_after(0))
 
     def waits_for_oldest(self, queue: ProcessQueue) -> bool:
         """Return whether pulling pauses because too much is done behind an unfinished message."""
         return queue.done_ahead >= max(self._limits.max_messages, _MAX_DONE_AHEAD)
 
-    def _is_full(self, queue: ProcessQueue) -> bool:
-        """Return whether pulling must pause.
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        return self._instance.spawn(f"pull {self.queue}", work)
 
-        An undecoded reply counts as a full batch of messages, with its encoded size.
-        """
-        max_messages, max_bytes = self._limits
-        if self._undecoded is not None:
-            max_messages -= self._batch
-            max_bytes -= len(self._undecoded.records)
-        return self.waits_for_oldest(queue) or queue.is_full(max_messages, max_bytes)
+    def _restart_at(self, offset: int) -> None:
+        if self.process_queue is not None:
+            self.process_queue.dropped = True
+        self.process_queue = ProcessQueue(self.queue, offset)
 
-    def _deliver_reply(self, queue: ProcessQueue, reply: PullReply) -> None:
-        new = queue.add(reply.decode(), reply.pulled.next_offset)
-        self._deliver(*[Received(self, queue, message, message.queue_offset) for message in new])
+    def _pull(self, target: PullTarget | None = None) -> None:
+        """Send the next pull, unless too many messages are unacknowledged."""
+        queue = self.process_queue
+        if queue is not None and (queue.is_full(*self._limits) or self.waits_for_oldest(queue)):
+            self.is_full = True
+        elif queue is None or (target := target or self._puller.connected_target()) is None:
+            self._task = self._spawn(self._connect_and_pull())
+        else:
+            self.last_pull_ms = wall_ms()
+            done = partial(self._on_pulled, self._stops, queue, mono_ms())
+            self._puller.send(target, queue.next_pull, self._to_commit(self), done)
 
-    async def _deliver_reply_later(self, queue: ProcessQueue, reply: PullReply) -> None:
-        """Decode a reply in the event loop's next turn, after the next pull has been sent."""
+    async def _connect_and_pull(self) -> None:
         try:
-            if not queue.dropped:
-                self._deliver_reply(queue, reply)
-        except Exception:
-            # Further pulls would commit offsets behind these undelivered messages.
-            self._task.cancel()
-            raise
-        if self._undecoded is reply:
-            self._undecoded = None
-            self._resume()
+            if self.process_queue is None:
+                offset = await self._start_offsets.first_offset(self.queue, _START_TIMEOUT_MS)
+                self._restart_at(offset)
+                log.info("%s: consuming from offset %d", self.queue, offset)
+            target = await self._puller.connect()
+        except ClientError as e:
+            await self._handle_error(e)
+        else:
+            self._pull(target)
 
-    def _restart_at(self, queue: ProcessQueue, pulled: Pulled) -> None:
+    async def _pull_after(self, pause_s: float) -> None:
+        if pause_s:
+            await asyncio.sleep(pause_s)
+        if not self._instance.transport.closed:
+            self._pull()
+
+    def _on_pulled(
+        self, stops: int, queue: ProcessQueue, sent_ms: int, outcome: PullReply | ClientError
+    ) -> None:
+        if stops != self._stops or self._instance.transport.closed:
+            return
+        if isinstance(outcome, ClientError):
+            self._task = self._spawn(self._handle_error(outcome))
+            return
+        self._pause_s, self._last_error = _FIRST_RETRY_PAUSE_S, ""
+        offset = queue.next_pull
+        try:
+            self._accept(queue, outcome)
+        except Exception as e:  # noqa: BLE001 (further pulls would commit undelivered messages)
+            self._instance.fail(f"pull {self.queue}", e)
+            return
+        if queue.next_pull == offset and mono_ms() - sent_ms < _FAST_REPLY_MS:
+            self._task = self._spawn(self._pull_after(_FAST_REPLY_PAUSE_S))
+        else:
+            self._pull()
+
+    def _accept(self, queue: ProcessQueue, reply: PullReply) -> None:
+        """Deliver the messages of a response, or continue at the offset that it names."""
+        header = reply.header
+        self._puller.broker_id = header.suggest_which_broker_id
+        if not reply.moved:
+            new = queue.add(reply.decode(), header.next_begin_offset)
+            self._deliver(*[Received(self, queue, m, m.queue_offset) for m in new])
+            return
         log.warning(
             "%s: offset %d does not exist, the queue has %d to %d; continuing at %d",
             self.queue,
             queue.next_pull,
-            pulled.min_offset,
-            pulled.max_offset,
-            pulled.next_offset,
+            header.min_offset,
+            header.max_offset,
+            header.next_begin_offset,
         )
-        queue.dropped = True
-        self.process_queue = ProcessQueue(self.queue, pulled.next_offset)
+        self._restart_at(header.next_begin_offset)
 
     async def _handle_error(self, error: ClientError) -> None:
-        """Refresh the route or the registration and pause before the next pull.
+        """Refresh the route or the registration, and pull again after a pause.
 
         An error that repeats is logged once. A lost connection is a warning only if the next pull,
         which asks another node, fails too.
@@ -288,5 +269,5 @@ class Assignment:
                 await self._instance.routes.refresh(self.queue.topic, rotate=True)
             except ClientError as e:
                 log.debug("%s: %s", self.queue, e)
-        await asyncio.sleep(self._pause_s)
-        self._pause_s = min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
+        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
+        await self._pull_after(pause_s)

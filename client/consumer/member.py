@@ -292,7 +292,7 @@ class Member:
 
     def waits_for_acknowledgements(self) -> bool:
         """Return whether further messages may be ready only after an acknowledgement."""
-        return self.ready.is_ordered or any(a.is_paused for a in self.assignments.copy().values())
+        return self.ready.is_ordered or any(a.is_full for a in self.assignments.copy().values())
 
     def _is_in_progress(self, queue: ProcessQueue) -> bool:
         """Return whether a message of the queue is being processed or sent back."""

@@ -1,18 +1,21 @@
-"""Encodes pull requests, with their constant fields cached, and decodes the responses."""
+"""Pulls: the choice of the node, the request, and the messages of the response."""
 
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
 
-from ledgermq.client.errors import BrokerRefused
+from ledgermq.client.errors import BrokerRefused, ClientError, NoLeader, RequestFailed
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
 from ledgermq.client.subscription import RETRY_PREFIX, Subscription
+from ledgermq.remoting import header_json
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.header_json import decode_ext
+from ledgermq.remoting.command import RemotingCommand, next_opaque
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.frame import EncodedRequest, json_frame
 from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
 
@@ -25,7 +28,9 @@ _PULL_CODES = frozenset(
         ResponseCode.PULL_OFFSET_MOVED,
     }
 )
-_CHANGING_FIELDS = b'{"queueOffset":"%d","commitOffset":"%d","sysFlag":"%d",%b'
+_CHANGING_FIELDS = "queueOffset", "commitOffset", "sysFlag"
+# How long after the end of its suspension the response to a pull may arrive.
+_GRACE_MS = 15_000
 
 Deserializer = Callable[[bytes], Any]
 
@@ -59,7 +64,8 @@ class PullReply(msgspec.Struct):
     """The reply to one pull, its messages not decoded yet.
 
     Attributes:
-        pulled: the result without the messages.
+        header: has the offsets, and the node to pull from next.
+        moved: see `Pulled`.
         queue: the pulled queue.
         subscription: filters the messages.
         records: the messages in the broker's storage format; b"" for none.
@@ -67,7 +73,8 @@ class PullReply(msgspec.Struct):
         deserializer: see `MessageExt.value`.
     """
 
-    pulled: Pulled
+    header: PullMessageResponse
+    moved: bool
     queue: MessageQueue
     subscription: Subscription
     records: bytes
@@ -83,7 +90,7 @@ class PullReply(msgspec.Struct):
         try:
             found = decode_records(self.records)
         except PeerError as e:
-            where = f"{self.queue} before offset {self.pulled.next_offset}"
+            where = f"{self.queue} before offset {self.header.next_begin_offset}"
             raise PeerError(e.code, f"a message of {where} cannot be decoded: {e.remark}") from e
         subscription, name, deserializer = (
             self.subscription,
@@ -101,32 +108,152 @@ class PullReply(msgspec.Struct):
                 message.topic = message.properties.get(PropertyName.RETRY_TOPIC, message.topic)
         return messages
 
-
-def pull_request(
-    group: str,
-    queue: MessageQueue,
-    subscription: Subscription,
-    offset: int,
-    max_messages: int,
-    suspend_ms: int,
-    commit: int | None,
-) -> RemotingCommand:
-    """Return a pull request; for the arguments see `QueueCalls.pull`."""
-    flags = _SUBSCRIPTION_BIT
-    flags |= _COMMIT_BIT if commit is not None else 0
-    flags |= _SUSPEND_BIT if suspend_ms else 0
-    constant = _constant_fields(group, queue, subscription, max_messages, suspend_ms)
-    command = request(RequestCode.PULL_MESSAGE)
-    command.set_raw_ext(_CHANGING_FIELDS % (offset, commit or 0, flags, constant), decode_ext)
-    return command
+    def result(self) -> Pulled:
+        """Return the matching messages with the offsets; for the error see `decode`."""
+        h = self.header
+        return Pulled(
+            self.decode(),
+            h.next_begin_offset,
+            self.moved,
+            h.suggest_which_broker_id,
+            h.min_offset,
+            h.max_offset,
+        )
 
 
-@lru_cache(maxsize=4096)
-def _constant_fields(
+class PullTarget(NamedTuple):
+    """The node to pull from."""
+
+    address: str
+    connection: Connection
+    is_leader: bool
+
+
+OnPulled = Callable[[PullReply | ClientError], None]
+
+
+class Puller:
+    """Sends the pulls of one queue; a pull needs no task.
+
+    Args:
+        instance: the client.
+        group: the consumer group.
+        queue: the queue to pull.
+        subscription: filters the messages.
+        max_messages: of one pull.
+        suspend_ms: how long the broker may wait for a message; 0 for an immediate response.
+        replier, deserializer: see `PullReply`.
+
+    Attributes:
+        broker_id: the preferred node; without it, any node of the broker group serves.
+    """
+
+    def __init__(
+        self,
+        instance: Instance,
+        group: str,
+        queue: MessageQueue,
+        subscription: Subscription,
+        max_messages: int,
+        suspend_ms: int,
+        replier: Callable[[MessageExt, bytes | str], Any],
+        deserializer: Deserializer | None,
+    ) -> None:
+        self.broker_id = MASTER_ID
+        self._instance = instance
+        self._queue = queue
+        self._subscription = subscription
+        self._replier = replier
+        self._deserializer = deserializer
+        self._timeout_ms = suspend_ms + _GRACE_MS
+        self._flags = _SUBSCRIPTION_BIT | (_SUSPEND_BIT if suspend_ms else 0)
+        self._header = _header_format(group, queue, subscription, max_messages, suspend_ms)
+
+    def connected_target(self) -> PullTarget | None:
+        """Return the node to pull from, if its route and its connection exist."""
+        route = self._instance.routes.cached(self._queue.topic)
+        if route is None or route.provisional or (address := self._address(route)) is None:
+            return None
+        connection = self._instance.transport.peek(address)
+        if connection is None:
+            return None
+        return PullTarget(address, connection, address == route.master(self._queue.broker_name))
+
+    async def connect(self) -> PullTarget:
+        """Return the node to pull from; get its route and its connection if necessary.
+
+        Raises:
+            NoLeader: the route has no node of the broker group.
+            RequestFailed, TopicNotFound, NameServerUnreachable: see each.
+        """
+        queue = self._queue
+        route = await self._instance.routes.get(queue.topic)
+        address = self._address(route)
+        if address is None:
+            detail = f"no node of {queue.broker_name} is registered"
+            raise NoLeader(queue.topic, 0, detail, nameserver=self._instance.name_servers.text)
+        try:
+            connection = await self._instance.connect(address, self._timeout_ms)
+        except LedgerMQError as e:
+            raise self._failed(address, e) from e
+        return PullTarget(address, connection, address == route.master(queue.broker_name))
+
+    def send(self, target: PullTarget, offset: int, commit: int | None, done: OnPulled) -> None:
+        """Pull from `offset` on, and call `done` once with the outcome.
+
+        `commit` is the consumer group's offset; only a leader stores it.
+        """
+        flags, opaque = self._flags | _COMMIT_BIT, next_opaque()
+        if commit is None or not target.is_leader:
+            flags, commit = self._flags, 0
+        data = json_frame(self._header % (opaque, offset, commit, flags), b"")
+        target.connection.call_encoded(
+            self._instance.transport.signed(EncodedRequest(opaque, RequestCode.PULL_MESSAGE, data)),
+            self._timeout_ms,
+            lambda outcome: done(self._read(target.address, outcome)),
+            reads_fields=True,
+        )
+
+    def _address(self, route: TopicRoute) -> str | None:
+        is_suspect, name = self._instance.routes.is_suspect, self._queue.broker_name
+        nodes = route.brokers.get(name, {})
+        address = nodes.get(self.broker_id)
+        if address is None or is_suspect(address):
+            return route.address(name, self.broker_id, [*filter(is_suspect, nodes.values())])
+        return address
+
+    def _failed(self, address: str, error: Exception) -> RequestFailed:
+        self._instance.routes.suspect(address)
+        failure = RequestFailed("pull", address, error)
+        failure.__cause__ = error
+        return failure
+
+    def _read(self, address: str, response: RemotingCommand | Exception) -> PullReply | ClientError:
+        if isinstance(response, Exception):
+            return self._failed(address, response)
+        code = response.code
+        if code not in _PULL_CODES:
+            return BrokerRefused(address, code, response.remark)
+        try:
+            header = PullMessageResponse.of(response)
+        except PeerError as e:
+            return BrokerRefused(address, e.code, f"unreadable reply: {e.remark}")
+        return PullReply(
+            header,
+            code == ResponseCode.PULL_OFFSET_MOVED,
+            self._queue,
+            self._subscription,
+            response.body if code == ResponseCode.SUCCESS else b"",
+            self._replier,
+            self._deserializer,
+        )
+
+
+def _header_format(
     group: str, queue: MessageQueue, subscription: Subscription, max_messages: int, suspend_ms: int
 ) -> bytes:
-    """Return the JSON that follows `_CHANGING_FIELDS`."""
-    ext = PullMessageRequest(
+    """Return the JSON header of a pull, with %d for the opaque and for `_CHANGING_FIELDS`."""
+    fields = PullMessageRequest(
         consumer_group=group,
         topic=queue.topic,
         queue_id=queue.queue_id,
@@ -137,30 +264,9 @@ def _constant_fields(
         sub_version=subscription.version,
         subscription=subscription.expression,
         expression_type=subscription.kind,
-    ).to_ext()
-    del ext["queueOffset"], ext["commitOffset"], ext["sysFlag"]
-    return msgspec.json.encode(ext).removeprefix(b"{")
-
-
-def read_response(address: str, response: RemotingCommand) -> tuple[Pulled, bytes]:
-    """Return the result of a pull without its messages, and their records.
-
-    Raises:
-        BrokerRefused: the response is an error, or cannot be read.
-    """
-    code = response.code
-    if code not in _PULL_CODES:
-        raise BrokerRefused(address, code, response.remark)
-    try:
-        header = PullMessageResponse.of(response)
-    except PeerError as e:
-        raise BrokerRefused(address, e.code, f"unreadable reply: {e.remark}") from e
-    pulled = Pulled(
-        [],
-        header.next_begin_offset,
-        code == ResponseCode.PULL_OFFSET_MOVED,
-        header.suggest_which_broker_id,
-        header.min_offset,
-        header.max_offset,
     )
-    return pulled, response.body if code == ResponseCode.SUCCESS else b""
+    # They come first, so that no text of the application is searched for the marker.
+    changing = dict.fromkeys(_CHANGING_FIELDS, "?")
+    command = RemotingCommand(RequestCode.PULL_MESSAGE, changing | fields.to_ext() | changing)
+    header = header_json.encode(command).replace(b"%", b"%%")
+    return header.replace(b'"opaque":0', b'"opaque":%d', 1).replace(b'"?"', b'"%d"', len(changing))

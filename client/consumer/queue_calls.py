@@ -3,17 +3,17 @@
 import asyncio
 from typing import Any
 
-from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed
+from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.producer.request_reply import send_reply
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
-from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
+from ledgermq.client.routing.route_table import MASTER_ID
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.errors import ConnectionLostError, LedgerMQError, PeerError
 from ledgermq.remoting.headers.offset import (
     InvokeResetOffsetRequest,
     OffsetResponse,
@@ -25,11 +25,10 @@ from ledgermq.remoting.headers.offset import (
 from ledgermq.remoting.headers.send import SendBackRequest
 from ledgermq.remoting.message import MessageExt
 
-from .pulls import Deserializer, PullReply, pull_request, read_response
+from .pulls import Deserializer, OnPulled, Puller, PullReply
 
-# How long a broker may hold a pull without messages, and how much later the reply may arrive.
+# How long a broker may hold a pull without messages.
 SUSPEND_MS = 15_000
-_PULL_GRACE_MS = 15_000
 _REPLY_TIMEOUT_MS = 3000
 # Concurrent requests that send a message back.
 _MAX_SEND_BACKS = 64
@@ -46,10 +45,15 @@ class QueueCalls(LeaderCalls):
         self._group = group
         self._replies = Sender(instance)
         self._send_back_slots = asyncio.Semaphore(_MAX_SEND_BACKS)
+        # The callbacks of the waiting calls of `pull`, and their addresses.
+        self._pulls: dict[OnPulled, str] = {}
 
     def close(self) -> None:
-        """Fail the replies in flight."""
+        """Fail the replies and the calls of `pull` that are in flight."""
         self._replies.close()
+        for done, address in self._pulls.items():
+            closed = ConnectionLostError(address, "this client has been closed")
+            done(RequestFailed("pull", address, closed))
 
     # --- offsets ------------------------------------------------------------------------------
 
@@ -120,6 +124,25 @@ class QueueCalls(LeaderCalls):
 
     # --- messages -----------------------------------------------------------------------------
 
+    def puller(
+        self,
+        queue: MessageQueue,
+        subscription: Subscription,
+        max_messages: int,
+        suspend_ms: int = SUSPEND_MS,
+    ) -> Puller:
+        """Return the sender of a series of pulls; for the arguments see `Puller`."""
+        return Puller(
+            self._instance,
+            self._group,
+            queue,
+            subscription,
+            max_messages,
+            suspend_ms,
+            self._reply,
+            self._deserializer,
+        )
+
     async def pull(
         self,
         queue: MessageQueue,
@@ -131,51 +154,30 @@ class QueueCalls(LeaderCalls):
         commit: int | None = None,
         broker_id: int = MASTER_ID,
     ) -> PullReply:
-        """Pull once, from the preferred broker id or else from any node of the group.
-
-        Args:
-            queue: the queue to pull.
-            offset: the first offset to return.
-            subscription: filters the messages.
-            max_messages: the maximum number of messages.
-            suspend_ms: how long the broker may wait for a message; 0 for an immediate reply.
-            commit: the group's offset to commit with this request.
-            broker_id: the preferred broker id.
+        """Pull once; for the arguments see `Puller`.
 
         Raises:
-            NoLeader: the route has no node of the group.
+            NoLeader: the route has no node of the broker group.
             RequestFailed, BrokerRefused: see each.
         """
-        routes = self._instance.routes
-        route = routes.cached(queue.topic)
-        if route is None or route.provisional:
-            route = await routes.get(queue.topic)
-        address = self._address_for_pull(route, queue, broker_id)
-        # Only the leader stores offsets.
-        commit = commit if address == route.master(queue.broker_name) else None
-        command = pull_request(
-            self._group, queue, subscription, offset, max_messages, suspend_ms, commit
-        )
-        try:
-            reply = await self._instance.request(address, command, suspend_ms + _PULL_GRACE_MS)
-        except LedgerMQError as e:
-            routes.suspect(address)
-            raise RequestFailed("pull", address, e) from e
-        pulled, records = read_response(address, reply)
-        return PullReply(pulled, queue, subscription, records, self._reply, self._deserializer)
+        puller = self.puller(queue, subscription, max_messages, suspend_ms)
+        puller.broker_id = broker_id
+        target = await puller.connect()
+        future: asyncio.Future[PullReply | ClientError] = asyncio.get_running_loop().create_future()
 
-    def _address_for_pull(self, route: TopicRoute, queue: MessageQueue, broker_id: int) -> str:
-        routes = self._instance.routes
-        nodes = route.brokers.get(queue.broker_name, {})
-        address = nodes.get(broker_id)
-        if address is None or routes.is_suspect(address):
-            avoid = [a for a in nodes.values() if routes.is_suspect(a)]
-            address = route.address(queue.broker_name, broker_id, avoid)
-        if address is None:
-            names = self._instance.name_servers.text
-            detail = f"no node of {queue.broker_name} is registered"
-            raise NoLeader(queue.topic, 0, detail, nameserver=names)
-        return address
+        def done(outcome: PullReply | ClientError) -> None:
+            if not future.done():
+                future.set_result(outcome)
+
+        self._pulls[done] = target.address
+        try:
+            puller.send(target, offset, commit, done)
+            outcome = await future
+        finally:
+            del self._pulls[done]
+        if isinstance(outcome, ClientError):
+            raise outcome
+        return outcome
 
     def _reply(self, message: MessageExt, body: bytes | str) -> Any:
         return self._instance.transport.run(

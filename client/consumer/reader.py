@@ -88,7 +88,7 @@ class QueueReads(ABC):
             max_messages=max,
             suspend_ms=suspend_ms,
         )
-        return reply.pulled._replace(messages=reply.decode())
+        return reply.result()
 
     async def min_offset(self, queue: MessageQueue, *, timeout: Seconds | None = None) -> int:
         """Return the oldest offset of a queue."""

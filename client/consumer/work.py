@@ -107,7 +107,7 @@ class Work:
         Raises:
             ClientClosed: the consumer is closing.
         """
-        while self._turn.is_over():  # noqa: ASYNC110 (it ends with the turn)
+        while self._member.ready.messages and self._turn.is_over():  # noqa: ASYNC110 (one iteration)
             await asyncio.sleep(0)
         received = await self._member.take()
         self.begin(received, owner)
@@ -134,7 +134,8 @@ class Work:
 
     def take_now(self, owner: object) -> Received | None:
         """Return the next message; None if none is ready or if other tasks must run first."""
-        received = None if self._turn.is_over() else self._member.ready.take()
+        ready = self._member.ready
+        received = ready.take() if ready.messages and not self._turn.is_over() else None
         if received is not None:
             self.begin(received, owner)
         return received

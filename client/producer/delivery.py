@@ -242,9 +242,7 @@ class Delivery:
     def _request(self) -> EncodedRequest:
         """Return the signed request for the chosen queue."""
         assert self._queue is not None
-        request = self._build(self._queue)
-        keys = self._sender.instance.transport.keys
-        return request if keys is None else request._replace(data=keys.sign_frame(request.data))
+        return self._sender.instance.transport.signed(self._build(self._queue))
 
     def _write(self, connection: Connection, left_ms: int) -> None:
         if not self._oneway:

@@ -238,8 +238,11 @@ class Instance:
     def _job_done(self, job: str, task: asyncio.Task[None]) -> None:
         self._jobs.discard(task)
         error = None if task.cancelled() else task.exception()
-        if error is None:
-            return
+        if error is not None:
+            self.fail(job, error)
+
+    def fail(self, job: str, error: BaseException) -> None:
+        """Record the failure of a background job; `check` raises the first one from now on."""
         log.error("%s: job '%s' failed", self.transport.name, job, exc_info=error)
         if self._failure is None:
             self._failure = BackgroundFailure(job, error)
@@ -277,11 +280,10 @@ class Instance:
             ConnectError: the request was not sent.
             ConnectionLostError, RequestTimeoutError: the broker may have executed it.
         """
-        if self.transport.peek(address) is None:
-            deadline_ms = mono_ms() + timeout_ms
-            await self.connect(address, timeout_ms)
-            timeout_ms = max(deadline_ms - mono_ms(), 1)
-        return await self.transport.request(address, command, timeout_ms, on_late)
+        deadline_ms = mono_ms() + timeout_ms
+        await self.connect(address, timeout_ms)
+        left_ms = max(deadline_ms - mono_ms(), 1)
+        return await self.transport.request(address, command, left_ms, on_late)
 
     async def call(
         self, what: str, address: str, command: RemotingCommand, timeout_ms: int

@@ -141,7 +141,7 @@ class TestPull:
         answer = await calls.pull(
             arguments.pop("queue", Q), arguments.pop("offset", 0), ALL, **arguments
         )
-        return answer.pulled._replace(messages=answer.decode())
+        return answer.result()
 
     async def test_pull_without_suspension_has_no_suspend_flag(self, calls, trio):
         await self.pull(calls)
