@@ -251,6 +251,22 @@ def decode_record(buf: Buffer, at: int = 0, *, check_crc: bool = True) -> Messag
     )  # fmt: skip
 
 
+@lru_cache(maxsize=1024)
+def _topic_text(topic: bytes) -> str:
+    try:
+        return topic.decode()
+    except UnicodeDecodeError as e:
+        raise RecordError(f"topic is not UTF-8: {e}") from e
+
+
+@twin_in(
+    "_messages",
+    MessageExt=MessageExt,
+    decode_properties=decode_properties,
+    host_text=host_text,
+    topic_text=_topic_text,
+    unpack_body=unpack_body,
+)
 def _decode_v4(buf: Buffer, at: int, *, check_crc: bool) -> MessageExt | None:
     """Fast path of `decode_record` for most records; None if the record needs the full check."""
     available = len(buf) - at
@@ -341,7 +357,7 @@ def decode_records(body: Buffer) -> list[MessageExt]:
     messages: list[MessageExt] = []
     at = plain_bytes = 0
     while at < len(body):
-        message = decode_record(body, at)
+        message = _decode_v4(body, at, check_crc=True) or decode_record(body, at)
         plain = len(message.body) if message.sys_flag & SysFlag.COMPRESSED else 0
         if plain_bytes + plain > MAX_DECOMPRESSED_BYTES:
             where = _layout(body, at)
@@ -390,11 +406,3 @@ def _check_crc(buf: Buffer, where: _Layout) -> None:
     crc = crc32(buf[where.body_at : where.body_end]) & 0x7FFFFFFF
     if crc != where.head[2]:
         raise RecordError(f"body CRC 0x{crc:08X} differs from the stored 0x{where.head[2]:08X}")
-
-
-@lru_cache(maxsize=1024)
-def _topic_text(topic: bytes) -> str:
-    try:
-        return topic.decode()
-    except UnicodeDecodeError as e:
-        raise RecordError(f"topic is not UTF-8: {e}") from e

@@ -75,6 +75,7 @@ def test_every_twin_is_built() -> None:
         "read_record_batches", "read_record_keys", "split_frames", "start_following",
         "start_leading", "unpack_units",
         "decode_properties", "join_properties", "unpack_messages",
+        "_decode_v4",
     }  # fmt: skip
 
 
@@ -473,3 +474,17 @@ def test_chain_entries_rejects_input_outside_the_slots(
     keys = record_keys.pack_keys([(key_hash, 0, 0)])
     with pytest.raises(ValueError, match=r"hash|pages"):
         twin(keys, memoryview(array("i", [0] * 7)), bytearray(pages), 1, 0)
+
+
+@fuzzing(300)
+@given(fields(), FLIPS, CUT, st.integers(-1, 3))
+def test_decoded_messages_are_the_same(values, flips, cut, at) -> None:
+    (decode,) = (p.twin for p in PAIRS if getattr(p.twin, "__name__", "") == "_decode_v4")
+    values["queue_id"] //= 2  # into its range
+    usual = {"topic": b"T", "born_host": b"abcdefgh", "store_host": b"\xfa\xdb\xec\x09abcd"}
+    record = message_record.encode_record(**values | usual)
+    assert same(decode, b"xx" + record, 2, check_crc=True).store_size == len(record)
+    for data in (spoiled(record, flips, cut), message_record.encode_record(**values)):
+        for check_crc in (True, False):
+            same(decode, memoryview(b"x" + data), 1, check_crc=check_crc)
+        same(decode, bytearray(data), at, check_crc=True)
