@@ -56,8 +56,6 @@ class AppendResult:
 
 
 OnDone = Callable[[AppendResult | PeerError], None]
-# The positions of several messages, or one refusal for all of them.
-OnEachDone = Callable[[list[AppendResult] | PeerError], None]
 
 
 # Begins the remark of a refusal that another node of the group, or the next leader, would not give.

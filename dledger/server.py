@@ -146,8 +146,7 @@ class LogServer:
         self.fsync_latency = self._flusher.latency
         # The owner stops it when it has applied the entries.
         self.commit_timer = CommitTimer(self.host.mono_s)
-        # Is called before anything is staged or written; stages what its owner still encodes.
-        self.before_stage: Callable[[], None] = lambda: None
+        self._stage_tail: Callable[[], None] = lambda: None
         # Whether `flush_now` runs at the end of this loop iteration.
         self._flush_scheduled = False
         # Whether written entries count before they are synced.
@@ -372,7 +371,7 @@ class LogServer:
         Raises:
             CallerError: one is too long for the log's files, or for the frames between nodes.
         """
-        self.before_stage()
+        self._stage_tail()
         if max(sizes) > codec.MAX_RECORD_BYTES:
             raise CallerError(
                 f"a record of {max(sizes)} bytes; the maximum is {codec.MAX_RECORD_BYTES}"
@@ -391,8 +390,13 @@ class LogServer:
         self.flush_soon()
         return index
 
-    def tail(self) -> tuple[int, Tail]:
-        """Return the term, and what the next entry continues, for `stage_encoded`."""
+    def reserve_tail(self, stage: Callable[[], None]) -> tuple[int, Tail]:
+        """Return the term and the end of the log, for entries that the caller encodes over time.
+
+        `stage` is called before anything else is reserved or written. It passes the entries to
+        `stage_encoded`, and does nothing when it is called again.
+        """
+        self._stage_tail = stage
         return self.core.term, self.ledger.tail()
 
     def flush_soon(self) -> None:
@@ -406,7 +410,7 @@ class LogServer:
         self._flush_scheduled = False
         if self.core.role is not Role.LEADER:
             return
-        self.before_stage()
+        self._stage_tail()
         try:
             self._write_staged()
         except DiskFullError as e:

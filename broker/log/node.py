@@ -2,13 +2,11 @@
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import (
     AppendResult,
     OnDone,
-    OnEachDone,
     OutgoingRecord,
     not_leader,
 )
@@ -24,7 +22,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 
-from .pending_appends import Appender, EncodedRun, PendingAppends, awaited
+from .pending_appends import Appender, EncodedBatch, PendingAppends, awaited
 from .record_builder import RecordBuilder
 
 
@@ -154,38 +152,7 @@ class BrokerNode(ABC):
         if refusal is not None:
             on_done(refusal)
             return []
-
-        def done(results: list[AppendResult] | PeerError) -> None:
-            on_done(results if isinstance(results, PeerError) else results[-1])
-
-        return self._append_run(messages, done, senders=1)
-
-    def append_each(self, messages: list[OutgoingRecord], on_done: OnEachDone) -> bool:
-        """Append independent messages in their order; cheaper than one by one.
-
-        Args:
-            messages: at least one, of any queues and clients.
-            on_done: is called exactly once: when all can be read, or with a refusal for all. As
-                with `append`, refused messages may be stored, unless the refusal says that they
-                are not.
-
-        Returns:
-            False: nothing has changed and `on_done` will not be called; append them one by one.
-        """
-        count, size = len(messages), sum(self.records.sizes(messages))
-        if (
-            self._refuse(messages[0].topic, count, size)
-            or any(map(self.refuse_topic, {m.topic for m in messages}))
-            or self._first_misfit(messages)
-        ):
-            return False
-        self._append_run(messages, on_done, senders=count)
-        return True
-
-    def _append_run(
-        self, messages: list[OutgoingRecord], on_done: OnEachDone, senders: int
-    ) -> list[AppendResult]:
-        results = self._appender.place_run(messages, on_done, senders)
+        results = self._appender.place_all(messages, on_done)
         sizes: dict[str, list[int]] = {}
         for message, size in zip(messages, self.records.sizes(messages), strict=True):
             sizes.setdefault(message.topic, []).append(size)
@@ -196,7 +163,7 @@ class BrokerNode(ABC):
     def room(self) -> tuple[int, int] | None:
         """Return how many senders, and bytes of records, may wait in addition; None: none may.
 
-        It is for runs that are encoded by others; see `append_encoded`.
+        It limits the batch for `append_encoded`.
         """
         if self._refuse_all() is not None:
             return None
@@ -206,27 +173,31 @@ class BrokerNode(ABC):
             config.max_pending_send_bytes - pending.pending_bytes,
         )
 
-    def append_encoded(self, run: EncodedRun, on_done: Callable[[object], None]) -> None:
-        """Append messages that were encoded for the log's tail; see `append_each`."""
-        self.pending.place_encoded(run, on_done)
-        for topic in run.topics:
+    @property
+    def senders_may_skip_waiting(self) -> bool:
+        """Whether a message with WAIT=false is acknowledged earlier than the others."""
+        return False
+
+    def append_encoded(self, batch: EncodedBatch, on_done: OnDone) -> None:
+        """Append a batch that was encoded after `pending.reserve_tail`; see `append_all`."""
+        self._appender.place_encoded(batch, on_done)
+        for topic in batch.topics:
             self._stats.on_put(topic.name, topic.count, topic.size)
 
     def _first_misfit(self, messages: list[OutgoingRecord]) -> PeerError | None:
         return next(filter(None, map(self.records.misfit, messages)), None)
 
-    def _refuse(self, topic: str, senders: int = 1, size: int = 1) -> PeerError | None:
-        """The refusal of the messages of `senders` senders to `topic`; None: they are admitted.
+    def _refuse(self, topic: str) -> PeerError | None:
+        """Return the error for one more sender to `topic`; None if it is admitted.
 
-        `size` of a single send is 1 whatever it holds: a message larger than
-        `max_pending_send_bytes` could never be appended otherwise.
+        The size of its messages does not count: one that is larger than `max_pending_send_bytes`
+        could never be appended otherwise.
         """
         refusal = self._refuse_all()
         if refusal is not None:
             return refusal
         config = self._config
-        max_count, max_bytes = config.send_queue_capacity, config.max_pending_send_bytes
-        if self.pending.is_full(max_count, max_bytes, senders, size):
+        if self.pending.is_full(config.send_queue_capacity, config.max_pending_send_bytes):
             return busy()
         return self.refuse_topic(topic)
 

@@ -1,7 +1,7 @@
 """Assigns offsets to new records, and keeps each append until its record can be read.
 
 A record gets the next offset of its queue and a physical offset in the log, and is staged. Its
-sender is answered when dispatch has reached the record.
+sender gets its response when dispatch has reached the record.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
+from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.store.ledger import Tail
 from ledgermq.remoting.codes import ResponseCode
@@ -23,14 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class RecordLog(Protocol):
-    """The log that records are appended to.
-
-    Attributes:
-        before_stage: is called before anything is staged or written; stages what its owner still
-            encodes.
-    """
-
-    before_stage: Callable[[], None]
+    """The log that records are appended to."""
 
     def reserve(self, record_bytes: int) -> int:
         """Return the physical offset of the next record, which must be staged next."""
@@ -48,91 +41,46 @@ class RecordLog(Protocol):
     def stage_run(self, records: Sequence[bytes]) -> int:
         """Add records at the offsets from `reserve_run`; returns the mark of the last one."""
 
-    def tail(self) -> tuple[int, Tail]:
-        """Return the term, and what the next record continues, for `stage_encoded`."""
+    def reserve_tail(self, stage: Callable[[], None]) -> tuple[int, Tail]:
+        """Return the term and the end of the log, for records that the caller encodes over time.
 
-    def stage_encoded(self, data: bytes, units: bytes, count: int, chain: int) -> int:
-        """Add records that were encoded for `tail`; see `EncodedRun`. Returns the last one's mark.
-
-        They must fit the room that `tail` has returned.
+        From now on the log calls `stage` before it reserves or writes anything. `stage` must then
+        pass the records to `stage_encoded`, and do nothing when it is called again.
         """
 
+    def stage_encoded(self, data: bytes, units: bytes, count: int, chain: int) -> int:
+        """Add an `EncodedBatch` that fits the reserved tail; return its last record's mark."""
+
     def flush_soon(self) -> None:
-        """Write the staged records at the end of this turn of the event loop."""
+        """Write the staged records at the end of this loop iteration."""
 
     def flush_now(self) -> None:
         """Write the staged records."""
 
 
-class Appender(Protocol):
-    """Appends admitted messages: `PendingAppends`, or what an engine puts in front of it."""
-
-    def place(self, message: OutgoingRecord, on_done: OnDone) -> AppendResult:
-        """Append one message; nothing has changed when this raises."""
-
-    def place_run(
-        self, messages: Sequence[OutgoingRecord], on_done: OnEachDone, senders: int
-    ) -> list[AppendResult]:
-        """Append messages of any queues, in their order; nothing has changed when this raises.
-
-        Args:
-            messages: at least one.
-            on_done: is called once, for all of them.
-            senders: number of clients that wait for the answer.
-        """
-
-
 QueueKey = tuple[str, int]
 
 
-class _Pending(NamedTuple):
-    """One append that is not answered yet; `size` in bytes."""
-
-    mark: int
-    size: int
-    result: AppendResult
-    on_done: OnDone
-    queue: QueueKey
-    senders: int = 1
-
-    def next_offsets(self) -> dict[QueueKey, int]:
-        """The next offset of its queue."""
-        return {self.queue: self.result.queue_offset + 1}
-
-
-class _PendingRun(NamedTuple):
-    """Consecutive appends with one answer."""
-
-    mark: int
-    size: int
-    result: list[AppendResult]
-    on_done: OnEachDone
-    queues: list[QueueKey]
-    senders: int
-
-    def next_offsets(self) -> dict[QueueKey, int]:
-        """The next offset of each queue."""
-        return {q: r.queue_offset + 1 for q, r in zip(self.queues, self.result, strict=True)}
-
-
 class TopicCount(Protocol):
-    """The messages of one topic, and the bytes of their records."""
+    """The number of records of one topic, and their bytes."""
 
     name: str
     count: int
     size: int
 
 
-class EncodedRun(Protocol):
-    """Records that have their places and are encoded for the log.
+class EncodedBatch(Protocol):
+    """Records of many senders that are encoded for the tail of the log.
 
     Attributes:
         data: the entries, or the records of a log without entries.
         units: the index units of the entries.
         count: the number of records.
-        senders: the number of senders that wait.
+        senders: the number of requests that wait for a response.
         size: bytes of the records.
         chain: chain value of the last entry.
+        last: queue offset and physical offset of the last record.
+        next_offsets: the next offset of each queue that has a record in the batch.
     """
 
     data: bytes
@@ -141,31 +89,54 @@ class EncodedRun(Protocol):
     senders: int
     size: int
     chain: int
+    last: tuple[int, int]
+    next_offsets: dict[QueueKey, int]
 
     @property
     def topics(self) -> Sequence[TopicCount]:
-        """Their topics."""
-
-    def next_offsets(self) -> dict[QueueKey, int]:
-        """Return the next offset of each queue."""
+        """The topics of the records."""
 
 
-class _PendingEncoded(NamedTuple):
-    """An encoded run that is not answered yet."""
+class OpenBatch(Protocol):
+    """A batch that is still being encoded. Both methods do nothing once it is closed."""
+
+    def stage(self) -> None:
+        """Close the batch and append it, because the log needs its tail."""
+
+    def reject(self, error: PeerError) -> None:
+        """Close the batch and fail its senders."""
+
+
+class Appender(Protocol):
+    """Appends admitted messages: `PendingAppends`, or what an engine puts in front of it.
+
+    Each method calls `on_done` exactly once, with the result of the last record or with an error.
+    Nothing has changed when a method raises.
+    """
+
+    def place(self, message: OutgoingRecord, on_done: OnDone) -> AppendResult:
+        """Append one message."""
+
+    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
+        """Append one sender's messages, at least one and of any queues, in their order."""
+
+    def place_encoded(self, batch: EncodedBatch, on_done: OnDone) -> AppendResult:
+        """Append a batch that was encoded after `PendingAppends.reserve_tail`."""
+
+
+class _Pending(NamedTuple):
+    """An append that waits for its response: `size` bytes of records, up to `mark`."""
 
     mark: int
     size: int
-    result: EncodedRun
-    on_done: Callable[[object], None]
-    senders: int
-
-    def next_offsets(self) -> dict[QueueKey, int]:
-        """The next offset of each queue."""
-        return self.result.next_offsets()
+    result: AppendResult
+    on_done: OnDone
+    next_offsets: dict[QueueKey, int]
+    senders: int = 1
 
 
 class PendingAppends(Appender):
-    """Appends that are not answered yet.
+    """Appends that wait for their response.
 
     Invariants: they are in the order of the log; every `on_done` is called exactly once; the
     offsets assigned in a queue have no gap.
@@ -174,8 +145,7 @@ class PendingAppends(Appender):
         log: receives the records; set it before the first append.
         pending_count: number of senders that wait.
         pending_bytes: size of their records.
-        next_offsets: the next offset of queues that have got records.
-        refuse_open: refuses the sends of a run that is still being filled.
+        next_offsets: the next offset of each queue that has been appended to.
     """
 
     log: RecordLog
@@ -189,89 +159,92 @@ class PendingAppends(Appender):
         """
         self._records = records
         self._queue_end = queue_end
-        self._pending: deque[_Pending | _PendingRun | _PendingEncoded] = deque()
+        self._pending: deque[_Pending] = deque()
         self.next_offsets: dict[QueueKey, int] = {}
-        self.refuse_open: Callable[[PeerError], None] = lambda _: None
+        self._open: OpenBatch | None = None
         # Topic -> ids of its queues, at least of those in `next_offsets`.
         self._ids: dict[str, set[int]] = {}
         self.pending_count = 0
         self.pending_bytes = 0
 
-    def is_full(self, max_count: int, max_bytes: int, count: int = 1, size: int = 1) -> bool:
-        """Whether `count` more senders with `size` bytes exceed a limit."""
-        return self.pending_count + count > max_count or self.pending_bytes + size > max_bytes
+    def is_full(self, max_count: int, max_bytes: int) -> bool:
+        """Whether the waiting senders or their bytes have reached a limit."""
+        return self.pending_count >= max_count or self.pending_bytes >= max_bytes
 
     @override
     def place(self, message: OutgoingRecord, on_done: OnDone) -> AppendResult:
-        # A `place_run` of one message does the same, but a send then takes a third more CPU time
-        # when 64 clients send at once.
-        key = (message.topic, message.queue_id)
-        queue_offset = self.next_offsets.get(key)
-        if queue_offset is None:
-            queue_offset = self.first_offset(key)
+        # Reserve first: that stages the open batch, which advances `next_offsets`.
         offset = self.log.reserve(self._records.size(message))
-        record = self._records.encode(message, queue_offset, offset)
-        result = AppendResult(queue_offset, offset)
-        mark, size = self.log.stage(record), len(record)
-        self._pending.append(_Pending(mark, size, result, on_done, key))
-        self.pending_count += 1
-        self.pending_bytes += size
-        self.next_offsets[key] = queue_offset + 1
+        queue = message.topic, message.queue_id
+        result = AppendResult(self.next_offset(queue), offset)
+        record = self._records.encode(message, result.queue_offset, offset)
+        following = {queue: result.queue_offset + 1}
+        self._add(_Pending(self.log.stage(record), len(record), result, on_done, following))
         return result
 
     @override
-    def place_run(
-        self, messages: Sequence[OutgoingRecord], on_done: OnEachDone, senders: int
-    ) -> list[AppendResult]:
-        queues = [(m.topic, m.queue_id) for m in messages]
-        queue_offsets, following = self._places_in(queues)
+    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
         sizes = self._records.sizes(messages)
-        offsets = self.log.reserve_run(sizes)
+        offsets = self.log.reserve_run(sizes)  # first, as in `place`
+        queue_offsets, following = self._offsets_in([(m.topic, m.queue_id) for m in messages])
         records = self._records.encode_run(messages, queue_offsets, offsets)
         if [*map(len, records)] != sizes:
             raise InvariantError(f"records of {[*map(len, records)]} bytes, {sizes} were expected")
         results = list(map(AppendResult, queue_offsets, offsets))
-        mark = self.log.stage_run(records)
-        self._pending.append(_PendingRun(mark, sum(sizes), results, on_done, queues, senders))
-        self.pending_count += senders
-        self.pending_bytes += sum(sizes)
-        self.next_offsets.update(following)
+        self._add(
+            _Pending(self.log.stage_run(records), sum(sizes), results[-1], on_done, following)
+        )
         return results
 
-    def place_encoded(self, run: EncodedRun, on_done: Callable[[object], None]) -> None:
-        """Append a run that has taken its places from `next_offsets`."""
-        mark = self.log.stage_encoded(run.data, run.units, run.count, run.chain)
-        self._pending.append(_PendingEncoded(mark, run.size, run, on_done, run.senders))
-        self.pending_count += run.senders
-        self.pending_bytes += run.size
+    def reserve_tail(self, batch: OpenBatch) -> tuple[int, Tail]:
+        """Return the term and the end of the log, for a batch that its owner encodes over time.
 
-    def _places_in(self, queues: Sequence[QueueKey]) -> tuple[list[int], dict[QueueKey, int]]:
-        """Offsets for records of these queues, in order, and the next offset of each queue."""
+        The batch is staged before any other append or write, and rejected by `fail_all`.
+        """
+        self._open = batch
+        return self.log.reserve_tail(batch.stage)
+
+    @override
+    def place_encoded(self, batch: EncodedBatch, on_done: OnDone) -> AppendResult:
+        mark = self.log.stage_encoded(batch.data, batch.units, batch.count, batch.chain)
+        last = AppendResult(*batch.last)
+        self._add(_Pending(mark, batch.size, last, on_done, batch.next_offsets, batch.senders))
+        return last
+
+    def _add(self, pending: _Pending) -> None:
+        self._pending.append(pending)
+        self.pending_count += pending.senders
+        self.pending_bytes += pending.size
+        self.next_offsets.update(pending.next_offsets)
+
+    def _offsets_in(self, queues: Sequence[QueueKey]) -> tuple[list[int], dict[QueueKey, int]]:
+        """Return the offsets for records of these queues, and then each queue's next offset."""
         following: dict[QueueKey, int] = {}
         offsets: list[int] = []
         for queue in queues:
-            offset = following.get(queue, self.next_offsets.get(queue))
-            if offset is None:
-                offset = self.first_offset(queue)
+            offset = following.get(queue) or self.next_offset(queue)
             offsets.append(offset)
             following[queue] = offset + 1
         return offsets, following
 
-    def first_offset(self, queue: QueueKey) -> int:
-        """The offset of the first record that this object places in a queue."""
+    def next_offset(self, queue: QueueKey) -> int:
+        """Return the offset of the next record of a queue, not counting the open batch."""
+        offset = self.next_offsets.get(queue)
+        if offset is not None:
+            return offset
         self._ids.setdefault(queue[0], set()).add(queue[1])
         return self._queue_end(*queue)
 
     def reached(self, mark: int) -> None:
-        """Answer the appends up to `mark`; their records can be read."""
+        """Acknowledge the appends up to `mark`; their records can be read."""
         while self._pending and self._pending[0].mark <= mark:
             done = self._pending.popleft()
             self.pending_count -= done.senders
             self.pending_bytes -= done.size
             settle(done.on_done, done.result)
 
-    def fail_after(self, mark: int, refusal: PeerError) -> None:
-        """Refuse the appends after `mark`; their records are not in the log."""
+    def fail_after(self, mark: int, error: PeerError) -> None:
+        """Fail the appends after `mark`; their records are not in the log."""
         failed = [p for p in self._pending if p.mark > mark]
         for pending in failed:
             self._pending.pop()
@@ -280,20 +253,21 @@ class PendingAppends(Appender):
         self.next_offsets.clear()
         # Offsets of appends that are written but not dispatched count too.
         for pending in self._pending:
-            self.next_offsets.update(pending.next_offsets())
+            self.next_offsets.update(pending.next_offsets)
         for pending in failed:
-            settle(pending.on_done, refusal)
+            settle(pending.on_done, error)
 
     def fail_all(self, reason: str) -> None:
-        """Refuse all pending appends; their outcome is unknown."""
-        refusal = PeerError(
+        """Fail all pending appends; their outcome is unknown."""
+        error = PeerError(
             ResponseCode.SYSTEM_ERROR, f"{reason}: the message may be stored; send it again"
         )
-        self.refuse_open(refusal)
+        if self._open is not None:
+            self._open.reject(error)
         pending, self._pending = self._pending, deque()
         self.pending_count = self.pending_bytes = 0
         for p in pending:
-            settle(p.on_done, refusal)
+            settle(p.on_done, error)
 
     def forget_offsets(self) -> None:
         """Take the next offset of each queue from dispatch again."""
@@ -301,7 +275,7 @@ class PendingAppends(Appender):
         self._ids.clear()
 
     def forget_topic(self, name: str) -> None:
-        """Forget the offsets of a deleted topic; a new topic of that name begins at 0."""
+        """Forget the offsets of a deleted topic; a new topic of that name starts at 0."""
         for queue_id in self._ids.pop(name, ()):
             self.next_offsets.pop((name, queue_id), None)
         self._records.forget_topic(name)
@@ -312,7 +286,7 @@ def ignore(_result: AppendResult | PeerError) -> None:
 
 
 def awaited() -> "tuple[asyncio.Future[None], Callable[[object], None]]":
-    """Return a future, and the callback of an append that ends it; a refusal is raised."""
+    """Return a future, and the callback of an append that ends it; an error is raised."""
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def on_done(outcome: object) -> None:
@@ -328,8 +302,8 @@ def awaited() -> "tuple[asyncio.Future[None], Callable[[object], None]]":
 
 
 def settle(on_done: Callable[[Any], None], outcome: object) -> None:
-    """Answer one append; an error in its callback must not stop the answers to others."""
+    """Complete one append; an exception in its callback must not stop the other responses."""
     try:
         on_done(outcome)
     except Exception:
-        log.exception("an append could not be answered")
+        log.exception("the callback of an append failed")

@@ -9,6 +9,8 @@ from ledgermq.broker.state import topics
 from ledgermq.broker.state.metadata import Op, encode_op
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
+from ledgermq.dledger.store.entry_batch import encode_run
+from ledgermq.dledger.store.ledger import Tail
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
@@ -75,6 +77,8 @@ class RecordBuilder:
     Attributes:
         last_store_ms: store time of the last record built, ms since 1970.
         wall_ms: the clock; may be replaced.
+        always_fits_bytes: a record up to this size fits a log file, and so do its copies.
+        header_bytes: bytes before each record in the log: the header of a Raft entry, or 0.
     """
 
     def __init__(
@@ -88,6 +92,8 @@ class RecordBuilder:
         # A group's log has a checksum of the whole record, a standalone log only of the body.
         self._checks_properties = config.in_group
         self._segment_bytes = config.mapped_file_size_commit_log
+        self.always_fits_bytes = self._segment_bytes - _AROUND_BYTES - _COPY_BYTES
+        self.header_bytes = entry.HEADER_BYTES if config.in_group else 0
         self._host = config.store_host
         self._last_in_log_ms = last_in_log_ms
         self.last_store_ms = 0
@@ -128,7 +134,7 @@ class RecordBuilder:
                 f"the properties begin with a zero byte, or hold {len(_LOST_SECTOR)} in a row:"
                 " after a crash they would be taken for lost. Put such bytes into the body",
             )
-        if len(m.body) + properties_bytes <= self._segment_bytes - _AROUND_BYTES - _COPY_BYTES:
+        if len(m.body) + properties_bytes <= self.always_fits_bytes:
             return None
         size = entry.HEADER_BYTES + self.size(m) + entry.BLANK_BYTES
         spare = 0 if _is_copy(m) else _COPY_BYTES
@@ -201,6 +207,13 @@ class RecordBuilder:
             self.store_ms(),
             self._host.packed,
         )
+
+    def join(self, term: int, tail: Tail, records: Sequence[bytes]) -> tuple[bytes, bytes, int]:
+        """Return the `data`, `units` and `chain` of an `EncodedBatch` with these records."""
+        if not self.header_bytes:
+            return b"".join(records), b"", 0
+        index, pos, chain, _ = tail
+        return encode_run(index, term, pos, records, chain)
 
     def forget_topic(self, name: str) -> None:
         """Drop the cached name of a deleted topic."""

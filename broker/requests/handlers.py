@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from ledgermq.broker.group.forward import Gate
 from ledgermq.broker.state.features import Feature
-from ledgermq.compiled import IS_COMPILED
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand
@@ -44,9 +43,9 @@ from . import (
     transactions,
     users,
 )
+from .batch_rules import BatchRules
 from .broker import Broker
 from .send_batcher import SendBatcher
-from .send_fast_path import SendFastPath
 
 
 class Where(Enum):
@@ -182,21 +181,17 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
             handler = gate.wrap(code, handler)
         registry.add(code, handler if feature is None else _requiring(feature, broker, handler))
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
-    registry.fast_path = _make_fast_path(broker, gate)
+    batched_sends = _batched_sends(broker, gate)
+    registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
+    registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
     return access.guarded(registry)
 
 
-def _make_fast_path(broker: Broker, gate: Gate) -> FastPath:
-    config, answers, recent = broker.config, broker.answers, broker.recent
-    admits = broker.access.guard.admits if broker.access.guard else None
-    fast_path = SendFastPath(
-        broker.node, broker.metadata, config, answers, recent, is_open=gate.is_open, admits=admits
-    )
-    if not IS_COMPILED:
-        return fast_path
-    return SendBatcher(
-        broker.node, config, answers, recent, fast_path, is_open=gate.is_open, admits=admits
-    )
+def _batched_sends(broker: Broker, gate: Gate) -> FastPath:
+    node, config, guard = broker.node, broker.config, broker.access.guard
+    admits = guard.admits if guard else None
+    rules = BatchRules(node, config, broker.answers, broker.delivery.hold, admits)
+    return SendBatcher(node, config, rules, broker.recent, gate.is_open).serve
 
 
 def _requiring(feature: Feature, broker: Broker, handler: Handler) -> Handler:

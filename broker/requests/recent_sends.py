@@ -1,17 +1,17 @@
-"""Recognises a send that repeats an earlier one whose answer was lost.
+"""Detects duplicates: sends that repeat an earlier one whose response was lost.
 
 After a lost connection a client sends its message again, maybe to another node. The broker stores
-the message only once if the first answer cannot have reached the client. In doubt it stores both,
+the message only once if the first response cannot have reached the client. In doubt it stores both,
 because a program may send one message object many times, and all copies have the same unique key.
 """
 
 import asyncio
 import struct
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from itertools import repeat
 
 from ledgermq.broker.delivery.delay_rules import HELD_UNTIL, TIMER_OUT
-from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
+from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
@@ -22,7 +22,7 @@ from .send_rules import property_value
 # The window: sends of the last 3 to 6 s, at most twice this number. Clients give up after 3 s.
 _MAX_SENDS = 8192
 _PERIOD_MS = 3000
-# An answer may be lost if the connection is lost so soon after it.
+# A response may be lost if the connection is lost so soon after it.
 _DELIVERY_MS = 200
 # A leader may notice the loss of a connection to a follower later than the follower does.
 _LOSS_DELAY_S = 0.1
@@ -37,16 +37,16 @@ class Sent:
 
     Attributes:
         connection: of the client or of the node that forwarded them; None: an earlier leader has
-            appended them and cannot have answered.
+            appended them and cannot have responded.
         keys: their unique keys.
         clients: the address of each one's client, packed.
-        results: their places, once they are committed.
+        offsets: their physical offsets, once they are committed.
         begin_ms: when they arrived.
-        answered_ms: when the answers were sent, or the messages were refused.
+        answered_ms: when the responses were sent, also those with an error.
     """
 
     __slots__ = (
-        "_numbers", "answered_ms", "begin_ms", "clients", "connection", "keys", "results",
+        "_numbers", "answered_ms", "begin_ms", "clients", "connection", "keys", "offsets",
         "waiting",
     )  # fmt: skip
 
@@ -59,7 +59,7 @@ class Sent:
         self.connection = connection
         self.keys = keys
         self.clients = clients
-        self.results: Sequence[AppendResult] = ()
+        self.offsets: Sequence[int] = ()
         self.begin_ms = 0
         self.answered_ms: int | None = None
         self.waiting: asyncio.Event | None = None
@@ -72,9 +72,9 @@ class Sent:
             self._numbers = {known: number for number, known in enumerate(self.keys)}
         return self._numbers[key]
 
-    def settle(self, results: Sequence[AppendResult]) -> None:
-        """Record the outcome, which is now sent to the client; no results: refused."""
-        self.results = results
+    def settle(self, offsets: Sequence[int]) -> None:
+        """Record the outcome, which is now sent to the client; no offsets mean an error."""
+        self.offsets = offsets
         self.answered_ms = mono_ms()
         if self.waiting is not None:
             self.waiting.set()
@@ -85,25 +85,25 @@ class Sent:
         return 0 if self.answered_ms is None else self.answered_ms - self.begin_ms
 
     @property
-    def is_refused(self) -> bool:
-        """Whether the client was told that the messages are not stored."""
-        return self.answered_ms is not None and not self.results
+    def is_rejected(self) -> bool:
+        """Whether the client got an error."""
+        return self.answered_ms is not None and not self.offsets
 
-    async def place_of(self, key: str) -> AppendResult | None:
-        """Wait until the messages are committed; return the place of one, None if not stored."""
+    async def offset_of(self, key: str) -> int | None:
+        """Wait until the messages are committed; return the offset of one, None if not stored."""
         if self.answered_ms is None:
             self.waiting = self.waiting or asyncio.Event()
             await self.waiting.wait()
-        return self.results[self.number_of(key)] if self.results else None
+        return self.offsets[self.number_of(key)] if self.offsets else None
 
 
-def _new_half() -> dict[Any, Sent | None]:
-    """Return a half of the window without sends; its key 0 is a dummy.
+def _new_half() -> dict[str | None, Sent | None]:
+    """Return a half of the window without sends; its key None is a dummy.
 
     With one key that is not a string, CPython stores the hashes in the dictionary's table. Else it
-    reads them from the strings, which are in no cache of the processor.
+    reads them from the strings, which are not in the CPU cache.
     """
-    return {0: None}
+    return {None: None}
 
 
 class RecentSends:
@@ -113,19 +113,19 @@ class RecentSends:
         """Start empty; `read_record` returns the visible record at a physical offset."""
         self._read_record = read_record
         # None: several messages have the key, so a further one is not a repeat.
-        self._young: dict[str, Sent | None] = _new_half()
-        self._old: dict[str, Sent | None] = {}
+        self._young: dict[str | None, Sent | None] = _new_half()
+        self._old: dict[str | None, Sent | None] = {}
         self._begin_ms = 0
         # When other nodes lost the connections of clients whose sends they forward.
         self._lost_clients: dict[bytes, int] = {}
 
     def client_lost(self, address: bytes) -> None:
         """Another node has lost the connection of a client."""
-        self._rotate()
+        self.rotate()
         self._lost_clients[address] = mono_ms()
 
-    def _rotate(self) -> int:
-        """Drop the older half of the window when it is time; return the time."""
+    def rotate(self) -> int:
+        """Drop the older half of the window when it has expired; return the current time."""
         now_ms = mono_ms()
         size = max(len(self._young), len(self._lost_clients))
         if now_ms - self._begin_ms >= _PERIOD_MS or size >= _MAX_SENDS:
@@ -137,40 +137,55 @@ class RecentSends:
             }
         return now_ms
 
-    def window(self) -> tuple[dict[str, Sent | None], dict[str, Sent | None], int]:
-        """Return both halves, to which `SendBatcher` adds sends with new keys, and the time."""
-        now_ms = self._rotate()
-        return self._young, self._old, now_ms
+    @property
+    def keys(self) -> tuple[Container[str | None], Container[str | None]]:
+        """The unique keys in the two halves of the window."""
+        return self._young, self._old
+
+    def is_reused(self, key: str) -> bool:
+        """Whether several messages had a key in `keys`; another one is then no duplicate."""
+        if self._get(key) is not None:
+            return False
+        self._young[key] = None
+        return True
+
+    def add_new(self, sent: Sent, begin_ms: int) -> None:
+        """A faster `add` for messages whose keys are distinct and not in `keys`.
+
+        The caller gets `begin_ms` from `rotate`, once for a whole batch.
+        """
+        sent.begin_ms = begin_ms
+        self._young.update(zip(sent.keys, repeat(sent)))
 
     def add(self, sent: Sent) -> None:
         """Add messages that were appended."""
-        sent.begin_ms = self._rotate()
+        sent.begin_ms = self.rotate()
         young, old = self._young, self._old
         for key in sent.keys:
-            if key in young or key in old:
+            if key and (key in young or key in old):
                 earlier = self._get(key)
-                young[key] = sent if earlier is not None and earlier.is_refused else None
+                young[key] = sent if earlier is not None and earlier.is_rejected else None
             elif key:
                 young[key] = sent
 
     def take_over(self, records: Iterable[bytes]) -> None:
-        """Start as a new leader, with the records that the earlier one may not have answered."""
+        """Start as a new leader, with the records whose responses the old one may not have sent."""
         self._young, self._old, self._begin_ms = _new_half(), {}, mono_ms()
         peeks = [peek_record(record) for record in records]
         sent = Sent(None, [_unique_key(peek.properties) for peek in peeks])
-        sent.settle([AppendResult(p.queue_offset, p.physical_offset) for p in peeks])
+        sent.settle([peek.physical_offset for peek in peeks])
         self.add(sent)
 
     def _get(self, key: str) -> Sent | None:
         return self._young[key] if key in self._young else self._old.get(key)
 
     def find(self, key: str | None) -> Sent | None:
-        """Return the earlier send of this key if its answer was lost."""
+        """Return the earlier send of this key if its response was lost."""
         sent = self._get(key) if key else None
-        return sent if key and sent is not None and self._has_lost_answer(sent, key) else None
+        return sent if key and sent is not None and self._has_lost_response(sent, key) else None
 
-    def _has_lost_answer(self, sent: Sent, key: str) -> bool:
-        """Whether the answer cannot have reached the client."""
+    def _has_lost_response(self, sent: Sent, key: str) -> bool:
+        """Whether the response cannot have reached the client."""
         if sent.answered_ms is not None and mono_ms() - sent.answered_ms > 2 * _PERIOD_MS:
             return False  # the client has given up
         connection = sent.connection
@@ -197,7 +212,7 @@ class RecentSends:
         earlier = [found for key in keys if (found := self._get(key)) is not None]
         if len(earlier) < len(sent.keys) or not (marked or any(map(self.find, keys))):
             return []
-        sent.begin_ms = self._rotate()
+        sent.begin_ms = self.rotate()
         self._young.update(dict.fromkeys(keys, sent))
         return earlier
 
@@ -206,7 +221,7 @@ class RecentSends:
     ) -> list[RecordPeek]:
         """Return the records of messages that repeat earlier ones.
 
-        Nothing if one of them is not stored, differs, or may have been answered.
+        Nothing if one of them is not stored, differs, or may have been acknowledged.
         """
         found: list[RecordPeek] = []
         for message, sent in zip(messages, earlier, strict=True):
@@ -218,14 +233,14 @@ class RecentSends:
 
     async def _stored_record(self, message: OutgoingRecord, sent: Sent) -> bytes | None:
         key = _unique_key(message.properties) or ""
-        if sent.connection is not None and not self._has_lost_answer(sent, key):
+        if sent.connection is not None and not self._has_lost_response(sent, key):
             try:
                 async with asyncio.timeout(_LOSS_DELAY_S):
                     await sent.connection.lost.wait()
             except TimeoutError:
                 return None
-        place = await sent.place_of(key) if self._has_lost_answer(sent, key) else None
-        record = await self._read_record(place.physical_offset) if place else None
+        offset = await sent.offset_of(key) if self._has_lost_response(sent, key) else None
+        record = await self._read_record(offset) if offset is not None else None
         return record if record is not None and _is_stored(message, record) else None
 
 

@@ -1,4 +1,4 @@
-"""Builds the answers to sends, and the property that the broker adds to each message."""
+"""Encodes the responses to sends, and the property that the broker adds to each message."""
 
 import struct
 from dataclasses import dataclass, field
@@ -7,7 +7,7 @@ import msgspec
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.delay_rules import TIMER_OUT
-from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
+from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.state.topics import WHEEL_TOPIC, is_retry
 from ledgermq.remoting.command import VERSION
 from ledgermq.remoting.message.ids import host_offset_msg_id
@@ -16,23 +16,23 @@ from ledgermq.remoting.message.recall_handle import RecallHandle
 
 # Length of the rest of the frame, length of the JSON header.
 _PREFIX = struct.Struct(">II")
+_BEFORE_UNIQUE, _BEFORE_HANDLE = '","transactionId":"', '","recallHandle":"'
 
-
-# What an answer needs of its request: opaque, unique key, queue id. A tuple, because it is the
-# cheapest and every send creates one.
+# What a response repeats of its request: opaque, unique key, queue id. Every send creates one, and
+# a tuple is the cheapest object.
 SendContext = tuple[int, str | None, int]
 
 
 @dataclass(slots=True)
 class SendAnswers:
-    """Builds answers as encoded frames, from a template: no other answer is sent as often.
+    """Encodes responses from a template, because no other response is sent as often.
 
     Attributes:
         config: of this broker.
         cluster_property: is added to the properties of each message.
-        texts: those of the answer to a stored message. They stand before the message id, the queue
-            id, the queue offset, and the end of that; before and behind the unique key, if there is
-            one; before and behind the opaque.
+        texts: the constant parts of a response. They precede the code, the message ids, the queue
+            id, the queue offset, the unique key (optional), the recall handle (optional) and the
+            opaque; the last one ends the header.
     """
 
     config: BrokerConfig
@@ -45,19 +45,19 @@ class SendAnswers:
         config = self.config
         self.cluster_property = f"CLUSTER\x01{config.broker_cluster_name}\x02".encode()
         trace_on = "true" if config.trace_on else "false"
-        head = (
-            f',"extFields":{{"MSG_REGION":{_json(config.region_id)},"TRACE_ON":"{trace_on}",'
-            '"msgId":"'
+        fields = f'"MSG_REGION":{_json(config.region_id)},"TRACE_ON":"{trace_on}"'
+        texts = (
+            '{"code":',
+            f',"extFields":{{{fields},"msgId":"',
+            '","queueId":"',
+            '","queueOffset":"',
+            _BEFORE_UNIQUE,
+            _BEFORE_HANDLE,
+            '"},"flag":1,"language":"PYTHON","opaque":',
+            f',"serializeTypeCurrentRPC":"JSON","version":{VERSION}}}',
         )
-        queue_id, offset = '","queueId":"', '","queueOffset":"'
-        opaque = '},"flag":1,"language":"PYTHON","opaque":'
-        end = f',"serializeTypeCurrentRPC":"JSON","version":{VERSION}}}'
-        self._template = (
-            f'{{"code":%d{head.replace("%", "%%")}%s{queue_id}%d{offset}%d"%s{opaque}%d{end}'
-        )
-        transaction = ',"transactionId":"', '"'
-        texts = f'{{"code":0{head}', queue_id, offset, '"', *transaction, opaque, end
         self.texts = tuple(text.encode() for text in texts)
+        self._template = "%s".join(text.replace("%", "%%") for text in texts[:4] + texts[6:])
 
     def properties(self, sent: bytes) -> bytes:
         """The client's properties with the cluster's name added.
@@ -72,10 +72,6 @@ class SendAnswers:
         """The offset message id of a record of this broker."""
         return host_offset_msg_id(self.config.store_host.packed, physical_offset)
 
-    def single(self, context: SendContext, result: AppendResult) -> bytes:
-        """The answer to a send of one message."""
-        return self.encode(context, result, self.message_id(result.physical_offset))
-
     def recall_handle(self, message: OutgoingRecord) -> str:
         """The handle with which a client recalls a timer message; "" for other messages."""
         if message.topic != WHEEL_TOPIC:
@@ -87,22 +83,22 @@ class SendAnswers:
         return RecallHandle(topic, self.config.broker_name, p[TIMER_OUT], unique).text()
 
     def encode(
-        self, context: SendContext, result: AppendResult, ids: str, recall_handle: str = ""
+        self, context: SendContext, code: int, queue_offset: int, ids: str, recall_handle: str = ""
     ) -> bytes:
-        """The answer to a send.
+        """Return the response frame for a stored send.
 
         Args:
             context: of the request.
-            result: of the first message.
-            ids: message ids; "," separates those of a batch.
+            code: the `status` of its append.
+            queue_offset: of its first message.
+            ids: the ids of its messages, separated by commas.
             recall_handle: see the method.
         """
         opaque, unique, queue_id = context
-        transaction = f',"transactionId":{_json(unique)}' if unique else ""
+        rest = f"{queue_offset}{_BEFORE_UNIQUE}{_json(unique)[1:-1]}" if unique else queue_offset
         if recall_handle:
-            transaction += f',"recallHandle":"{recall_handle}"'
-        where = (ids, queue_id, result.queue_offset, transaction, opaque)
-        head = (self._template % (result.status, *where)).encode()
+            rest = f"{rest}{_BEFORE_HANDLE}{recall_handle}"
+        head = (self._template % (int(code), ids, queue_id, rest, opaque)).encode()
         return _PREFIX.pack(len(head) + 4, len(head)) + head
 
 

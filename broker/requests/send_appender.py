@@ -1,4 +1,4 @@
-"""Appends the messages of a send, unless an earlier attempt has stored them, and answers it."""
+"""Appends the messages of a send, unless an earlier attempt has stored them, and responds."""
 
 import asyncio
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from .recent_sends import RecentSends, Sent
 from .send_answers import SendAnswers
 from .send_rules import property_value
 
-# Most sends that are compared with stored messages at a time; further ones are stored again.
+# Maximum sends that are compared with stored messages at a time; further ones are stored again.
 _MAX_COMPARING = 1000
 
 
@@ -28,7 +28,7 @@ class SendAppender:
     """
 
     def __init__(self, node: BrokerNode, answers: SendAnswers, recent: RecentSends) -> None:
-        """`answers` builds the answers."""
+        """`answers` encodes the responses."""
         self.recent = recent
         self._node = node
         self._answers = answers
@@ -42,13 +42,13 @@ class SendAppender:
         queue_id: int,
         records: list[OutgoingRecord],
     ) -> None:
-        """Store the messages of one request, and answer it.
+        """Store the messages of one request, and respond.
 
         Args:
             connection: of the sender.
             command: the request.
             header: its header.
-            queue_id: the queue that the answer names.
+            queue_id: the queue that the response names.
             records: its messages as they are stored.
         """
         if command.flag & ONEWAY_FLAG:
@@ -68,7 +68,7 @@ class SendAppender:
             task.add_done_callback(self._comparing.discard)
             return
         send.append()
-        if not earlier and not send.sent.is_refused:
+        if not earlier and not send.sent.is_rejected:
             self.recent.add(send.sent)
 
 
@@ -101,36 +101,36 @@ class _Send:
 
         def done(result: AppendResult | PeerError) -> None:
             if isinstance(result, PeerError):
-                self._refuse(response(result.code, result.remark))
+                self._reject(response(result.code, result.remark))
             else:
-                self._answer(self._queue_id, places or [result], result)
+                self._respond(self._queue_id, places or [result], result)
 
         places += self._node.append_all(self._records, done)
 
     async def compare(self, recent: RecentSends, earlier: Sequence[Sent]) -> None:
-        """Answer with the places of the earlier messages if they are the same; else append."""
+        """Respond with the offsets of the earlier messages if they are the same; else append."""
         try:
             found = await recent.stored(self._records, earlier)
             if not found:
                 self.append()
                 return
         except LedgerMQError as e:
-            self._refuse(error_reply(self._command, self._connection.remote, e))
+            self._reject(error_reply(self._command, self._connection.remote, e))
             return
         places = [AppendResult(f.queue_offset, f.physical_offset) for f in found]
         is_delivered = self._records[0].topic == self._header.topic
-        self._answer(found[0].queue_id if is_delivered else self._queue_id, places, places[-1])
+        self._respond(found[0].queue_id if is_delivered else self._queue_id, places, places[-1])
 
-    def _refuse(self, answer: RemotingCommand) -> None:
+    def _reject(self, error: RemotingCommand) -> None:
         self.sent.settle(())
-        self._connection.reply(self._command, answer)
+        self._connection.reply(self._command, error)
 
-    def _answer(self, queue_id: int, places: Sequence[AppendResult], last: AppendResult) -> None:
-        self.sent.settle(places)
+    def _respond(self, queue_id: int, places: Sequence[AppendResult], last: AppendResult) -> None:
+        self.sent.settle([place.physical_offset for place in places])
         self._node.send_latency.observe(self.sent.latency_ms)
-        first = AppendResult(places[0].queue_offset, places[0].physical_offset, last.status)
         ids = ",".join(self._answers.message_id(place.physical_offset) for place in places)
         unique = property_value(self._header.properties or "", "UNIQ_KEY")
         context = (self._command.opaque, unique, queue_id)
         handle = self._answers.recall_handle(self._records[0])
-        self._connection.send_bytes(self._answers.encode(context, first, ids, handle))
+        data = self._answers.encode(context, last.status, places[0].queue_offset, ids, handle)
+        self._connection.send_bytes(data)

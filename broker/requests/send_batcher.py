@@ -1,162 +1,131 @@
-"""Serves plain sends and batches in compiled code: those of one turn of the event loop are one run.
+"""The batched path: the sends of one loop iteration, from all connections, are one append.
 
-Each read of a connection only adds entries to the open run. It goes into the log when the turn
-ends or anything else is appended; at once while a client is the only sender. Sends that the
-compiled code leaves are served by `SendFastPath`, and by the handlers. Invariant: it stores and
-answers a send exactly as they do.
+Each read of a connection adds its sends to the open batch. The batch goes into the log when the
+iteration ends or anything else is appended, and immediately while a client is the only sender.
+The handlers in `send.py` serve the sends that the encoder leaves. Invariant: both ways store the
+same record and send the same response.
 """
 
 from collections.abc import Callable
 from functools import partial
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.compiled import IS_COMPILED
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.broker.log.pending_appends import OpenBatch
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.message.ids import pack_host
+from ledgermq.remoting.override import override
 
+from .batch_rules import BatchRules
 from .recent_sends import RecentSends, Sent
-from .send_answers import SendAnswers
-from .send_fast_path import PLAIN_FLAGS, SPECIAL_PROPERTIES, SendFastPath, refuse
+from .send_encoder import SendBatch, SendEncoder
 
-if IS_COMPILED:
-    from ledgermq.compiled._sends import SendEncoder, SendTopic, SentRun
+# The sends of one read: its connection, the number of its first message in the batch, and its
+# entry in the window of recent sends.
+_Part = tuple[Connection, int, Sent]
 
 
-class SendBatcher:
-    """The fast path with compiled functions."""
+class SendBatcher(OpenBatch):
+    """Collects sends in a batch, appends it, and responds after its commit."""
 
     def __init__(
         self,
         node: BrokerNode,
         config: BrokerConfig,
-        answers: SendAnswers,
+        rules: BatchRules,
         recent: RecentSends,
-        others: SendFastPath,
-        *,
-        is_open: Callable[[], bool],
-        admits: Callable[[str, bytes], bool] | None = None,
+        is_leading: Callable[[], bool],
     ) -> None:
-        """Append to `node`; `others` serves what the compiled code leaves.
-
-        The other arguments are those of `SendFastPath`.
-        """
+        """Append to `node` while `is_leading` returns True; `recent` detects duplicates."""
         self._node = node
         self._config = config
         self._recent = recent
-        self._others = others
-        self._is_open = is_open
-        # Topics whose sends are plain while their configuration stays the same object.
-        self._topics: dict[str, tuple[TopicConfig, SendTopic]] = {}
-        self._log, pending = node.pending.log, node.pending
-        special = [text.encode() for text in SPECIAL_PROPERTIES]
-        if not config.in_group:
-            special.append(b"\0")  # see `RecordBuilder.misfit`
-        self._encoder = SendEncoder(
-            find_topic=self._find_topic,
-            first_offset=pending.first_offset,
-            sent=Sent,
-            admits=admits,
-            next_offsets=pending.next_offsets,
-            store_host=config.store_host.packed,
-            cluster_property=answers.cluster_property,
-            texts=answers.texts,
-            special=tuple(special),
-            plain_flags=PLAIN_FLAGS,
-            has_entries=config.in_group,
-        )
-        self._has_run = False
-        # Whether the last run was one read, and no other sender waited.
+        self._is_leading = is_leading
+        self._encoder = SendEncoder(rules)
+        self._is_open = False
+        self._opened_ms = 0
+        self._parts: list[_Part] = []
+        # Whether the last batch was one read, and no other sender waited.
         self._was_alone = False
-        self._log.before_stage = self._close
-        pending.refuse_open = self._refuse
 
-    def __call__(self, connection: Connection, frames: list[bytes], at: int) -> int:
-        """Serve the plain sends from frame `at` on; returns the number of the first other frame."""
-        is_first, end = not self._has_run, at
-        if not is_first or self._open():
-            remote = connection.remote
-            try:
-                end = self._encoder.take(connection, remote, pack_host(remote), frames, at)
-            except PeerError:
-                pass  # its address cannot be stored
-            finally:
-                if self._was_alone and is_first and not self._node.pending.pending_count:
-                    self._log.flush_now()
-                elif is_first:
-                    self._log.flush_soon()
-        return end if end > at else self._others(connection, frames, at)
+    def serve(self, connection: Connection, frames: list[bytes], at: int) -> int:
+        """Add the sends from `frames[at]` on; return the position of the first frame left."""
+        is_first = not self._is_open
+        if is_first and not self._open():
+            return at
+        recent, pending = self._recent, self._node.pending
+        try:
+            at, first, keys, hosts = self._encoder.take(connection.remote, frames, at, recent)
+            if keys:
+                sent = Sent(connection, keys, hosts)
+                recent.add_new(sent, self._opened_ms)
+                self._parts.append((connection, first, sent))
+        finally:
+            if is_first and self._was_alone and not pending.pending_count:
+                pending.log.flush_now()
+            elif is_first:
+                pending.log.flush_soon()
+        return at
 
     def _open(self) -> bool:
-        """Begin a run, unless this node takes no sends now."""
-        if not self._is_open():
-            return False
-        room = self._node.room()
+        """Start a batch, unless this node takes no sends now."""
+        node = self._node
+        room = node.room() if self._is_leading() else None
         if room is None:
             return False
-        count, size = room
+        term, tail = node.pending.reserve_tail(self)
         self._encoder.open(
-            *self._log.tail(),
-            self._node.records.store_ms(),
-            self._recent.window(),
+            term,
+            tail,
+            node.records.store_ms(),
             max_body=self._config.max_message_size,
-            max_count=count,
-            max_size=size,
+            max_record=node.records.always_fits_bytes,
+            max_senders=room[0],
+            max_size=room[1],
+            senders_wait=node.senders_may_skip_waiting,
         )
-        self._has_run = True
+        self._is_open, self._opened_ms = True, self._recent.rotate()
         return True
 
-    def _find_topic(self, name: str) -> "SendTopic | None":
-        """Return a topic whose sends are plain, with its queues."""
-        if self._node.refuse_topic(name) is not None:
-            return None
-        config, known = self._node.metadata.topics[name], self._topics.get(name)
-        if known is not None and known[0] is config and not config.order:
-            return known[1]
-        queues = self._others.queues_of(name)
-        if not queues:
-            return None
-        found = SendTopic(name, queues)
-        self._topics[name] = config, found
-        return found
+    @override
+    def stage(self) -> None:
+        if not self._is_open:
+            return
+        batch, parts = self._close()
+        if batch is not None:
+            self._was_alone = len(parts) == 1 and not self._node.pending.pending_count
+            self._node.append_encoded(batch, partial(self._respond, batch, parts))
 
-    def _take_run(self) -> "SentRun | None":
-        """Close the open run; return it if it has messages."""
-        if not self._has_run:
-            return None
-        self._has_run = False
-        run: SentRun = self._encoder.close()
-        return run if run.count else None
+    @override
+    def reject(self, error: PeerError) -> None:
+        batch, parts = self._close()
+        if batch is not None:
+            _reject(batch, parts, error)
 
-    def _close(self) -> None:
-        run = self._take_run()
-        if run is not None:
-            self._was_alone = len(run.parts) == 1 and not self._node.pending.pending_count
-            self._node.append_encoded(run, partial(self._answer, run))
+    def _close(self) -> tuple[SendBatch | None, list[_Part]]:
+        parts, self._parts, self._is_open = self._parts, [], False
+        return self._encoder.close(), parts
 
-    def _answer(self, run: "SentRun", outcome: object) -> None:
-        """Answer the sends of a run, which consumers can read, or refuse them."""
+    def _respond(
+        self, batch: SendBatch, parts: list[_Part], outcome: AppendResult | PeerError
+    ) -> None:
         if isinstance(outcome, PeerError):
-            _refuse_all(run, outcome)
+            _reject(batch, parts, outcome)
             return
         is_last = not self._node.pending.pending_count
-        for sent, first, count in run.parts:
-            sent.settle(run.places(first, count))
-            if sent.connection is not None:
-                sent.connection.send_bytes(run.answers(first, count), is_last=is_last)
-        self._node.send_latency.observe(run.parts[-1][0].latency_ms, run.senders)
-
-    def _refuse(self, refusal: PeerError) -> None:
-        run = self._take_run()
-        if run is not None:
-            _refuse_all(run, refusal)
+        for connection, first, sent in parts:
+            count = len(sent.keys)
+            sent.settle(batch.offsets(first, count))
+            connection.send_bytes(batch.responses(first, count, outcome.status), is_last=is_last)
+        self._node.send_latency.observe(parts[-1][2].latency_ms, batch.senders)
 
 
-def _refuse_all(run: "SentRun", refusal: PeerError) -> None:
-    for sent, first, count in run.parts:
+def _reject(batch: SendBatch, parts: list[_Part], error: PeerError) -> None:
+    for connection, first, sent in parts:
         sent.settle(())
-        for opaque in run.opaques(first, count):
-            if sent.connection is not None:
-                refuse(sent.connection, opaque, refusal)
+        for opaque in batch.opaques(first, len(sent.keys)):
+            request = RemotingCommand(RequestCode.SEND_MESSAGE_V2, opaque=opaque)
+            connection.reply(request, response(error.code, error.remark))

@@ -15,14 +15,14 @@ from ledgermq.remoting.message.batch import BatchItem
 from ledgermq.remoting.message.types import SysFlag
 
 _INTERNAL = topics.INTERNAL_TOPIC
-# Most bytes that the records of a batch may need in addition to `maxMessageSize`.
+# Maximum bytes that the records of a batch may need in addition to `maxMessageSize`.
 _ENCODING_BYTES = 64 << 10
 # Ordinal of V3_4_9.
 _OWN_LIMIT_VERSION = 121
 
 
 def check_send(config: BrokerConfig, body_bytes: int, header: SendMessageRequest) -> None:
-    """Refuse sends that this broker cannot store; the checks have upstream's order."""
+    """Reject sends that this broker cannot store; the checks have upstream's order."""
     topics.refuse_internal(header.topic)
     topics.check_sendable(header.topic)
     if body_bytes > config.max_message_size:
@@ -30,9 +30,13 @@ def check_send(config: BrokerConfig, body_bytes: int, header: SendMessageRequest
             ResponseCode.MESSAGE_ILLEGAL,
             f"message body of {body_bytes} bytes is over maxMessageSize {config.max_message_size}",
         )
-    properties = header.properties or ""
+    check_message(config, header.sys_flag, header.properties or "")
+
+
+def check_message(config: BrokerConfig, sys_flag: int, properties: str) -> None:
+    """Reject a single message with flags or properties that this broker does not accept."""
     is_half = property_value(properties, "TRAN_MSG") == "true"
-    if (header.sys_flag & SysFlag.TRANSACTION_MASK and not is_half) or (
+    if (sys_flag & SysFlag.TRANSACTION_MASK and not is_half) or (
         is_half and config.reject_transaction_message
     ):
         raise PeerError(
@@ -44,7 +48,7 @@ def check_send(config: BrokerConfig, body_bytes: int, header: SendMessageRequest
 
 
 def check_batch(config: BrokerConfig, topic: str, items: Sequence[BatchItem]) -> None:
-    """Refuse a batch with too many messages: appending them would delay all other clients.
+    """Reject a batch with too many messages: appending them would delay all other clients.
 
     Source: `MessageExtEncoder` of RocketMQ 5 has the same limit.
     """
@@ -60,7 +64,7 @@ def check_batch(config: BrokerConfig, topic: str, items: Sequence[BatchItem]) ->
 
 
 def check_batched(properties: str) -> None:
-    """Refuse messages that cannot be in a batch.
+    """Reject messages that cannot be in a batch.
 
     Delayed ones can, but are delivered at once, as in upstream: all of a batch are stored in one
     queue of their topic.
@@ -74,7 +78,7 @@ def check_batched(properties: str) -> None:
 
 
 def check_properties(properties: str) -> None:
-    """Refuse messages that name the internal topic."""
+    """Reject messages that name the internal topic."""
     if _INTERNAL in properties:
         # As REAL_TOPIC or RETRY_TOPIC it could later move the message into the metadata.
         topics.refuse_internal(_INTERNAL)
@@ -90,7 +94,7 @@ def property_value(properties: str, name: str) -> str | None:
 
 
 def max_deliveries(group: SubscriptionGroupConfig, own: int | None, version: int) -> int:
-    """Most deliveries of a message before it becomes a dead letter.
+    """Maximum deliveries of a message before it becomes a dead letter.
 
     Args:
         group: the consumer group.
@@ -101,7 +105,7 @@ def max_deliveries(group: SubscriptionGroupConfig, own: int | None, version: int
 
 
 def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
-    """Whether sends to the topic are refused: it is ordered, and the broker not writable.
+    """Whether sends to the topic are rejected: it is ordered, and the broker not writable.
 
     Other topics accept sends without the write permission, as in upstream: producers stop sending
     when they read the route again. In an ordered topic, late messages would break the order.

@@ -10,11 +10,10 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
-from ledgermq.broker.log.pending_appends import Appender, PendingAppends, RecordLog
+from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
+from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, PendingAppends, RecordLog
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.host import Host
@@ -42,8 +41,6 @@ class StandaloneAppends(Appender, RecordLog):
         staged_end: byte after the last staged record.
         commit_timer: times each write until its records can be read.
     """
-
-    before_stage: Callable[[], None]
 
     def __init__(
         self,
@@ -75,7 +72,7 @@ class StandaloneAppends(Appender, RecordLog):
         self._config = config
         self.pending = PendingAppends(records, queue_end)
         self.pending.log = self
-        self.before_stage = lambda: None
+        self._stage_tail: Callable[[], None] = lambda: None
         self.staged_end = commit_log.end_pos
         self.commit_timer = CommitTimer(host.mono_s)
         policy = FlushPolicy(
@@ -107,7 +104,7 @@ class StandaloneAppends(Appender, RecordLog):
 
     @override
     def reserve(self, record_bytes: int) -> int:
-        self.before_stage()
+        self._stage_tail()
         return self._log.reserve(record_bytes)
 
     @override
@@ -123,7 +120,8 @@ class StandaloneAppends(Appender, RecordLog):
             asyncio.get_running_loop().call_soon(self.flush_now)
 
     @override
-    def tail(self) -> tuple[int, Tail]:
+    def reserve_tail(self, stage: Callable[[], None]) -> tuple[int, Tail]:
+        self._stage_tail = stage
         return 0, self._log.tail()
 
     @override
@@ -137,7 +135,7 @@ class StandaloneAppends(Appender, RecordLog):
 
     @override
     def reserve_run(self, sizes: Sequence[int]) -> list[int]:
-        self.before_stage()
+        self._stage_tail()
         return self._log.reserve_run(sizes)
 
     @override
@@ -148,29 +146,34 @@ class StandaloneAppends(Appender, RecordLog):
     def place(self, message: OutgoingRecord, on_done: OnDone) -> AppendResult:
         if not self._is_sync:
             return self.pending.place(message, on_done)
-        waiter = _Waiter(on_done, self._mono_ms() + self._config.sync_flush_timeout_ms)
+        waiter = _Waiter(on_done)
         result = self.pending.place(message, waiter)
-        self._wait(waiter, result, result, message)
+        self._wait(waiter, result, is_early=does_not_wait(message.properties))
         return result
 
     @override
-    def place_run(
-        self, messages: Sequence[OutgoingRecord], on_done: OnEachDone, senders: int
-    ) -> list[AppendResult]:
-        # With SYNC_FLUSH they are of one sender.
+    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
         if not self._is_sync:
-            return self.pending.place_run(messages, on_done, senders)
-        waiter = _Waiter(on_done, self._mono_ms() + self._config.sync_flush_timeout_ms)
-        results = self.pending.place_run(messages, waiter, senders)
-        self._wait(waiter, results, results[-1], messages[-1])
+            return self.pending.place_all(messages, on_done)
+        waiter = _Waiter(on_done)
+        results = self.pending.place_all(messages, waiter)
+        self._wait(waiter, results[-1], is_early=does_not_wait(messages[-1].properties))
         return results
 
-    def _wait(
-        self, waiter: "_Waiter", outcome: object, last: AppendResult, message: OutgoingRecord
-    ) -> None:
-        """Let a sender wait for the disk, unless its last message says that it does not."""
-        waiter.outcome, waiter.last = outcome, last
-        if does_not_wait(message.properties):
+    @override
+    def place_encoded(self, batch: EncodedBatch, on_done: OnDone) -> AppendResult:
+        if not self._is_sync:
+            return self.pending.place_encoded(batch, on_done)
+        waiter = _Waiter(on_done)
+        last = self.pending.place_encoded(batch, waiter)
+        self._wait(waiter, last, is_early=False)
+        return last
+
+    def _wait(self, waiter: "_Waiter", last: AppendResult, *, is_early: bool) -> None:
+        """Let an append wait for the fsync, or with `is_early` only for the write."""
+        waiter.last = last
+        waiter.deadline_ms = self._mono_ms() + self._config.sync_flush_timeout_ms
+        if is_early:
             self._early.append(waiter)
         else:
             self._waiters.append(waiter)
@@ -181,7 +184,7 @@ class StandaloneAppends(Appender, RecordLog):
         self._scheduled = False
         if self._closed:
             return
-        self.before_stage()
+        self._stage_tail()
         start = self._log.end_pos
         try:
             end = self._log.write_staged()
@@ -251,7 +254,7 @@ class StandaloneAppends(Appender, RecordLog):
                 waiter.answer()
         if late:
             log.warning(
-                "the disk is slow: %d messages were not synced within syncFlushTimeout", late
+                "the disk is slow: %d appends were not synced within syncFlushTimeout", late
             )
         self._arm()
 
@@ -290,28 +293,27 @@ def does_not_wait(properties: bytes) -> bool:
 
 
 class _Waiter:
-    """Answers a sender once: when its messages can be read, or earlier.
+    """Completes an append once: when its records can be read, or earlier.
 
     Attributes:
         deadline_ms: when `syncFlushTimeout` ends, by the steady clock.
-        outcome: what `on_done` gets when the answer is early.
-        last: the result of the sender's last message, which is in `outcome`.
+        last: the result of the last record.
     """
 
-    __slots__ = ("_on_done", "deadline_ms", "is_done", "last", "outcome")
+    __slots__ = ("_on_done", "deadline_ms", "is_done", "last")
 
-    def __init__(self, on_done: Callable[[Any], None], deadline_ms: int) -> None:
+    deadline_ms: int
+    last: AppendResult
+
+    def __init__(self, on_done: OnDone) -> None:
         self._on_done = on_done
-        self.deadline_ms = deadline_ms
         self.is_done = False
-        self.last = AppendResult(0, 0)
-        self.outcome: object = self.last
 
-    def __call__(self, outcome: object) -> None:
+    def __call__(self, outcome: AppendResult | PeerError) -> None:
         if not self.is_done:
             self.is_done = True
             self._on_done(outcome)
 
     def answer(self) -> None:
-        """Answer before the messages can be read."""
-        self(self.outcome)
+        """Respond before the records can be read."""
+        self(self.last)

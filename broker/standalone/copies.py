@@ -15,13 +15,14 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
-from ledgermq.broker.log.pending_appends import Appender, settle
+from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
+from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, settle
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.override import override
 
 from .appends import StandaloneAppends, does_not_wait
@@ -31,12 +32,13 @@ _MARKER = "has-slaves"
 
 
 class _Waiting(NamedTuple):
-    """Sender whose messages end at `end`; `last`: the result of the last one."""
+    """Senders whose messages end at `end`; `last`: the result of the last one."""
 
     end: int
     deadline_ms: int
     last: AppendResult
     answer: Callable[[], None]
+    senders: int
 
 
 class Copies:
@@ -45,6 +47,7 @@ class Copies:
     Attributes:
         held: address of a slave -> byte up to which it has the log.
         had_slaves: whether a slave has ever connected to this master.
+        waiting_count: number of senders that wait for slaves.
     """
 
     def __init__(self, config: BrokerConfig, host: Host) -> None:
@@ -56,11 +59,7 @@ class Copies:
         self.had_slaves = host.disk.exists(self._marker)
         self._waiting: deque[_Waiting] = deque()
         self._timer: asyncio.TimerHandle | None = None
-
-    @property
-    def waiting_count(self) -> int:
-        """Number of senders that wait for slaves."""
-        return len(self._waiting)
+        self.waiting_count = 0
 
     def has(self, slave: str, pos: int) -> None:
         """A slave has the log up to `pos`."""
@@ -79,7 +78,9 @@ class Copies:
         """Whether senders wait for a slave that has the log up to `pos`."""
         return end - pos < self._config.ha_slave_fallbehind_max
 
-    def wait(self, end: int, last: AppendResult, answer: Callable[[], None]) -> None:
+    def wait(
+        self, end: int, last: AppendResult, answer: Callable[[], None], senders: int = 1
+    ) -> None:
         """Call `answer` when enough slaves have the log up to `end`; `last.status` says if not."""
         wanted = self._config.copies_wanted
         if not wanted or not self.had_slaves:
@@ -90,7 +91,8 @@ class Copies:
             answer()
             return
         deadline_ms = self._host.mono_ms() + self._config.slave_timeout_ms
-        self._waiting.append(_Waiting(end, deadline_ms, last, answer))
+        self._waiting.append(_Waiting(end, deadline_ms, last, answer, senders))
+        self.waiting_count += senders
         self._settle()
 
     def _settle(self) -> None:
@@ -99,7 +101,7 @@ class Copies:
         if self._waiting and len(self.held) >= wanted:
             copied = sorted((sys.maxsize, *self.held.values()), reverse=True)[wanted]
             while self._waiting and self._waiting[0].end <= copied:
-                self._waiting.popleft().answer()
+                self._answer_first()
         self._arm()
 
     def _arm(self) -> None:
@@ -116,9 +118,13 @@ class Copies:
         self._arm()
 
     def _give_up(self) -> None:
-        late = self._waiting.popleft()
-        late.last.status = ResponseCode.FLUSH_SLAVE_TIMEOUT
-        late.answer()
+        self._waiting[0].last.status = ResponseCode.FLUSH_SLAVE_TIMEOUT
+        self._answer_first()
+
+    def _answer_first(self) -> None:
+        first = self._waiting.popleft()
+        self.waiting_count -= first.senders
+        first.answer()
 
     def halt(self) -> None:
         """Answer all senders that still wait."""
@@ -145,35 +151,41 @@ class CopiedAppends(Appender):
         return result
 
     @override
-    def place_run(
-        self, messages: Sequence[OutgoingRecord], on_done: OnEachDone, senders: int
-    ) -> list[AppendResult]:
+    def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
         answer = self._waits(messages[-1], on_done)
-        results = self._appends.place_run(messages, answer, senders)
+        results = self._appends.place_all(messages, answer)
         answer.end = self._appends.staged_end
         return results
 
-    def _waits(self, last: OutgoingRecord, on_done: Callable[[Any], None]) -> "_Stored":
-        return _Stored(None if does_not_wait(last.properties) else self._copies, on_done)
+    @override
+    def place_encoded(self, batch: EncodedBatch, on_done: OnDone) -> AppendResult:
+        answer = _Stored(self._copies, on_done, batch.senders)
+        last = self._appends.place_encoded(batch, answer)
+        answer.end = self._appends.staged_end
+        return last
+
+    def _waits(self, last: OutgoingRecord, on_done: OnDone) -> "_Stored":
+        return _Stored(None if does_not_wait(last.properties) else self._copies, on_done, 1)
 
 
 class _Stored:
     """Gets the outcome of an append at the master, and waits for the copies of what is stored.
 
     Attributes:
-        end: byte after the sender's last message.
+        end: byte after the last record of the append.
     """
 
-    __slots__ = ("_copies", "_on_done", "end")
+    __slots__ = ("_copies", "_on_done", "_senders", "end")
 
-    def __init__(self, copies: Copies | None, on_done: Callable[[Any], None]) -> None:
+    def __init__(self, copies: Copies | None, on_done: OnDone, senders: int) -> None:
         self._copies = copies
         self._on_done = on_done
+        self._senders = senders
         self.end = 0
 
-    def __call__(self, outcome: Any) -> None:
-        last = outcome[-1] if isinstance(outcome, list) else outcome
-        if self._copies is None or not isinstance(last, AppendResult) or last.status:
+    def __call__(self, outcome: AppendResult | PeerError) -> None:
+        if self._copies is None or isinstance(outcome, PeerError) or outcome.status:
             self._on_done(outcome)
         else:
-            self._copies.wait(self.end, last, partial(settle, self._on_done, outcome))
+            answer = partial(settle, self._on_done, outcome)
+            self._copies.wait(self.end, outcome, answer, self._senders)

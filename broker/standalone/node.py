@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
+from ledgermq.broker.interfaces import AppendResult, OnDone
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -160,17 +160,9 @@ class StandaloneNode(BrokerNode):
 
     # --- appending ----------------------------------------------------------------------------
 
-    @override
-    def append_each(self, messages: list[OutgoingRecord], on_done: OnEachDone) -> bool:
-        return not self._senders_wait and super().append_each(messages, on_done)
-
-    @override
-    def room(self) -> tuple[int, int] | None:
-        return None if self._senders_wait else super().room()
-
     @property
-    def _senders_wait(self) -> bool:
-        """Whether each message has a property that says if its sender waits for disk or slaves."""
+    @override
+    def senders_may_skip_waiting(self) -> bool:
         return self._config.sync_flush or self._config.copies_wanted > 0
 
     def _refuse_all(self) -> PeerError | None:

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Reads the JSON header of plain sends without creating Python objects."""
+"""Reads the JSON header of a send without creating Python objects."""
 
 from libc.string cimport memcmp, memcpy
 
@@ -40,7 +40,7 @@ cdef inline const uint8_t *_text(
 cdef inline const uint8_t *_name(
     const uint8_t *p, const uint8_t *end, const uint8_t **text, uint32_t *size
 ) noexcept nogil:
-    """Read the name of a field; return where its value begins, or NULL."""
+    """Read the name of a field; return where its value starts, or NULL."""
     p = _text(_space(p, end), end, text, size)
     if p == NULL:
         return NULL
@@ -89,7 +89,7 @@ cdef inline const uint8_t *_bool(const uint8_t *p, const uint8_t *end, bint *val
 
 
 cdef inline int _hex4(const uint8_t *p) noexcept nogil:
-    """The number of four hexadecimal digits; -1: they are none."""
+    """Return the value of four hexadecimal digits; -1 if one is invalid."""
     cdef int n, value = 0
     cdef uint8_t c
     for n in range(4):
@@ -153,7 +153,7 @@ cdef const uint8_t *_escape(const uint8_t *p, const uint8_t *end, uint8_t **into
 
 
 cdef inline int _utf8_bytes(const uint8_t *p, const uint8_t *end) noexcept nogil:
-    """The length of the valid character at `p` that is not ASCII; 0: there is none."""
+    """Return the length of the multi-byte UTF-8 character at `p`; 0 if it is invalid."""
     cdef int n, size
     if 0xC2 <= p[0] < 0xE0: size = 2
     elif 0xE0 <= p[0] < 0xF0: size = 3
@@ -164,7 +164,7 @@ cdef inline int _utf8_bytes(const uint8_t *p, const uint8_t *end) noexcept nogil
     for n in range(1, size):
         if p[n] & 0xC0 != 0x80:
             return 0
-    # Too long forms, surrogates, and what is above U+10FFFF.
+    # Overlong forms, surrogates, and code points above U+10FFFF.
     if (p[0] == 0xE0 and p[1] < 0xA0) or (p[0] == 0xED and p[1] >= 0xA0):
         return 0
     if (p[0] == 0xF0 and p[1] < 0x90) or (p[0] == 0xF4 and p[1] >= 0x90):
@@ -220,7 +220,7 @@ cdef const uint8_t *_fields(const uint8_t *p, const uint8_t *end, Send *send) no
         if name == c'i':
             p = _properties(p, end, send)
         elif name == c'b':
-            p = _text(p, end, &send.topic, &send.topic_bytes)
+            p = _text(p, end, &send.topic.start, &send.topic.size)
         elif c'd' <= name <= c'h' or name == c'j' or name == c'l':
             p = _number(p, end, &number)
             if p == NULL or (name != c'g' and not -MAX_INT32 <= number <= MAX_INT32):
@@ -234,10 +234,11 @@ cdef const uint8_t *_fields(const uint8_t *p, const uint8_t *end, Send *send) no
             p = _bool(p, end, &flag)
             if p != NULL and name == c'm':
                 send.is_batch = flag
+        elif size == 9 and memcmp(text, b"lmqClient", 9) == 0:
+            p = _text(p, end, &send.client.start, &send.client.size)
+        elif size == 9 and memcmp(text, b"lmqRepeat", 9) == 0:
+            return NULL
         else:
-            # Fields that a follower adds when it forwards a request.
-            if size >= 3 and memcmp(text, b"lmq", 3) == 0:
-                return NULL
             p = _text(p, end, &text, &size)
         if p == NULL:
             return NULL
@@ -271,13 +272,20 @@ cdef bint find_unique(const uint8_t *p, uint32_t size, Value *unique) noexcept n
     return True
 
 
+cdef bint asks_to_wait(const uint8_t *p, uint32_t size) noexcept nogil:
+    cdef Record record
+    record.properties, record.properties_bytes = p, size
+    cdef Value wait = last_value(&record, b"WAIT\x01", 5, False)
+    return wait.start == NULL or (wait.size == 4 and memcmp(wait.start, b"true", 4) == 0)
+
+
 cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept nogil:
     cdef const uint8_t *text
     cdef uint32_t size
     cdef int64_t number
     cdef bint has_code = False, has_fields = False, is_batch = False
     send.opaque = send.reconsume_times = 0
-    send.properties_bytes = 0
+    send.properties_bytes = send.client.size = 0
     send.is_batch = False
     while end > p and ((end - 1)[0] == c'\n' or (end - 1)[0] == c' '):
         end -= 1
@@ -288,6 +296,8 @@ cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept n
         if p == NULL:
             return False
         if size == 9 and memcmp(text, b"extFields", 9) == 0:
+            if has_fields:
+                return False
             p, has_fields = _fields(p, end, send), True
         elif size == 4 and memcmp(text, b"code", 4) == 0:
             p, has_code = _digits(p, end, &number), True

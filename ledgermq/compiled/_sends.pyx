@@ -1,23 +1,16 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Turns the frames of plain sends into records of the log, and their places into answers.
-
-`broker/requests/send_batcher.py` opens a run in each turn of the event loop, and hands it to the log.
-"""
+"""Twin of `broker/requests/send_encoder.py`, which documents the arguments and results."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Contains, PyDict_GetItem, PyDict_SetItem
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
-from cpython.ref cimport PyObject
 from cpython.unicode cimport PyUnicode_DecodeASCII
 from libc.string cimport memchr, memcmp, memcpy
 
-from ledgermq.broker.interfaces import AppendResult
-
 from ._bytes cimport int32_t, int64_t, load16, load32, store16, store32, store64, uint8_t, uint32_t
 from ._checksum cimport crc32
-from ._entry cimport ENTRY_HEADER_BYTES, INDEX_UNIT_BYTES, store_entry_header, store_index_unit
+from ._entry cimport INDEX_UNIT_BYTES, store_entry_header, store_index_unit
 from ._record cimport Value
-from ._send_header cimport MAX_PROPERTIES_BYTES, Send, find_unique, read_send
+from ._send_header cimport MAX_PROPERTIES_BYTES, Send, asks_to_wait, find_unique, read_send
 
 cdef enum:
     MAX_HEADER_BYTES = 64 << 10
@@ -26,18 +19,23 @@ cdef enum:
     BORN_HOST_V6 = 0x10
     STORE_HOST_V6 = 0x20
     MAX_TOPIC_V1_BYTES = 0x7F
-    # A message of a batch without body and properties: to the body, and after it.
-    BATCHED_HEAD_BYTES = 20
-    BATCHED_TAIL_BYTES = 2
-    # Most bytes that the records of a batch need in addition to the largest body, as in
-    # `check_batch`.
-    BATCH_EXTRA_BYTES = 64 << 10
-    # An answer without its texts, the unique key and the message ids.
-    NUMBERS_BYTES = 8 + 3 * 20
-    # A buffer that has grown beyond this is not kept for the next run.
+    # The fixed bytes before and after the body of each message in a request with several (320).
+    ITEM_HEAD_BYTES = 20
+    ITEM_TAIL_BYTES = 2
+    # The records of such a request may exceed `maxMessageSize` by this much; see `check_batch`.
+    ITEMS_EXTRA_BYTES = 64 << 10
+    # The two lengths and the four numbers of a response.
+    NUMBERS_BYTES = 8 + 4 * 20
+    # A buffer that has grown beyond this size is freed instead of reused.
     KEPT_BYTES = 1 << 20
 
+# Positions in `SendAnswers.texts`.
+cdef enum:
+    BEFORE_CODE, BEFORE_IDS, BEFORE_QUEUE_ID, BEFORE_QUEUE_OFFSET, BEFORE_UNIQUE, BEFORE_HANDLE
+    BEFORE_OPAQUE, AFTER_OPAQUE
+
 cdef uint32_t RECORD_MAGIC = 0xDAA320A7
+cdef const char *HEX = b"0123456789ABCDEF"
 
 
 cdef struct Buffer:
@@ -47,7 +45,7 @@ cdef struct Buffer:
 
 
 cdef int _make_room(Buffer *b, Py_ssize_t size) except -1:
-    """Let the next `size` bytes fit."""
+    """Grow the buffer so that `size` more bytes fit."""
     if b.room - b.size < size:
         room = max(2 * b.room, b.size + size)
         data = <uint8_t *>PyMem_Realloc(b.data, room)
@@ -58,33 +56,35 @@ cdef int _make_room(Buffer *b, Py_ssize_t size) except -1:
 
 
 cdef uint8_t *_extend(Buffer *b, Py_ssize_t size) except NULL:
-    """Add `size` bytes; return where they begin."""
+    """Add `size` bytes; return where they start."""
     _make_room(b, size)
     b.size += size
     return b.data + b.size - size
 
 
-cdef void _clear(Buffer *b) noexcept:
+cdef bytes _drain(Buffer *b):
+    """Return the content of the buffer, and empty it."""
+    cdef bytes content = PyBytes_FromStringAndSize(<char *>b.data, b.size)
     b.size = 0
     if b.room > KEPT_BYTES:
         PyMem_Free(b.data)
         b.data, b.room = NULL, 0
+    return content
 
 
-# A message of a request, which points into its frame or into its decoded header.
+# A message of the request that is being read. It points into the frame or the decoded header.
 cdef struct Message:
     const uint8_t *body
     const uint8_t *properties
     uint32_t body_bytes
     uint32_t properties_bytes
-    # With those that the broker adds.
+    # Bytes of the properties with the cluster property, which the broker adds.
     uint32_t stored_bytes
     int32_t flag
-    int64_t size
 
 
-# Where a message is, and which request sent it. The first message of a request has the number of
-# its messages in `count`, the others 0.
+# The offsets of a message, and its request. `count` is the number of the request's messages in the
+# first of them, and 0 in the others.
 cdef struct Place:
     int64_t queue_offset
     int64_t offset
@@ -93,270 +93,179 @@ cdef struct Place:
     int64_t count
 
 
-cdef class SendTopic:
-    """A topic that takes plain sends.
-
-    Attributes:
-        queues: its name and the queue's id, for each queue to write to.
-        count: messages in the open run.
-        size: bytes of their records.
-    """
+cdef class Topic:
+    """A topic in one batch: its `BatchRules.queue_count`, its records and their bytes."""
 
     cdef readonly str name
-    cdef bytes _encoded
-    cdef readonly list queues
     cdef readonly int64_t count, size
-
-    def __init__(self, str name not None, int queues):
-        self.name, self._encoded = name, name.encode()
-        self.queues = [(name, n) for n in range(queues)]
-
-
-cdef class Places:
-    """A sequence of `AppendResult`. It does not refer to its run, which can be freed at once."""
-
-    cdef bytes _places
-    cdef Py_ssize_t _first, _count
-
-    def __len__(self):
-        return self._count
-
-    def __getitem__(self, Py_ssize_t n):
-        if not 0 <= n < self._count:
-            raise IndexError(n)
-        cdef const Place *place = <const Place *>PyBytes_AS_STRING(self._places) + self._first + n
-        return AppendResult(place.queue_offset, place.offset)
+    cdef bytes encoded
+    cdef int64_t queue_count
+    # Queue id -> next offset, for the queues that the batch has written to.
+    cdef dict next_offsets
 
 
-cdef class SentRun:
-    """The messages of a run that is closed.
-
-    Attributes:
-        data: their entries, or just their records if the log has no entries.
-        units: the index units of the entries.
-        count: their number.
-        senders: the number of requests.
-        size: bytes of their records.
-        chain: chain value of the last entry.
-        topics: their topics.
-        parts: what each connection has sent: (`Sent`, number of its first message, their count).
-    """
+cdef class SendBatch:
+    """A closed batch."""
 
     cdef readonly bytes data, units
     cdef readonly Py_ssize_t count, senders
     cdef readonly int64_t size
     cdef readonly uint32_t chain
-    cdef readonly list topics, parts
-    cdef list _queues, _keys
+    cdef readonly tuple last
+    cdef readonly list topics
+    cdef readonly dict next_offsets
     cdef bytes _places
+    # For each message that is the first of its request: the request's unique key, or None.
+    cdef list _keys
+    # Number of a timer message -> its recall handle.
+    cdef dict _handles
     cdef SendEncoder _encoder
 
-    cdef inline const Place *_place(self, Py_ssize_t n):
-        return <const Place *>PyBytes_AS_STRING(self._places) + n
-
-    def places(self, Py_ssize_t first, Py_ssize_t count):
-        """Return the places of `count` messages from number `first` on."""
-        cdef Places made = Places.__new__(Places)
+    cdef const Place *_range(self, Py_ssize_t first, Py_ssize_t count) except NULL:
         if not 0 <= first <= first + count <= self.count:
             raise IndexError(first)
-        made._places, made._first, made._count = self._places, first, count
-        return made
+        return <const Place *>PyBytes_AS_STRING(self._places) + first
+
+    def offsets(self, Py_ssize_t first, Py_ssize_t count):
+        cdef const Place *places = self._range(first, count)
+        cdef Py_ssize_t n
+        return tuple([places[n].offset for n in range(count)])
 
     def opaques(self, Py_ssize_t first, Py_ssize_t count):
-        """Return the numbers of the requests with `count` messages from number `first` on."""
-        if not 0 <= first <= first + count <= self.count:
-            raise IndexError(first)
-        return [self._place(n).opaque for n in range(first, first + count) if self._place(n).count]
-
-    def next_offsets(self):
-        """Return the next offset of each queue."""
-        return {q: self._place(n).queue_offset + 1 for n, q in enumerate(self._queues)}
-
-    def answers(self, Py_ssize_t first, Py_ssize_t count):
-        """Return the answers to the requests with `count` messages from number `first` on."""
-        cdef Buffer *out = &self._encoder._answers
+        cdef const Place *places = self._range(first, count)
         cdef Py_ssize_t n
-        if not 0 <= first <= first + count <= self.count:
-            raise IndexError(first)
-        _clear(out)
-        for n in range(first, first + count):
-            if self._place(n).count:
-                self._encoder._answer(self._place(n), self._keys[n])
-        return PyBytes_FromStringAndSize(<char *>out.data, out.size)
+        return [places[n].opaque for n in range(count) if places[n].count]
+
+    def responses(self, Py_ssize_t first, Py_ssize_t count, int32_t code):
+        cdef const Place *places = self._range(first, count)
+        cdef Py_ssize_t n
+        self._encoder._responses.size = 0
+        for n in range(count):
+            if places[n].count:
+                handle = self._handles.get(first + n) if self._handles else None
+                self._encoder._respond(&places[n], code, self._keys[first + n], handle)
+        return _drain(&self._encoder._responses)
 
 
 cdef class SendEncoder:
-    """Fills the open run.
+    """Fills one batch at a time: `open`, any number of `take`, then `close`."""
 
-    Attributes:
-        topics: those that the open run has used, by encoded name.
-    """
-
-    cdef readonly dict topics
-    cdef object _find_topic, _first_offset, _sent, _admits
-    cdef dict _next_offsets, _young, _old
+    # From the rules.
+    cdef object _queue_count, _destination, _next_offset, _born_host, _admits
     cdef bytes _store_host, _cluster_property
-    cdef tuple _texts, _special
+    cdef tuple _texts, _special_texts
     cdef int32_t _plain_flags
-    cdef Send _send
-    cdef SendTopic _topic
-    cdef int64_t _term, _index, _pos, _room, _store_ms, _size, _max_body, _max_count, _max_size
-    cdef int64_t _begin_ms
+    cdef Py_ssize_t _header_bytes
+    # The open batch.
+    cdef int64_t _term, _index, _pos, _room, _store_ms, _size, _senders
+    cdef int64_t _max_body, _max_record, _max_senders, _max_size
+    cdef bint _senders_wait
     cdef uint32_t _chain
-    cdef Py_ssize_t _senders, _head_bytes
-    # Of the open run: for each message its queue, and the unique key that its answer repeats.
-    cdef list _parts, _queues, _keys
-    # The messages of the request that is being read, and their unique keys.
+    cdef dict _topics, _handles
+    cdef list _keys
+    cdef Buffer _data, _units, _places, _responses
+    # The request that is being read: its header, its messages, and their unique keys.
+    cdef Send _send
     cdef Buffer _messages
     cdef list _uniques
-    cdef Buffer _data, _units, _places, _answers
+    # The topic and the client of the last request, which the next one probably has too.
+    cdef Topic _topic
+    cdef bytes _client, _client_host
 
-    def __init__(
-        self, *, find_topic, first_offset, sent, admits, dict next_offsets not None,
-        bytes store_host not None, bytes cluster_property not None, tuple texts not None,
-        tuple special not None, int plain_flags, bint has_entries,
-    ):
-        self._head_bytes = ENTRY_HEADER_BYTES if has_entries else 0
-        self._find_topic, self._first_offset, self._sent = find_topic, first_offset, sent
-        self._admits, self._next_offsets = admits, next_offsets
-        self._store_host, self._cluster_property = store_host, cluster_property
-        self._texts, self._special, self._plain_flags = texts, special, plain_flags
-        self.topics, self._young, self._old = {}, {}, {}
-        self._parts, self._queues, self._keys, self._uniques = [], [], [], []
+    def __init__(self, rules):
+        self._queue_count, self._destination = rules.queue_count, rules.destination
+        self._next_offset, self._born_host = rules.next_offset, rules.born_host
+        self._admits, self._store_host = rules.admits, rules.store_host
+        self._cluster_property, self._texts = rules.answers.cluster_property, rules.answers.texts
+        self._special_texts, self._plain_flags = rules.special_texts, rules.plain_flags
+        self._header_bytes = rules.records.header_bytes
+        self._topics, self._handles, self._keys, self._uniques = {}, {}, [], []
+        self._client = b""
 
     def __dealloc__(self):
         PyMem_Free(self._messages.data)
         PyMem_Free(self._data.data)
         PyMem_Free(self._units.data)
         PyMem_Free(self._places.data)
-        PyMem_Free(self._answers.data)
+        PyMem_Free(self._responses.data)
 
     def open(
-        self, int64_t term, tail, int64_t store_ms, window, *, int64_t max_body, int64_t max_count,
-        int64_t max_size,
+        self, int64_t term, tail, int64_t store_ms, *, int64_t max_body, int64_t max_record,
+        int64_t max_senders, int64_t max_size, bint senders_wait,
     ):
-        """Begin a run; `window` has the younger and the older recent sends, and the time."""
         self._term, self._store_ms = term, store_ms
         self._index, self._pos, self._chain, self._room = tail
-        self._young, self._old, self._begin_ms = window
-        self._max_body, self._max_count, self._max_size = max_body, max_count, max_size
+        self._max_body, self._max_record = max_body, max_record
+        self._max_senders, self._max_size, self._senders_wait = max_senders, max_size, senders_wait
         self._size = self._senders = 0
-        self._topic = None
 
-    def take(self, connection, str remote not None, bytes born_host not None, list frames not None, Py_ssize_t at):
-        cdef Py_ssize_t first = len(self._keys), known
-        cdef object sent = None
-        cdef list keys = None, clients = None
-        try:
-            while at < len(frames) and self._take(<bytes?>frames[at], remote, born_host):
-                if sent is None:
-                    keys, clients = [], []
-                    sent = self._sent(connection, keys, clients)
-                    sent.begin_ms = self._begin_ms
-                for key in self._uniques:
-                    keys.append(key)
-                    clients.append(born_host)
-                    if key is not None:
-                        known = len(self._young)
-                        PyDict_SetItem(self._young, key, sent)
-                        if len(self._young) == known:  # several messages of a batch have the key
-                            PyDict_SetItem(self._young, key, None)
-                at += 1
-        finally:
-            if sent is not None:
-                self._parts.append((sent, first, len(self._keys) - first))
-        return at
+    def take(self, str remote not None, list frames not None, Py_ssize_t at, recent):
+        cdef Py_ssize_t first = len(self._keys)
+        cdef list keys = [], hosts = []
+        cdef set seen = set()
+        cdef bytes frame, host, remote_host = self._born_host(remote)
+        young, old = recent.keys
+        while at < len(frames):
+            frame = frames[at]
+            if frame is None or not self._read(frame):
+                break
+            host = self._forwarded_host() if self._send.client.size else remote_host
+            if host is None or not self._add_keys(keys, seen, young, old, recent):
+                break
+            if self._admits is not None and not self._admits(remote, frame):
+                break
+            if not self._add(host):
+                break
+            while len(hosts) < len(keys):
+                hosts.append(host)
+            at += 1
+        del keys[len(hosts):]
+        return at, first, keys, hosts
 
-    cdef bint _take(self, bytes frame, str remote, bytes born_host) except -1:
-        """Place the messages of the request in a frame, and put their unique keys in `_uniques`.
+    # --- reading a request ------------------------------------------------------------------------
 
-        Return False if it is left to others; nothing has changed then.
-        """
+    cdef bint _read(self, bytes frame) except -1:
+        """Read a frame into `_send`, `_messages` and `_uniques`; return False to leave it."""
         cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(frame)
-        cdef Py_ssize_t size = PyBytes_GET_SIZE(frame), count, n
+        cdef Py_ssize_t size = PyBytes_GET_SIZE(frame) - 4
         cdef Send *send = &self._send
-        cdef const uint8_t *body
-        cdef const Message *messages
-        cdef int64_t queue_offset, records = 0
-        cdef PyObject *known
-        cdef SendTopic topic
         cdef uint32_t header_bytes
-        if size < 4:
+        if size < 0:
             return False
         # The first byte is 0 for JSON; any other value makes the header seem far too long.
         header_bytes = load32(p)
-        if header_bytes > MAX_HEADER_BYTES or header_bytes > size - 4:
+        if header_bytes > MAX_HEADER_BYTES or header_bytes > size:
             return False
-        body = p + 4 + header_bytes
-        size -= 4 + header_bytes
-        if not read_send(p + 4, body, send) or send.sys_flag & ~self._plain_flags:
+        p, size = p + 4 + header_bytes, size - header_bytes
+        if size > self._max_body or not read_send(p - header_bytes, p, send):
             return False
-        if size > self._max_body or self._is_special(send.properties, send.properties_bytes):
-            return False
-        topic = self._topic_of(send)
-        if topic is None or not 0 <= send.queue_id < len(topic.queues):
-            return False
-        if not self._read_messages(body, size, born_host):
-            return False
-        count = len(self._uniques)
-        messages = <const Message *>self._messages.data
-        for n in range(count):
-            records += messages[n].size
-        if (
-            records + count * self._head_bytes > self._room
-            or self._senders >= self._max_count
-            or self._size + records > self._max_size
-            or (send.is_batch and records > self._max_body + BATCH_EXTRA_BYTES)
-        ):
-            return False
-        if self._admits is not None and not self._admits(remote, frame):
-            return False
-        queue = topic.queues[send.queue_id]
-        known = PyDict_GetItem(self._next_offsets, queue)
-        queue_offset = <object>known if known != NULL else self._first_offset(queue)
-        _make_room(&self._data, records + count * self._head_bytes)
-        _make_room(&self._units, count * INDEX_UNIT_BYTES)
-        _make_room(&self._places, count * sizeof(Place))
-        for n in range(count):
-            self._write(&messages[n], queue_offset + n, born_host, 0 if n else count)
-            self._queues.append(queue)
-            self._keys.append(None)
-        if send.unique.size:
-            key = _text(&send.unique) if send.is_batch else self._uniques[0]
-            self._keys[len(self._keys) - count] = key
-        PyDict_SetItem(self._next_offsets, queue, queue_offset + count)
-        self._senders += 1
-        topic.count += count
-        topic.size += records
-        return True
+        self._messages.size = 0
+        self._uniques.clear()
+        if send.is_batch:
+            return not self._is_special() and self._read_items(p, p + size)
+        return self._add_message(
+            p, size, send.properties, send.properties_bytes, &send.unique, send.flag
+        )
 
-    cdef bint _read_messages(self, const uint8_t *p, Py_ssize_t size, bytes born_host) except -1:
-        """Read the messages of a request; return False if there is none or an unusual one."""
-        cdef Send *send = &self._send
-        cdef const uint8_t *end = p + size
+    cdef bint _read_items(self, const uint8_t *p, const uint8_t *end) except -1:
+        """Read the body of a request with several messages; see remoting/message/batch.py."""
         cdef const uint8_t *body
         cdef int64_t body_bytes, properties_bytes
         cdef int32_t flag
         cdef Value unique
-        self._messages.size = 0
-        self._uniques.clear()
-        if not send.is_batch:
-            return self._add_message(
-                p, size, send.properties, send.properties_bytes, &send.unique, send.flag, born_host
-            )
         while p < end:
-            if end - p < BATCHED_HEAD_BYTES + BATCHED_TAIL_BYTES:
+            if end - p < ITEM_HEAD_BYTES + ITEM_TAIL_BYTES:
                 return False
             flag, body_bytes = <int32_t>load32(p + 12), <int32_t>load32(p + 16)
-            body = p + BATCHED_HEAD_BYTES
-            if not 0 <= body_bytes <= end - body - BATCHED_TAIL_BYTES:
+            body = p + ITEM_HEAD_BYTES
+            if not 0 <= body_bytes <= end - body - ITEM_TAIL_BYTES:
                 return False
             properties_bytes = load16(body + body_bytes)
-            p = body + body_bytes + BATCHED_TAIL_BYTES
-            if properties_bytes > end - p or self._is_special(p, properties_bytes):
+            p = body + body_bytes + ITEM_TAIL_BYTES
+            if properties_bytes > end - p or self._has_special_text(p, properties_bytes):
                 return False
             if not find_unique(p, <uint32_t>properties_bytes, &unique) or not self._add_message(
-                body, body_bytes, p, properties_bytes, &unique, flag, born_host
+                body, body_bytes, p, properties_bytes, &unique, flag
             ):
                 return False
             p += properties_bytes
@@ -364,36 +273,52 @@ cdef class SendEncoder:
 
     cdef bint _add_message(
         self, const uint8_t *body, Py_ssize_t body_bytes, const uint8_t *properties,
-        Py_ssize_t properties_bytes, const Value *unique, int32_t flag, bytes born_host,
+        Py_ssize_t properties_bytes, const Value *unique, int32_t flag,
     ) except -1:
-        """Add a message of the request; return False if it is unusual."""
+        """Add to `_messages` and `_uniques`; return False to leave the request."""
         cdef Py_ssize_t stored_bytes = properties_bytes + PyBytes_GET_SIZE(self._cluster_property)
         cdef Message *message
-        cdef object key = None
         if properties_bytes and properties[properties_bytes - 1] != 2:
             stored_bytes += 1
         if stored_bytes > MAX_PROPERTIES_BYTES:
             return False
-        if unique.size:
-            key = _text(unique)
-            if PyDict_Contains(self._young, key) or PyDict_Contains(self._old, key):
-                return False
+        if self._senders_wait and not asks_to_wait(properties, <uint32_t>properties_bytes):
+            return False
         message = <Message *>_extend(&self._messages, sizeof(Message))
         message.body, message.body_bytes = body, <uint32_t>body_bytes
         message.properties, message.properties_bytes = properties, <uint32_t>properties_bytes
         message.stored_bytes, message.flag = <uint32_t>stored_bytes, flag
-        message.size = RECORD_BYTES + PyBytes_GET_SIZE(born_host) + PyBytes_GET_SIZE(self._store_host)
-        message.size += body_bytes + self._send.topic_bytes + stored_bytes
-        self._uniques.append(key)
+        self._uniques.append(_text(unique) if unique.size else None)
         return True
 
-    cdef bint _is_special(self, const uint8_t *properties, Py_ssize_t properties_bytes):
-        """Whether the properties contain one of the texts of special messages."""
+    cdef bint _add_keys(self, list keys, set seen, young, old, recent) except -1:
+        """Add the request's unique keys to `keys` and `seen`; False if it may be a duplicate."""
+        for key in self._uniques:
+            if key is None:
+                pass
+            elif key in young or key in old:
+                if not recent.is_reused(key):
+                    return False
+                key = None
+            elif key in seen:
+                return False
+            else:
+                seen.add(key)
+            keys.append(key)
+        return True
+
+    cdef bint _is_special(self):
+        """Whether the header of the request has special flags or properties."""
+        return self._send.sys_flag & ~self._plain_flags or self._has_special_text(
+            self._send.properties, self._send.properties_bytes
+        )
+
+    cdef bint _has_special_text(self, const uint8_t *properties, Py_ssize_t properties_bytes):
         cdef const uint8_t *p
         cdef const uint8_t *end = properties + properties_bytes
         cdef bytes text
         cdef Py_ssize_t size
-        for text in self._special:
+        for text in self._special_texts:
             size = PyBytes_GET_SIZE(text)
             p = properties
             while end - p >= size:
@@ -405,116 +330,180 @@ cdef class SendEncoder:
                 p += 1
         return False
 
-    cdef SendTopic _topic_of(self, Send *send):
-        """Return the topic of a send; None: it is left to others."""
-        cdef SendTopic topic = self._topic
-        if (
-            topic is None
-            or PyBytes_GET_SIZE(topic._encoded) != send.topic_bytes
-            or memcmp(PyBytes_AS_STRING(topic._encoded), send.topic, send.topic_bytes)
-        ):
-            name = send.topic[:send.topic_bytes]
-            if name not in self.topics:
-                topic = self._find_topic(name.decode())
-                if topic is None or send.topic_bytes > MAX_TOPIC_V1_BYTES:
-                    return None
-                topic.count = topic.size = 0
-                self.topics[name] = topic
-            topic = self._topic = self.topics[name]
+    cdef bytes _forwarded_host(self):
+        """Return the born host of a forwarded request; None if the client's address is invalid."""
+        cdef const Value *client = &self._send.client
+        if not _equals(self._client, client):
+            self._client_host = self._born_host(_text(client))
+            self._client = client.start[:client.size]
+        return self._client_host
+
+    cdef Topic _topic_named(self, str name):
+        cdef Topic topic = self._topics.get(name)
+        if topic is None:
+            topic = Topic.__new__(Topic)
+            topic.name, topic.encoded, topic.next_offsets = name, name.encode(), {}
+            topic.queue_count = self._queue_count(name)
+            self._topics[name] = topic
         return topic
 
-    cdef int _write(
-        self, const Message *message, int64_t queue_offset, bytes born_host, Py_ssize_t count
-    ) except -1:
-        """Add the record of a message, and its place; `count`: see `Place`."""
-        cdef const Send *send = &self._send
-        cdef Py_ssize_t cluster = PyBytes_GET_SIZE(self._cluster_property)
-        cdef Py_ssize_t born_bytes = PyBytes_GET_SIZE(born_host)
-        cdef Py_ssize_t store_bytes = PyBytes_GET_SIZE(self._store_host)
-        cdef int32_t flags = send.sys_flag
-        cdef Place *place = <Place *>_extend(&self._places, sizeof(Place))
-        cdef uint8_t *start = _extend(&self._data, self._head_bytes + message.size)
-        cdef uint8_t *q = start + self._head_bytes
-        if born_bytes > 8:
-            flags |= BORN_HOST_V6
-        if store_bytes > 8:
-            flags |= STORE_HOST_V6
-        place.queue_offset, place.offset = queue_offset, self._pos + self._head_bytes
-        place.queue_id, place.opaque, place.count = send.queue_id, send.opaque, count
+    # --- writing its records ----------------------------------------------------------------------
 
-        q = store32(store32(q, <uint32_t>message.size), RECORD_MAGIC)
+    cdef bint _add(self, bytes host) except -1:
+        """Add the request that was read; return False, with nothing changed, to leave it."""
+        cdef Send *send = &self._send
+        cdef Message *message = <Message *>self._messages.data
+        cdef Py_ssize_t number = len(self._keys)
+        cdef bytes properties
+        if self._topic is None or not _equals(self._topic.encoded, &send.topic):
+            self._topic = self._topic_named(_text(&send.topic))
+        if not 0 <= send.queue_id < self._topic.queue_count:
+            return False
+        if send.is_batch or not self._is_special():
+            return self._add_records(self._topic, send.queue_id, host)
+        found = self._destination(
+            self._topic.name, send.queue_id, send.sys_flag, send.properties[:send.properties_bytes]
+        )
+        if found is None:
+            return False
+        name, queue_id, properties, handle = found
+        message.properties = <const uint8_t *>PyBytes_AS_STRING(properties)
+        message.properties_bytes = message.stored_bytes = <uint32_t>len(properties)
+        if not self._add_records(self._topic_named(name), queue_id, host):
+            return False
+        if handle:
+            self._handles[number] = handle
+        return True
+
+    cdef bint _add_records(self, Topic topic, int32_t queue_id, bytes host) except -1:
+        """Write the records of `_messages` for a queue, unless they exceed a limit."""
+        cdef Send *send = &self._send
+        cdef const Message *messages = <const Message *>self._messages.data
+        cdef Py_ssize_t count = len(self._uniques), n
+        cdef int64_t queue_offset, size = 0, fixed = RECORD_BYTES + len(topic.encoded)
+        cdef Place *places
+        fixed += len(host) + len(self._store_host)
+        for n in range(count):
+            size += fixed + messages[n].body_bytes + messages[n].stored_bytes
+        if (
+            size + count * self._header_bytes > self._room
+            or size > self._max_record
+            or self._senders >= self._max_senders
+            or self._size + size > self._max_size
+            or (send.is_batch and size > self._max_body + ITEMS_EXTRA_BYTES)
+            or len(topic.encoded) > MAX_TOPIC_V1_BYTES
+        ):
+            return False
+        known = topic.next_offsets.get(queue_id)
+        queue_offset = known if known is not None else self._next_offset((topic.name, queue_id))
+        _make_room(&self._data, size + count * self._header_bytes)
+        _make_room(&self._units, count * INDEX_UNIT_BYTES)
+        places = <Place *>_extend(&self._places, count * sizeof(Place))
+        for n in range(count):
+            places[n] = Place(
+                queue_offset + n, self._pos + self._header_bytes, send.queue_id, send.opaque, 0
+            )
+            self._write(&messages[n], &places[n], fixed, topic.encoded, queue_id, host)
+            self._keys.append(None)
+        places[0].count = count
+        if send.unique.size:
+            key = _text(&send.unique) if send.is_batch else self._uniques[0]
+            self._keys[len(self._keys) - count] = key
+        topic.next_offsets[queue_id] = queue_offset + count
+        topic.count += count
+        topic.size += size
+        self._size += size
+        self._senders += 1
+        return True
+
+    cdef int _write(
+        self, const Message *message, const Place *place, int64_t fixed, bytes topic,
+        int32_t queue_id, bytes host,
+    ) except -1:
+        """Write the record of a message; `fixed` is its size without body and properties."""
+        cdef const Send *send = &self._send
+        cdef uint32_t size = <uint32_t>(fixed + message.body_bytes + message.stored_bytes)
+        cdef int32_t flags = send.sys_flag & self._plain_flags
+        cdef uint8_t *entry = _extend(&self._data, self._header_bytes + size)
+        cdef uint8_t *record = entry + self._header_bytes
+        cdef uint8_t *q
+        if PyBytes_GET_SIZE(host) > 8:
+            flags |= BORN_HOST_V6
+        if PyBytes_GET_SIZE(self._store_host) > 8:
+            flags |= STORE_HOST_V6
+
+        q = store32(store32(record, size), RECORD_MAGIC)
         q = store32(q, crc32(0, message.body, message.body_bytes) & 0x7FFFFFFF)
-        q = store32(store32(q, <uint32_t>send.queue_id), <uint32_t>message.flag)
-        q = store64(store64(q, queue_offset), place.offset)
-        q = store64(store32(q, <uint32_t>flags), send.born_ms)
-        memcpy(q, PyBytes_AS_STRING(born_host), born_bytes)
-        q = store64(q + born_bytes, self._store_ms)
-        memcpy(q, PyBytes_AS_STRING(self._store_host), store_bytes)
-        q += store_bytes
+        q = store32(store32(q, <uint32_t>queue_id), <uint32_t>message.flag)
+        q = store64(store64(q, place.queue_offset), place.offset)
+        q = _put(store64(store32(q, <uint32_t>flags), send.born_ms), host)
+        q = _put(store64(q, self._store_ms), self._store_host)
         q = store64(store32(q, 0 if send.is_batch else <uint32_t>send.reconsume_times), 0)
         q = store32(q, message.body_bytes)
         memcpy(q, message.body, message.body_bytes)
         q += message.body_bytes
-        q[0] = <uint8_t>send.topic_bytes
-        memcpy(q + 1, send.topic, send.topic_bytes)
-        q = store16(q + 1 + send.topic_bytes, <unsigned short>message.stored_bytes)
+        q[0] = <uint8_t>PyBytes_GET_SIZE(topic)
+        q = store16(_put(q + 1, topic), <unsigned short>message.stored_bytes)
         memcpy(q, message.properties, message.properties_bytes)
-        q += message.properties_bytes
-        if message.stored_bytes > message.properties_bytes + cluster:
-            q[0] = 2
-            q += 1
-        memcpy(q, PyBytes_AS_STRING(self._cluster_property), cluster)
+        if message.stored_bytes > message.properties_bytes:
+            # The cluster property overwrites the separator if the client has sent one.
+            q[message.properties_bytes] = 2
+            _put(record + size - PyBytes_GET_SIZE(self._cluster_property), self._cluster_property)
 
-        if self._head_bytes:
-            self._write_entry(start, message.size)
-        self._pos += self._head_bytes + message.size
-        self._room -= self._head_bytes + message.size
-        self._size += message.size
-        return 0
-
-    cdef int _write_entry(self, uint8_t *start, Py_ssize_t size) except -1:
-        """Write the header of the entry around a record of this size, and its index unit."""
-        self._chain = store_entry_header(
-            start, self._index, self._term, self._pos, start + ENTRY_HEADER_BYTES, size, self._chain
-        )
-        store_index_unit(_extend(&self._units, INDEX_UNIT_BYTES), start)
-        self._index += 1
+        if self._header_bytes:
+            self._chain = store_entry_header(
+                entry, self._index, self._term, self._pos, record, size, self._chain
+            )
+            store_index_unit(_extend(&self._units, INDEX_UNIT_BYTES), entry)
+            self._index += 1
+        self._pos += self._header_bytes + size
+        self._room -= self._header_bytes + size
         return 0
 
     def close(self):
-        cdef SentRun run = SentRun.__new__(SentRun)
-        run._encoder = self
-        run.data = PyBytes_FromStringAndSize(<char *>self._data.data, self._data.size)
-        run.units = PyBytes_FromStringAndSize(<char *>self._units.data, self._units.size)
-        run._places = PyBytes_FromStringAndSize(<char *>self._places.data, self._places.size)
-        run.count, run.senders = len(self._keys), self._senders
-        run.size, run.chain = self._size, self._chain
-        run.parts, run._queues, run._keys = self._parts, self._queues, self._keys
-        run.topics = [topic for topic in self.topics.values()]
-        _clear(&self._data)
-        _clear(&self._units)
-        _clear(&self._places)
-        self._parts, self._queues, self._keys, self.topics = [], [], [], {}
-        self._topic = None
-        return run
+        cdef dict topics = self._topics
+        cdef SendBatch batch
+        cdef Topic topic
+        cdef const Place *last
+        self._topics, self._topic = {}, None
+        if not self._keys:
+            return None
+        batch = SendBatch.__new__(SendBatch)
+        batch._encoder, batch._keys, batch._handles = self, self._keys, self._handles
+        self._keys, self._handles = [], {}
+        batch.data, batch.units = _drain(&self._data), _drain(&self._units)
+        batch._places = _drain(&self._places)
+        batch.count, batch.senders = len(batch._keys), self._senders
+        batch.size, batch.chain = self._size, self._chain
+        last = batch._range(batch.count - 1, 1)
+        batch.last = last.queue_offset, last.offset
+        batch.topics, batch.next_offsets = [], {}
+        for topic in topics.values():
+            if topic.count:
+                batch.topics.append(topic)
+                for queue_id, offset in topic.next_offsets.items():
+                    batch.next_offsets[topic.name, queue_id] = offset
+        return batch
 
-    cdef int _answer(self, const Place *place, str key) except -1:
-        """Add the answer to a request; see `SendAnswers` for its texts."""
-        cdef Buffer *out = &self._answers
-        cdef bytes unique = key.encode() if key is not None else None
+    # --- responding -------------------------------------------------------------------------------
+
+    cdef int _respond(self, const Place *place, int32_t code, str key, str handle) except -1:
+        """Add the response to a request to `_responses`, as `SendAnswers.encode` writes it."""
+        cdef Buffer *out = &self._responses
+        cdef tuple texts = self._texts
+        cdef bytes text, unique = key.encode() if key is not None else b""
+        cdef bytes recall = handle.encode() if handle is not None else b""
         cdef Py_ssize_t host = PyBytes_GET_SIZE(self._store_host), begin = out.size, n, m
         cdef Py_ssize_t room = NUMBERS_BYTES + place.count * (2 * (host + 8) + 1)
-        cdef bytes text
         cdef uint8_t id[28]
         cdef uint8_t *start
         cdef uint8_t *q
-        for text in self._texts:
+        for text in texts:
             room += PyBytes_GET_SIZE(text)
-        if unique is not None:
-            room += PyBytes_GET_SIZE(unique)
-        start = _extend(out, room)
-        memcpy(id, PyBytes_AS_STRING(self._store_host), host)
-        q = _put(start + 8, <bytes>self._texts[0])
+        start = _extend(out, room + len(unique) + len(recall))
+        q = _decimal(_put(start + 8, <bytes>texts[BEFORE_CODE]), code)
+        q = _put(q, <bytes>texts[BEFORE_IDS])
+        _put(id, self._store_host)
         for m in range(place.count):
             if m:
                 q[0] = c','
@@ -523,23 +512,27 @@ cdef class SendEncoder:
             for n in range(host + 8):
                 q[0], q[1] = HEX[id[n] >> 4], HEX[id[n] & 15]
                 q += 2
-        q = _decimal(_put(q, <bytes>self._texts[1]), place.queue_id)
-        q = _decimal(_put(q, <bytes>self._texts[2]), place.queue_offset)
-        q = _put(q, <bytes>self._texts[3])
-        if unique is not None:
-            q = _put(_put(_put(q, <bytes>self._texts[4]), unique), <bytes>self._texts[5])
-        q = _decimal(_put(q, <bytes>self._texts[6]), place.opaque)
-        q = _put(q, <bytes>self._texts[7])
+        q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_ID]), place.queue_id)
+        q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_OFFSET]), place.queue_offset)
+        if unique:
+            q = _put(_put(q, <bytes>texts[BEFORE_UNIQUE]), unique)
+        if recall:
+            q = _put(_put(q, <bytes>texts[BEFORE_HANDLE]), recall)
+        q = _decimal(_put(q, <bytes>texts[BEFORE_OPAQUE]), place.opaque)
+        q = _put(q, <bytes>texts[AFTER_OPAQUE])
         out.size = begin + (q - start)
         store32(store32(start, <uint32_t>(q - start - 4)), <uint32_t>(q - start - 8))
         return 0
 
 
-cdef const char *HEX = b"0123456789ABCDEF"
-
-
 cdef inline str _text(const Value *text):
     return PyUnicode_DecodeASCII(<const char *>text.start, text.size, NULL)
+
+
+cdef inline bint _equals(bytes known, const Value *text):
+    return PyBytes_GET_SIZE(known) == text.size and not memcmp(
+        PyBytes_AS_STRING(known), text.start, text.size
+    )
 
 
 cdef inline uint8_t *_put(uint8_t *q, bytes text):

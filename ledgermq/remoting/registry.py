@@ -1,28 +1,47 @@
 """Maps request codes to their handlers."""
 
+import re
 from collections.abc import Iterator
 
-from .connection import FastPath, Handler
+from .connection import Connection, FastPath, Handler
 from .errors import CallerError
+
+# The start of a frame with a JSON header. All known clients write the code first; the frames of
+# others go to the handlers.
+_match_code = re.compile(rb'\0...\{\s*"code"\s*:\s*(\d+)', re.DOTALL).match
 
 
 class ProcessorRegistry:
     """The handlers by request code; each code has one.
 
     Attributes:
-        fast_path: is called before the handlers and may serve any number of the next frames; the
-            handlers serve the others. The broker sets `SendFastPath`.
+        fast_path: offers frames to the handlers of `add_batched`; None while there are none.
     """
 
     def __init__(self) -> None:
         self.fast_path: FastPath | None = None
         self._handlers: dict[int, Handler] = {}
+        # By the digits of the code.
+        self._batched: dict[bytes, FastPath] = {}
 
     def add(self, code: int, handler: Handler) -> None:
         """Serve `code` by `handler`."""
         if code in self._handlers:
             raise CallerError(f"request code {code} has a handler already")
         self._handlers[code] = handler
+
+    def add_batched(self, code: int, handler: FastPath) -> None:
+        """Offer undecoded frames to `handler` whenever the next one seems to have `code`.
+
+        The handler must check each frame that it serves. The handler of `add` gets the others.
+        """
+        self._batched[b"%d" % code] = handler
+        self.fast_path = self._serve_batched
+
+    def _serve_batched(self, connection: Connection, frames: list[bytes], at: int) -> int:
+        found = _match_code(frames[at])
+        handler = self._batched.get(found[1]) if found else None
+        return handler(connection, frames, at) if handler else at
 
     def get(self, code: int) -> Handler | None:
         """The handler of `code`, or None when the code is not served."""

@@ -42,19 +42,14 @@ class SimBroker(app.BrokerApp):
 
     async def listen(self, marks: Marks) -> None:
         """Accept clients, and count the sends that bypass the handlers."""
-        registry, pending = self._listener._registry, self.node.pending
-        fast_path, place_encoded = registry.fast_path, pending.place_encoded
+        pending = self.node.pending
+        place_encoded = pending.place_encoded
 
-        def counted_path(connection, frames, at):
-            end = fast_path(connection, frames, at)
-            marks[Mark.FAST_SEND] += end - at
-            return end
+        def counted_place(batch, on_done):
+            marks[Mark.BATCHED_SEND] += batch.count
+            return place_encoded(batch, on_done)
 
-        def counted_place(run, on_done):
-            marks[Mark.COMPILED_SEND] += run.count
-            place_encoded(run, on_done)
-
-        registry.fast_path, pending.place_encoded = counted_path, counted_place
+        pending.place_encoded = counted_place
         await self._listener.start([self.config.listen_port])
 
     async def stop_serving(self) -> None:

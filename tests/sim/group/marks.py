@@ -3,8 +3,6 @@
 from collections import Counter
 from enum import Enum
 
-from ledgermq.compiled import IS_COMPILED
-
 
 class Mark(Enum):
     """A rare situation."""
@@ -18,8 +16,7 @@ class Mark(Enum):
     TRANSFER_RACES_ELECTION = "a transfer racing an election"
     CANDIDATES_COLLIDE = "hinted candidates colliding"
     LATE_ACK = "a late ack from an old session dropped"
-    FAST_SEND = "a send on the fast path"
-    COMPILED_SEND = "a send on the compiled path"
+    BATCHED_SEND = "a send on the batched path"
     FILES_EXPIRE = "log files removed under clients"
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"
@@ -28,9 +25,7 @@ class Mark(Enum):
 
 # Minimum number of seeds of a CI run in which each must occur.
 LEAST_SEEDS = 20
-# Those that this build can reach.
-POSSIBLE = [mark for mark in Mark if IS_COMPILED or mark is not Mark.COMPILED_SEND]
 # Each run with clients must have these.
-EXPECTED_SENDS = [mark for mark in (Mark.FAST_SEND, Mark.COMPILED_SEND) if mark in POSSIBLE]
+EXPECTED_SENDS = [Mark.BATCHED_SEND]
 
 Marks = Counter[Mark]

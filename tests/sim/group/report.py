@@ -7,7 +7,7 @@ from typing import Any
 
 from ledgermq.compiled import IS_COMPILED
 
-from .marks import LEAST_SEEDS, POSSIBLE
+from .marks import LEAST_SEEDS, Mark
 from .run import Outcome
 
 # Leader changes and faults that 95 % of the seeds must have.
@@ -91,7 +91,7 @@ class Report:
             return found
         found += [
             f"only {self.marked[m.name]} seeds with {m.value}; {LEAST_SEEDS} are wanted"
-            for m in POSSIBLE
+            for m in Mark
             if self.marked[m.name] < LEAST_SEEDS
         ]
         if self.share < LEAST_SHARE:
@@ -123,7 +123,7 @@ class Report:
             ("operations", f"{sum(self.operations.values()):,}"),
             *_counts(self.operations),
             ("seeds with", ""),
-            *((f"  {m.value}", f"{self.marked[m.name]}") for m in POSSIBLE),
+            *((f"  {m.value}", f"{self.marked[m.name]}") for m in Mark),
             ("violations", f"{len(self.violations)}"),
         ]
         width = max(len(name) for name, _ in rows) + 2

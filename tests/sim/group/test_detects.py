@@ -190,7 +190,7 @@ def commit_never(real: Callable[..., Any]) -> Callable[..., Any]:
 LOSS = {"acknowledged_is_delivered", "pops_keep_order"}
 CLIENT_CASES = [
     pytest.param(
-        handlers, "_make_fast_path", lambda *_: lambda _connection, _frames, at: at,
+        handlers, "_batched_sends", lambda *_: lambda _connection, _frames, at: at,
         {"sends_take_the_fast_path"}, id="all sends go to the handlers",
     ),
     pytest.param(

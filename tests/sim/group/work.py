@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 TOPICS = ("Orders", "Bills", "Notes", "Parcels")
 GROUPS = ("G0", "G1", "G2")
 _BORN_HOST = pack_host("10.1.1.1:4711")
-# Bursts of these sizes are appended together, as a broker does with requests that arrive together.
-_RUNS = (4, 16)
+# Bursts of these sizes are appended together, as the delivery services append their copies.
+_TOGETHER = (4, 16)
 
 # (weight, method)
 _OPERATIONS = [
@@ -152,12 +152,12 @@ class Work:
             if place is None:
                 self.put_topic()
                 return
-            if count not in _RUNS:
+            if count not in _TOGETHER:
                 self.send_one(member, *place)
             else:
                 records.append(self.record(*place))
         if records:
-            self._send_run(member, records)
+            self._send_all(member, records)
 
     def send_one(self, member: "Member", topic: str, queue_id: int) -> None:
         """Send one message."""
@@ -173,26 +173,18 @@ class Work:
 
         member.call(replica.node.append, record, done)
 
-    def _send_run(self, member: "Member", records: list[OutgoingRecord]) -> None:
-        """Append messages together, or one by one if the node refuses that, as a broker does."""
-        replica = member.replica
-        assert replica is not None
+    def _send_all(self, member: "Member", records: list[OutgoingRecord]) -> None:
+        """Append messages that are stored completely or not at all."""
+        assert member.replica is not None
+        self._count("batches")
+        places: list[AppendResult] = []
 
-        def done(results: list[AppendResult] | PeerError) -> None:
-            if isinstance(results, PeerError):
-                self._answered(records, [results])
-                return
-            told = len(results) == len(records)
-            if not told:
-                name = "each_is_answered"
-                self._group.fail(ViolationError(name, f"{len(results)} of {len(records)}"))
-            self._answered(records, [*results])
+        def done(result: AppendResult | PeerError) -> None:
+            failed = isinstance(result, PeerError)
+            self._answered(records, [result] if failed else places)
 
-        if member.call(replica.node.append_each, records, done):
-            self._count("runs of sends")
-            return
-        for record in records:
-            self._send(member, record)
+        found = member.call(member.replica.node.append_all, records, done)
+        places.extend(found or [])
 
     def send_batch(self) -> None:
         """Send a batch, which is stored completely or not at all."""
@@ -203,15 +195,7 @@ class Work:
         if place is None:
             return
         records = [self.record(*place) for _ in range(self._rng.randint(2, 12))]
-        self._count("batches")
-        places: list[AppendResult] = []
-
-        def done(result: AppendResult | PeerError) -> None:
-            failed = isinstance(result, PeerError)
-            self._answered(records, [result] if failed else places)
-
-        found = member.call(member.replica.node.append_all, records, done)
-        places.extend(found or [])
+        self._send_all(member, records)
 
     def send_delayed(self) -> None:
         """Send a message that consumers get later."""

@@ -107,11 +107,12 @@ async def test_messages_of_several_queues_in_one_go(tmp_path: Path, nodes: int) 
                 for n in range(9)
             ]
             run[4].queue_id = 2 - 2 * (turn % 2)
-            assert app.node.append_each(run, outcomes.append)
+            places = app.node.append_all(run, outcomes.append)
+            assert len({place.physical_offset for place in places}) == 9
             batch = [record(b"%d batch" % turn), record(b"%d batch end" % turn)]
             app.node.append_all(batch, outcomes.append)
             app.node.append(record(b"%d one" % turn), outcomes.append)
-            assert app.node.pending_count == 11 * (turn % 2 + 1)
+            assert app.node.pending_count == 3 * (turn % 2 + 1)
             for m in [*run, *batch, record(b"%d one" % turn)]:
                 wanted.setdefault((m.topic, m.queue_id), []).append(m.body)
             if turn % 2:
@@ -120,21 +121,18 @@ async def test_messages_of_several_queues_in_one_go(tmp_path: Path, nodes: int) 
             found = await pull_all(group, topic, queue_id)
             assert [m.body for m in found] == bodies
             assert [m.queue_offset for m in found] == list(range(len(bodies)))
-        for turn, results in enumerate(outcomes[::3]):
-            places = {r.physical_offset for r in results}
-            assert len(places) == 9, turn
         assert app.node.pending_count == app.node.pending.pending_bytes == 0
 
 
-async def test_a_run_is_answered_with_the_places_of_its_messages(tmp_path: Path) -> None:
+async def test_append_all_returns_the_offsets_of_its_messages(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         await group.create_topic("T", 2)
         app = await group.leader()
         outcomes: list[Any] = []
         run = [replace(record(b"%d" % n), queue_id=n % 2) for n in range(5)]
-        assert app.node.append_each(run, outcomes.append)
+        results = app.node.append_all(run, outcomes.append)
         await until(lambda: outcomes)
-        [results] = outcomes
+        assert outcomes == results[-1:]
         found = {m.body: m for q in (0, 1) for m in await pull_all(group, "T", q)}
         for message, result in zip(run, results, strict=True):
             stored = found[message.body]
@@ -144,7 +142,7 @@ async def test_a_run_is_answered_with_the_places_of_its_messages(tmp_path: Path)
             )
 
 
-async def test_a_run_that_finds_no_room_is_refused_as_a_whole(
+async def test_a_batch_of_several_queues_that_finds_no_room_is_refused_as_a_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Offsets of records that are written and not dispatched yet are taken."""
@@ -153,15 +151,15 @@ async def test_a_run_that_finds_no_room_is_refused_as_a_whole(
         app = await group.leader()
         outcomes: list[Any] = []
         before = [replace(record(b"%d" % n), queue_id=n % 2) for n in range(5)]
-        assert app.node.append_each(before, outcomes.append)
+        assert app.node.append_all(before, outcomes.append)
         app.log._write_staged()
         with monkeypatch.context() as patch:
             patch.setattr(app.log.ledger._atomic_writes, "write", full)
-            assert app.node.append_each([record(b"lost"), record(b"too")], outcomes.append)
+            assert app.node.append_all([record(b"lost"), record(b"too")], outcomes.append)
             app.log.flush_now()
         assert [o.code for o in outcomes] == [14]
         app = await group.leader()
-        assert app.node.append_each([record(b"a"), record(b"b")], outcomes.append)
+        assert app.node.append_all([record(b"a"), record(b"b")], outcomes.append)
         await until(lambda: len(outcomes) == 3)
         assert [m.body for m in await pull_all(group, "T")] == [b"0", b"2", b"4", b"a", b"b"]
         assert [m.body for m in await pull_all(group, "T", 1)] == [b"1", b"3"]
@@ -171,20 +169,20 @@ async def test_a_run_that_finds_no_room_is_refused_as_a_whole(
 @pytest.mark.parametrize(
     "odd", [pytest.param(record(topic="Missing"), id="no such topic"), *FITS_NOWHERE]
 )
-async def test_a_run_with_a_message_to_be_refused_is_not_taken(
+async def test_one_invalid_message_fails_the_whole_batch(
     tmp_path: Path, odd: OutgoingRecord
 ) -> None:
     async with Brokers(tmp_path, mapped_file_size_commit_log=64 << 10) as group:
         await group.create_topic("T")
         app = await group.leader()
         outcomes: list[Any] = []
-        assert not app.node.append_each([record(), odd, record()], outcomes.append)
-        assert app.node.append_each([record(b"a"), record(b"b")], outcomes.append)
-        await until(lambda: outcomes)
+        assert not app.node.append_all([record(), odd, record()], outcomes.append)
+        assert app.node.append_all([record(b"a"), record(b"b")], outcomes.append)
+        await until(lambda: len(outcomes) == 2)
         assert [m.body for m in await pull_all(group, "T")] == [b"a", b"b"]
         await app.stop()
-        assert not app.node.append_each([record(), record()], outcomes.append)
-        assert len(outcomes) == 1
+        assert not app.node.append_all([record(), record()], outcomes.append)
+        assert [isinstance(outcome, PeerError) for outcome in outcomes] == [True, False, True]
 
 
 async def test_a_batch_that_finds_no_room_is_refused_once_and_leaves_no_hole(
@@ -344,14 +342,6 @@ async def test_appends_over_a_bound_are_answered_busy(
         assert 0 < len(stored) < 10
         assert sorted(stored) == list(range(len(stored)))
         assert await group.send("T") == len(stored)
-        # In one go: all or none, and exactly as many as may wait.
-        app, many = await group.leader(), [record() for _ in range(4)]
-        answers: list[Any] = []
-        assert not app.node.append_each(many, answers.append)
-        assert app.node.append_each(many[:3], answers.append)
-        assert not app.node.append_each(many[:1], answers.append)
-        await until(lambda: answers)
-        assert len(answers[0]) == 3
 
 
 async def test_times_in_the_log_do_not_fall_after_a_restart(tmp_path: Path) -> None:

@@ -12,14 +12,14 @@ from tests.unit.broker.fakes import BROKER
 
 MESSAGE = OutgoingRecord("T", 0, b"x", b"", 0, 0, 0, bytes(8))
 ENCODED = SimpleNamespace(
-    data=b"", units=b"", count=3, senders=2, size=300, chain=0, next_offsets=dict
+    data=b"", units=b"", count=3, senders=2, size=300, chain=0, last=(2, 200), next_offsets={}
 )
 WAYS = pytest.mark.parametrize(
     "place",
     [
         pytest.param(lambda pending, done: pending.place(MESSAGE, done), id="one message"),
-        pytest.param(lambda pending, done: pending.place_run([MESSAGE] * 3, done, 2), id="batch"),
-        pytest.param(lambda pending, done: pending.place_encoded(ENCODED, done), id="compiled"),
+        pytest.param(lambda pending, done: pending.place_all([MESSAGE] * 3, done), id="batch"),
+        pytest.param(lambda pending, done: pending.place_encoded(ENCODED, done), id="encoded"),
     ],
 )
 

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.requests import recent_sends
 from ledgermq.broker.requests.recent_sends import Sent
 from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
@@ -247,8 +246,7 @@ async def test_repeats_are_found_without_a_search_for_each_message():
 
     count = 500
     sent = Sent(None, [Key(f"K{n}") for n in range(count)])
-    sent.settle([AppendResult(n, n) for n in range(count)])
+    sent.settle(range(count))
     for n in range(count):
-        place = await sent.place_of(f"K{n}")
-        assert place.queue_offset == n
+        assert await sent.offset_of(f"K{n}") == n
     assert compared <= 2 * count

@@ -117,21 +117,9 @@ async def test_messages_of_several_clients_in_one_go(tmp_path: Path) -> None:
         outcomes: list[Any] = []
         hosts = ["1.2.3.4:5", "[::1]:5", "1.2.3.4:5"]
         mixed = [outgoing(b"%d" % n, host=host) for n, host in enumerate(hosts)]
-        assert broker.app.node.append_each(mixed, outcomes.append)
-        assert broker.app.node.pending_count == 3
+        results = broker.app.node.append_all(mixed, outcomes.append)
         await until(lambda: outcomes)
-        [results] = outcomes
         assert [r.queue_offset for r in results] == [0, 1, 2]
         assert await broker.send("T", b"c") == 3
         assert await broker.bodies() == [b"0", b"1", b"2", b"c"]
         assert broker.app.node.pending_count == 0
-
-
-async def test_sync_flush_refuses_runs_of_several_senders(tmp_path: Path) -> None:
-    async with StandaloneBroker(tmp_path, **SYNC) as broker:
-        await with_topic(broker)
-        outcomes: list[Any] = []
-        assert not broker.app.node.append_each(batch(b"a", b"b"), outcomes.append)
-        assert await broker.send("T", b"c") == 0
-        assert not outcomes
-        assert await broker.bodies() == [b"c"]

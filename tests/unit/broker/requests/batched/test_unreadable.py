@@ -15,7 +15,7 @@ from ledgermq.remoting.server import RemotingServer
 from tests.support import until
 from tests.support.brokers import HOST, Brokers
 from tests.support.requests import pull_request
-from tests.unit.broker.requests.fast_path.frames import plain, whole
+from tests.unit.broker.requests.batched.frames import plain, whole
 
 
 def unreadable(code: int) -> bytes:

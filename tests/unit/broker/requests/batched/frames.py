@@ -1,32 +1,16 @@
-"""Frames of plain and other sends, and a broker that receives them."""
+"""Frames of plain and other sends."""
 
-import asyncio
 import json
-import random
-from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any, cast
 
 from hypothesis import strategies as st
 
-from ledgermq.broker.interfaces import AppendResult, OnDone, OnEachDone, OutgoingRecord
-from ledgermq.broker.requests import send
-from ledgermq.broker.requests.recent_sends import RecentSends
-from ledgermq.broker.requests.send_answers import SendAnswers
-from ledgermq.broker.requests.send_appender import SendAppender
-from ledgermq.broker.requests.send_fast_path import SendFastPath
-from ledgermq.broker.requests.topic_creation import TopicCreation
-from ledgermq.broker.state.metadata import Metadata, TopicPut, encode_op
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.latency import Histogram
-from ledgermq.remoting.registry import ProcessorRegistry
-from tests.unit.broker.fakes import BROKER, add_handlers, topic
+from ledgermq.remoting.message.batch import BatchItem, encode_batch
+from tests.unit.broker.fakes import topic
 
 MAX_BODY = 64
-CONFIG = replace(BROKER, max_message_size=MAX_BODY)
 TOPICS = {
     "T": topic("T"),
     "A_b-c|%9": topic("A_b-c|%9", 1),
@@ -42,126 +26,8 @@ TOPICS = {
     "主题": topic("主题"),
     "L" * 127: topic("L" * 127),
     "L" * 128: topic("L" * 128),
-    "SCHEDULE_TOPIC_XXXX": topic("SCHEDULE_TOPIC_XXXX", 18),
-    "TBW102": topic("TBW102", 8, perm=7),
-    INTERNAL_TOPIC: topic(INTERNAL_TOPIC, 1),
 }
-STORED = AppendResult(7, 4711)
-
-
-class Node:
-    """Stores messages and answers them with `outcome`, or raises `error`."""
-
-    def __init__(self, outcome: AppendResult | PeerError = STORED) -> None:
-        self.records: list[OutgoingRecord] = []
-        self.outcome = outcome
-        self.error: Exception | None = None
-        self.tries = 0
-        self.takes_runs = True
-        self.runs: list[int] = []
-        self.send_latency = Histogram()
-
-    def append(self, message: OutgoingRecord, on_done: OnDone) -> None:
-        self.tries += 1
-        if self.error is not None:
-            raise self.error
-        self.records.append(message)
-        on_done(self.outcome)
-
-    def append_all(self, messages: list[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
-        self.tries += 1
-        if self.error is not None:
-            raise self.error
-        self.records += messages
-        on_done(self.outcome)
-        return [STORED for _ in messages]
-
-    async def read_record(self, _physical_offset: int) -> bytes | None:
-        return None
-
-    def append_each(self, messages: list[OutgoingRecord], on_done: OnEachDone) -> bool:
-        self.runs.append(len(messages))
-        if not self.takes_runs:
-            return False
-        if self.error is not None:
-            raise self.error
-        self.records += messages
-        outcome = self.outcome
-        on_done(outcome if isinstance(outcome, PeerError) else [outcome for _ in messages])
-        return True
-
-    async def create_topic(self, _config: object) -> None:
-        raise PeerError(14, "this node creates no topics")
-
-
-class Client(Connection):
-    """A connection that stores the bytes sent to the client."""
-
-    def __init__(self, registry: ProcessorRegistry) -> None:
-        super().__init__(registry)
-        self.remote = "10.1.2.3:45678"
-        self.received: list[bytes] = []
-        self.reasons: list[str] = []
-
-    def send_bytes(self, data: bytes, **_: bool) -> None:
-        self.received.append(data)
-
-    def close(self, reason: str = "") -> None:
-        self.reasons.append(reason)
-
-
-def known_topics() -> Metadata:
-    metadata = Metadata()
-    for n, config in enumerate(TOPICS.values()):
-        metadata.apply(n, 1, encode_op(TopicPut(config)))
-    return metadata
-
-
-class Broker:
-    """The fast path and the handlers of a broker, to be used alone or one after the other."""
-
-    def __init__(
-        self, outcome: AppendResult | PeerError = STORED, metadata: Metadata | None = None
-    ) -> None:
-        self.metadata = metadata or known_topics()
-        self.is_open = True
-        self.node = Node(outcome)
-        answers = SendAnswers(CONFIG)
-        self.recent = RecentSends(self.node.read_record)
-        node = cast(Any, self.node)
-        common = node, self.metadata, CONFIG, answers
-        self.registry = ProcessorRegistry()
-        appender = SendAppender(node, answers, self.recent)
-        parts = SimpleNamespace(
-            node=node,
-            metadata=self.metadata,
-            config=CONFIG,
-            answers=answers,
-            appender=appender,
-            new_topics=TopicCreation(node, CONFIG),
-            delivery=SimpleNamespace(hold=lambda message: message),
-        )
-        add_handlers(self.registry, send, parts)
-        self.fast_path = SendFastPath(*common, self.recent, is_open=lambda: self.is_open)
-        self.client = Client(self.registry)
-
-    def takes(self, data: bytes) -> bool:
-        """Show a frame to the fast path; whether it serves the frame."""
-        return self.fast_path(self.client, [data], 0) == 1
-
-    async def receive(self, *frames: bytes) -> None:
-        """Receive whole frames, as bytes from a socket.
-
-        The seed makes all brokers choose the same random queues.
-        """
-        random.seed(0)
-        self.client.data_received(b"".join(len(data).to_bytes(4) + data for data in frames))
-        for _ in range(3):  # the creation of a topic
-            await asyncio.sleep(0)
-
-    @property
-    def effects(self) -> tuple[list[OutgoingRecord], list[bytes], list[str]]:
-        return self.node.records, self.client.received, self.client.reasons
+NOT_FOR_CLIENTS = [INTERNAL_TOPIC, "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC", "TBW102"]
 
 
 def whole(header: bytes, body: bytes = b"x", kind: int = 0) -> bytes:
@@ -183,6 +49,18 @@ def plain(body: bytes = b"x", top: dict[str, Any] | None = None, **changes: Any)
     return whole(json.dumps(command, separators=(",", ":")).encode(), body)
 
 
+def batch(*items: BatchItem, code: int = 320, **changes: Any) -> bytes:
+    """The frame of a request with several messages."""
+    return plain(encode_batch(items), {"code": code}, **changes)
+
+
+def forwarded(data: bytes, client: str = "10.9.9.9:1", more: str = "") -> bytes:
+    """A frame as a follower forwards it."""
+    end = 4 + int.from_bytes(data[:4])
+    fields = f'"extFields":{{"lmqHop":"1","lmqClient":"{client}","lmqHoldMs":"2000",{more}'
+    return whole(data[4:end].replace(b'"extFields":{', fields.encode(), 1), data[end:])
+
+
 # --- any frame --------------------------------------------------------------------------------
 
 QUEUE_IDS = st.sampled_from([0, 1, 2, 3, 4, 7, 8, -1, 2**31 - 1, -(2**31), 2**31])
@@ -194,7 +72,9 @@ PARTS = st.sampled_from(
         "DELAY\x010", "DELAY\x013", "TIMER_DELAY_SEC\x015", "TIMER_DELIVER_MS\x010", "MODEL\x01x",
         "TRAN_MSG\x01true", "TRAN_MSG\x01false", f"REAL_TOPIC\x01{INTERNAL_TOPIC}",
         f"RETRY_TOPIC\x01{INTERNAL_TOPIC}", "REAL_TOPIC\x01T", "\x01", "", "no separator",
-        "a\x01\U0001f600", "a\x01\x00\x1f\x7f",
+        "a\x01\U0001f600", "a\x01\x00\x1f\x7f", "WAIT\x01false", "WAIT\x01", "DELAY\x01x",
+        "DELAY\x0199", "TIMER_DELAY_MS\x01250000", "TIMER_DELAY_SEC\x0199999999",
+        "TIMER_DEL_UNIQKEY\x01T+FD01", "TRANSACTION_CHECK_TIMES\x013",
     ]
 )  # fmt: skip
 PLAIN_PARTS = st.sampled_from(["UNIQ_KEY\x01FD01", "TAGS\x01TagA", "KEYS\x01k", "naïve\x01标签"])
@@ -227,7 +107,14 @@ def fields(draw: st.DrawFn) -> dict[str, Any]:
     found = v2(i=draw(PROPERTIES))
     rare: dict[str, st.SearchStrategy[Any]] = {
         "b": st.sampled_from(
-            [*TOPICS, *["Wide", "Narrow", "L" * 127] * 2, "Missing", "%RETRY%Missing", ""]
+            [
+                *TOPICS,
+                *NOT_FOR_CLIENTS,
+                *["Wide", "Narrow", "L" * 127] * 2,
+                "Missing",
+                "%RETRY%Missing",
+                "",
+            ]
         ),
         "c": st.sampled_from(["TBW102", "Missing", "T"]),
         "e": text_or_number(QUEUE_IDS),
@@ -318,11 +205,27 @@ def sends(draw: st.DrawFn) -> bytes:
     return bytes(data[: draw(st.integers(1, 5))]) if one_in(draw, 50) else bytes(data)
 
 
-PLAIN_ONES = st.builds(
-    plain, BODIES, st.fixed_dictionaries({"opaque": OPAQUES}), e=st.sampled_from("012")
+_SPECIAL = st.builds(
+    lambda parts, flag: plain(i="\x02".join(parts), f=flag),
+    st.lists(PARTS | PLAIN_PARTS, min_size=1, max_size=4),
+    st.sampled_from("0014"),
 )
-ANY_SENDS = st.one_of(*[PLAIN_ONES] * 3, sends())
-REFUSALS = st.sampled_from([PeerError(2, "broker busy"), PeerError(14, "kein Platz, 没有空间")])
-RESULTS = st.builds(
-    AppendResult, st.integers(0, 2**63 - 1), st.integers(0, 2**63 - 1), st.booleans()
+SENDS = st.one_of(sends(), sends(), _SPECIAL, _SPECIAL.map(forwarded))
+_ITEMS = st.builds(
+    BatchItem,
+    st.sampled_from([0, 1, -(2**31)]),
+    st.binary(max_size=9),
+    st.one_of(
+        st.uuids().map(lambda u: b"UNIQ_KEY\x01%s\x02" % u.hex.encode()),
+        PROPERTIES.map(str.encode),
+        st.binary(max_size=5),
+    ),
+)
+BATCHES = st.builds(
+    lambda items, **changes: batch(*items, **changes),
+    st.lists(_ITEMS, max_size=4),
+    i=PROPERTIES,
+    e=st.sampled_from("0123"),
+    m=st.sampled_from(["true", "false"]),
+    code=st.sampled_from([320, 310]),
 )

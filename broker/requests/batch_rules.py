@@ -1,0 +1,106 @@
+"""Decides which sends the batched path takes, and where it stores delayed and half messages.
+
+The batched path never rejects a send. It leaves every invalid or unusual one to the handlers in
+`send.py`, so the checks here only have to be at least as strict as theirs.
+"""
+
+from collections.abc import Callable
+from functools import lru_cache
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state import topics
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.message.ids import pack_host
+from ledgermq.remoting.message.types import SysFlag
+
+from .send_answers import SendAnswers
+from .send_rules import check_message, is_closed
+
+_PLAIN_FLAGS = int(SysFlag.COMPRESSED | SysFlag.MULTI_TAGS | SysFlag.COMPRESSION_MASK)
+_KNOWN_FLAGS = int(_PLAIN_FLAGS | SysFlag.TRANSACTION_MASK)
+# "DEL" is part of the name of every property that delays a message. For the zero byte, see
+# `RecordBuilder.misfit`.
+_SPECIAL_TEXTS = (b"DEL", b"TRAN_MSG", topics.INTERNAL_TOPIC.encode(), b"\0")
+
+# Topic, queue id and properties of the record, and the recall handle for the response, or "".
+Destination = tuple[str, int, bytes, str]
+
+
+class BatchRules:
+    """Everything that a `SendEncoder`, pure or compiled, needs from the broker.
+
+    Attributes:
+        answers: encodes responses, and has the property that the broker adds to each message.
+        store_host: packed address of this broker.
+        records: knows how records are laid out in the log.
+        plain_flags: system flags that are stored unchanged. Other flags make a send special.
+        special_texts: a send is special if its properties contain one of them.
+        admits: whether the client at an address may send a frame; None without access control.
+        next_offset: returns the next offset of a queue, not counting the open batch.
+        born_host: packs a client's address for its record; returns None if it is invalid.
+    """
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        config: BrokerConfig,
+        answers: SendAnswers,
+        hold: Callable[[OutgoingRecord], OutgoingRecord],
+        admits: Callable[[str, bytes], bool] | None,
+    ) -> None:
+        """`hold` addresses a delayed or half message to the internal queue where it waits."""
+        self._node = node
+        self._config = config
+        self._hold = hold
+        self.answers = answers
+        self.store_host = config.store_host.packed
+        self.records = node.records
+        self.plain_flags = _PLAIN_FLAGS
+        self.special_texts = _SPECIAL_TEXTS
+        self.admits = admits
+        self.next_offset = node.pending.next_offset
+        self.born_host = _born_host
+
+    def queue_count(self, topic: str) -> int:
+        """Return the number of queues that batched sends may use; 0 leaves a topic to handlers."""
+        if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
+            return 0
+        found = self._node.metadata.topics[topic]
+        return 0 if is_closed(self._config, found) else found.write_queue_nums
+
+    def destination(
+        self, topic: str, queue_id: int, sys_flag: int, properties: bytes
+    ) -> Destination | None:
+        """Return how the message of a special send is stored; None leaves it to the handlers."""
+        if sys_flag & ~_KNOWN_FLAGS:
+            return None
+        stored = self.answers.properties(properties)
+        try:
+            check_message(self._config, sys_flag, properties.decode())
+            held = self._hold(OutgoingRecord(topic, queue_id, b"", stored, 0, 0, 0, b""))
+        except PeerError:
+            return None
+        if self._node.refuse_topic(held.topic) or self._node.records.misfit(held):
+            return None
+        return held.topic, held.queue_id, held.properties, self.answers.recall_handle(held)
+
+
+@lru_cache(maxsize=4096)
+def _is_ordinary(topic: str) -> bool:
+    """Whether producers may send to a topic of this name, and it is no retry topic."""
+    try:
+        topics.refuse_internal(topic)
+        topics.check_sendable(topic)
+    except PeerError:
+        return False
+    return not topics.is_retry(topic)
+
+
+@lru_cache(maxsize=4096)
+def _born_host(address: str) -> bytes | None:
+    try:
+        return pack_host(address)
+    except PeerError:
+        return None

@@ -1,0 +1,15 @@
+"""Runs a test with each encoder."""
+
+import pytest
+
+from ledgermq.broker.requests import send_batcher
+from ledgermq.broker.requests.send_encoder import SendEncoder
+from ledgermq.compiled import PAIRS
+
+
+@pytest.fixture(params=["pure", pytest.param("compiled", marks=pytest.mark.compiled)])
+def encoder(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    if request.param == "pure":
+        pure = next((pair.pure for pair in PAIRS if pair.twin is SendEncoder), SendEncoder)
+        monkeypatch.setattr(send_batcher, "SendEncoder", pure)
+    return str(request.param)

@@ -1,1 +1,0 @@
-"""Tests of the fast path of sends."""
