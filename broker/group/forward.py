@@ -36,9 +36,11 @@ from ledgermq.remoting.forwarding import (
 )
 from ledgermq.remoting.message.properties import whole_number
 from ledgermq.remoting.pending_calls import Outcome
+from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.tls.contexts import ClientTls
 
 from .offset_relay import OffsetRelay
+from .send_relay import SEND_CODES, Origin, SendRelay
 
 log = logging.getLogger(__name__)
 
@@ -59,6 +61,8 @@ _SILENCE_MS = 3000
 # Above this many, one-way requests wait in their connections, so that they do not delay the others.
 _MAX_ONEWAY_BACKLOG_BYTES = 1 << 20
 _SWEEP_S = 0.02
+# Maximum sends that are forwarded in one write; other connections are served in between.
+_MAX_RELAYED = 256
 
 # Requests that only a leader with a lease may answer: neither a replaced leader that does not know
 # it yet, nor one that has applied fewer entries than its followers. Changes are among them if they
@@ -82,9 +86,6 @@ _LEASE_CODES = frozenset(
         RequestCode.AUTH_UPDATE_ACL,
         RequestCode.AUTH_DELETE_ACL,
     }
-)
-_SEND_CODES = frozenset(
-    {RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE}
 )
 
 
@@ -133,7 +134,12 @@ class Gate:
         self._node = node
         self._access = access or Access()
         self.hold_ms = hold_ms
-        self._client = RemotingClient(tls=tls)
+        self.changed = asyncio.Event()
+        self._relay = SendRelay(self._on_relayed, self.changed.set)
+        responses = ProcessorRegistry()
+        responses.add_batched(ResponseCode.SUCCESS, self._relay.respond)
+        self._client = RemotingClient(responses, tls=tls)
+        self._handlers: dict[int, Handler] = {}
         self._held: deque[_Held] = deque()
         self._held_bytes = 0
         self._sweeper: asyncio.TimerHandle | None = None
@@ -145,11 +151,11 @@ class Gate:
         # Clients whose sends were forwarded.
         self._senders: set[Connection] = set()
         self._unreachable: str | None = None
+        # Forwarded requests, without the sends of the relay.
         self._in_flight = 0
         self._in_flight_bytes = 0
         self._refused_ms = 0
         self._clogged_since_ms: int | None = None
-        self.changed = asyncio.Event()
         self._offsets = OffsetRelay(
             self._link_with_room,
             may_apply=self._takes_offsets,
@@ -160,6 +166,7 @@ class Gate:
     def wrap(self, code: int, handler: Handler) -> Handler:
         """A handler that runs only where this node leads, and forwards the request elsewhere."""
         needs_lease = code in _LEASE_CODES
+        self._handlers[code] = handler
 
         def gated(connection: Connection, command: RemotingCommand) -> HandlerResult:
             if self._may_run(needs_lease=needs_lease):
@@ -186,6 +193,39 @@ class Gate:
 
     # --- forwarding ---------------------------------------------------------------------------
 
+    def forward_sends(self, connection: Connection, frames: list[bytes], at: int) -> int:
+        """Forward the sends from `frames[at]` on together; return the position of the first left.
+
+        The handlers of `wrap` get the others, and all sends that need an access check or must wait.
+        """
+        if self._access.guard is not None or self._held or self._node.service.refuses:
+            return at
+        link, room = self._link_with_room(), self._room()
+        if link is None or room <= 0:
+            return at
+        origin = Origin(connection, mono_ms() + self.hold_ms)
+        fields = _forwarding_fields(connection.remote, self.hold_ms)
+        sends = frames[at : at + min(room, _MAX_RELAYED)]
+        count = self._relay.forward(link, origin, sends, fields, self.hold_ms + _WORK_MS)
+        if count:
+            self._add_sender(connection)
+        return at + count
+
+    def _on_relayed(self, origin: Origin, data: bytes, outcome: Outcome) -> None:
+        command = frame.decode(data)
+        handler = self._handlers[command.code]
+        self._finish(_Held(origin.client, command, handler, origin.deadline_ms, len(data)), outcome)
+
+    def _room(self) -> int:
+        """Return how many more requests may be in flight to the leader."""
+        if self._in_flight_bytes + self._relay.size >= _MAX_HELD_BYTES:
+            return 0
+        return _MAX_HELD - self._in_flight - len(self._relay)
+
+    @property
+    def _has_in_flight(self) -> bool:
+        return self._in_flight + len(self._relay) > 0
+
     def _link(self) -> Connection | None:
         """The open connection to the leader; None while it is being opened."""
         address = self._node.leader_address
@@ -209,7 +249,7 @@ class Gate:
     def _unlink(self, address: str) -> None:
         """Disconnect from a replaced leader that has not answered; its requests are repeated."""
         link = self._client.peek(address)
-        if link is not None and address != self._linked_to and self._in_flight:
+        if link is not None and address != self._linked_to and self._has_in_flight:
             link.abort("it no longer leads and has requests to answer")
 
     def _link_with_room(self) -> Connection | None:
@@ -242,11 +282,7 @@ class Gate:
     def _forward(self, link: Connection, held: _Held) -> None:
         command, size = held.command, held.size
         left_ms = max(held.deadline_ms - mono_ms(), 0)
-        added = {
-            HOP_FIELD: "1",
-            CLIENT_FIELD: client_address(held.connection, command),
-            HOLD_FIELD: str(left_ms),
-        }
+        added = _forwarding_fields(client_address(held.connection, command), left_ms)
         if held.repeated:
             added[REPEAT_FIELD] = "1"
         copy = with_fields(command, added)
@@ -258,7 +294,7 @@ class Gate:
             else:
                 _overload(held, "the leader has not read the earlier requests")
             return
-        if not has_room or self._in_flight >= _MAX_HELD or self._in_flight_bytes >= _MAX_HELD_BYTES:
+        if not has_room or self._room() <= 0:
             _overload(held, "too many requests are under way to the leader")
             return
         self._in_flight += 1
@@ -267,24 +303,31 @@ class Gate:
         def on_reply(outcome: Outcome) -> None:
             self._in_flight -= 1
             self._in_flight_bytes -= size
-            self.changed.set()
-            if _lost_leader(outcome) and self._may_repeat(held):
-                self._hold(held._replace(repeated=True))
-                return
-            if isinstance(outcome, Exception):
-                outcome = response(
-                    ResponseCode.SYSTEM_ERROR,
-                    f"the leader was lost while it worked on this request ({outcome}): it may"
-                    " have been carried out; send it again",
-                )
-            held.connection.reply(command, outcome)
+            self._finish(held, outcome)
 
         encoded = frame.EncodedRequest(copy.opaque, copy.code, frame.encode(copy))
         link.call_encoded(encoded, left_ms + _WORK_MS, on_reply, reads_fields=True)
-        if command.code in _SEND_CODES:
-            self._senders.add(held.connection)
-            if held.connection.closed:
-                self.connection_closed(held.connection)
+        if command.code in SEND_CODES:
+            self._add_sender(held.connection)
+
+    def _finish(self, held: _Held, outcome: Outcome) -> None:
+        """Pass the leader's response on to the client, or hold a send for the next leader."""
+        self.changed.set()
+        if _lost_leader(outcome) and self._may_repeat(held):
+            self._hold(held._replace(repeated=True))
+            return
+        if isinstance(outcome, Exception):
+            outcome = response(
+                ResponseCode.SYSTEM_ERROR,
+                f"the leader was lost while it worked on this request ({outcome}): it may"
+                " have been carried out; send it again",
+            )
+        held.connection.reply(held.command, outcome)
+
+    def _add_sender(self, connection: Connection) -> None:
+        self._senders.add(connection)
+        if connection.closed:
+            self.connection_closed(connection)
 
     def connection_closed(self, connection: Connection) -> None:
         """Tell the leader that a client's last answers may be lost, unless it has unregistered."""
@@ -303,7 +346,7 @@ class Gate:
 
         Only sends: the next leader recognises those that are stored.
         """
-        is_send = held.command.code in _SEND_CODES
+        is_send = held.command.code in SEND_CODES
         return is_send and not self._node.service.refuses and mono_ms() < held.deadline_ms
 
     def _hold_ms(self, command: RemotingCommand) -> int:
@@ -347,7 +390,7 @@ class Gate:
             self._keep([h for h in self._held if h.deadline_ms > now_ms])
             for held in late:
                 # After this code, Java clients of all versions send to another broker name.
-                is_send = held.command.code in _SEND_CODES
+                is_send = held.command.code in SEND_CODES
                 _refuse(held, ResponseCode.SYSTEM_ERROR if is_send else None)
         self.release()
 
@@ -386,7 +429,7 @@ class Gate:
     @property
     def busy(self) -> bool:
         """Whether requests or offsets are held or in flight to the leader."""
-        return self.holding or self._in_flight > 0
+        return self.holding or self._has_in_flight
 
     def refuse(self) -> None:
         """Refuse held and new requests at once as a node that does not lead, because it stops."""
@@ -407,7 +450,7 @@ class Gate:
             # The Go client takes an error for an empty list, and drops its queues.
             held.connection.serve(held.command, held.handler)
             return
-        is_send = held.command.code in _SEND_CODES and held.command.field(HOP_FIELD) is None
+        is_send = held.command.code in SEND_CODES and held.command.field(HOP_FIELD) is None
         if is_send and held.command.version <= _LAST_WITHOUT_GO_AWAY:
             self._unanswered.add(held.connection)
             return
@@ -472,6 +515,11 @@ class Gate:
             task.cancel()
         await asyncio.gather(*self._connecting.values(), return_exceptions=True)
         await self._client.close()
+
+
+def _forwarding_fields(client: str, left_ms: int) -> dict[str, str]:
+    """Return the fields that a forwarded request gets. The leader expects them in this order."""
+    return {HOP_FIELD: "1", CLIENT_FIELD: client, HOLD_FIELD: str(left_ms)}
 
 
 def _lost_leader(outcome: Outcome) -> bool:

@@ -182,6 +182,7 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
         registry.add(code, handler if feature is None else _requiring(feature, broker, handler))
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)
+    registry.add_batched(Code.SEND_MESSAGE, gate.forward_sends)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
     registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
     return access.guarded(registry)
@@ -191,7 +192,7 @@ def _batched_sends(broker: Broker, gate: Gate) -> FastPath:
     node, config, guard = broker.node, broker.config, broker.access.guard
     admits = guard.admits if guard else None
     rules = BatchRules(node, config, broker.answers, broker.delivery.hold, admits)
-    return SendBatcher(node, config, rules, broker.recent, gate.is_open).serve
+    return SendBatcher(node, config, rules, broker.recent, gate).serve
 
 
 def _requiring(feature: Feature, broker: Broker, handler: Handler) -> Handler:

@@ -6,10 +6,10 @@ The handlers in `send.py` serve the sends that the encoder leaves. Invariant: bo
 same record and send the same response.
 """
 
-from collections.abc import Callable
 from functools import partial
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.group.forward import Gate
 from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import OpenBatch
@@ -37,13 +37,13 @@ class SendBatcher(OpenBatch):
         config: BrokerConfig,
         rules: BatchRules,
         recent: RecentSends,
-        is_leading: Callable[[], bool],
+        gate: Gate,
     ) -> None:
-        """Append to `node` while `is_leading` returns True; `recent` detects duplicates."""
+        """Append to `node` while `gate` is open; otherwise forward through the gate."""
         self._node = node
         self._config = config
         self._recent = recent
-        self._is_leading = is_leading
+        self._gate = gate
         self._encoder = SendEncoder(rules)
         self._is_open = False
         self._opened_ms = 0
@@ -55,7 +55,7 @@ class SendBatcher(OpenBatch):
         """Add the sends from `frames[at]` on; return the position of the first frame left."""
         is_first = not self._is_open
         if is_first and not self._open():
-            return at
+            return self._gate.forward_sends(connection, frames, at)
         recent, pending = self._recent, self._node.pending
         try:
             at, first, keys, hosts = self._encoder.take(connection.remote, frames, at, recent)
@@ -73,7 +73,7 @@ class SendBatcher(OpenBatch):
     def _open(self) -> bool:
         """Start a batch, unless this node takes no sends now."""
         node = self._node
-        room = node.room() if self._is_leading() else None
+        room = node.room() if self._gate.is_open() else None
         if room is None:
             return False
         term, tail = node.pending.reserve_tail(self)

@@ -464,6 +464,18 @@ class Connection(asyncio.Protocol):
         self._calls.add(opaque, code, timeout_ms, on_reply, reads_fields=reads_fields)
         self.send_bytes(data)
 
+    def call_all(
+        self, data: bytes, opaques: list[int], code: int, timeout_ms: int, on_reply: OnReply
+    ) -> None:
+        """Send encoded requests on an open connection; `on_reply` is called once for each."""
+        self._calls.add_all(opaques, code, timeout_ms, on_reply)
+        self.send_bytes(data)
+
+    def forget_calls(self, opaques: Iterable[int]) -> None:
+        """Drop the callbacks of requests whose replies the fast path has served."""
+        for opaque in opaques:
+            self._calls.forget(opaque)
+
     @property
     def has_calls(self) -> bool:
         """Whether a request of this side waits for its reply."""

@@ -41,6 +41,11 @@ class PendingCalls:
         if self._sweeper is None:
             self._sweeper = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
 
+    def add_all(self, opaques: list[int], code: int, timeout_ms: int, on_reply: OnReply) -> None:
+        """Register one callback for several requests with new opaques; see `add`."""
+        self.add(opaques[0], code, timeout_ms, on_reply, reads_fields=True)
+        self._pending.update(dict.fromkeys(opaques, self._pending[opaques[0]]))
+
     def forget(self, opaque: int) -> None:
         """Remove the callback of a request, if it is still there."""
         self._pending.pop(opaque, None)

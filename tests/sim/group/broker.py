@@ -16,6 +16,7 @@ from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import ReplicaEvents
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.state.metadata import Change
+from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 from ledgermq.dledger.host import Host
 from ledgermq.remoting import clock, command, outbox
 from ledgermq.remoting.acl.access import Access
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
 # An hour of `fileReservedTime`, so that log files expire several times in a run.
 HOUR_MS = 100
+_HOLDING = (HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC)
 
 
 class SimBroker(app.BrokerApp):
@@ -43,13 +45,19 @@ class SimBroker(app.BrokerApp):
     async def listen(self, marks: Marks) -> None:
         """Accept clients, and count the sends that bypass the handlers."""
         pending = self.node.pending
-        place_encoded = pending.place_encoded
+        place_encoded, forward_sends = pending.place_encoded, self.gate.forward_sends
 
         def counted_place(batch, on_done):
             marks[Mark.BATCHED_SEND] += batch.count
+            marks[Mark.HELD_SEND] += sum(t.count for t in batch.topics if t.name in _HOLDING)
             return place_encoded(batch, on_done)
 
-        pending.place_encoded = counted_place
+        def counted_forward(connection, frames, at):
+            end = forward_sends(connection, frames, at)
+            marks[Mark.RELAYED_SEND] += end - at
+            return end
+
+        pending.place_encoded, self.gate.forward_sends = counted_place, counted_forward
         await self._listener.start([self.config.listen_port])
 
     async def stop_serving(self) -> None:

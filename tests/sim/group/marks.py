@@ -17,6 +17,8 @@ class Mark(Enum):
     CANDIDATES_COLLIDE = "hinted candidates colliding"
     LATE_ACK = "a late ack from an old session dropped"
     BATCHED_SEND = "a send on the batched path"
+    RELAYED_SEND = "a send that a follower forwards in a batch"
+    HELD_SEND = "a delayed or half message on the batched path"
     FILES_EXPIRE = "log files removed under clients"
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"

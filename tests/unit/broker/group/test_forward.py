@@ -292,7 +292,7 @@ async def test_bounds_of_requests_under_way(
         leader.node.service.on(Event.KEEPS)
         leader.gate.release()
         assert sorted(r.code for r in await asyncio.gather(*asking)) == [0] * 3 + [2] * 5
-        assert follower.gate._in_flight_bytes == 0
+        assert not follower.gate.busy
 
 
 async def test_an_unreachable_leader_is_not_dialled_in_a_busy_loop(
