@@ -12,6 +12,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from tests.interop import jvm
+from tests.interop.java_client import JavaClient
 from tests.interop.traffic import CLIENTS, Traffic
 
 from .peers.ours import RemotingPeer
@@ -24,10 +26,12 @@ _VARIED_S = 6.0
 
 
 def fetch() -> None:
-    """Download and build the clients, which their constructors do."""
+    """Download and build the clients."""
     with tempfile.TemporaryDirectory() as folder:
-        for client in {name.partition("-")[0] for name in OUTAGE_CLIENTS}:
-            CLIENTS[client]("", Path(folder, client))
+        for name in {label.partition("-")[0] for label in OUTAGE_CLIENTS}:
+            client = CLIENTS[name]("", Path(folder, name))  # builds the client for Go
+            if isinstance(client, JavaClient):
+                jvm.driver_classes(client.version)
 
 
 def measure(
