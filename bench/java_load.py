@@ -12,7 +12,6 @@ import subprocess
 import sys
 import tempfile
 from pathlib import Path
-from typing import Any
 
 from tests.interop import jvm
 
@@ -22,52 +21,6 @@ VERSION = "4.9.5"
 SOURCE = Path(__file__).parent / "java" / "src" / "Load.java"
 # A fixed heap size gives comparable garbage collection; all other JVM settings are the defaults.
 HEAP = ["-Xms512m", "-Xmx512m"]
-
-
-def send(
-    name_server: str,
-    topic: str,
-    *,
-    threads: int = 1,
-    async_in_flight: int = 0,
-    batch: int = 1,
-    size: int = 128,
-    topics: int = 1,
-    seconds: int = 10,
-    warm_up: int = 3,
-) -> dict[str, Any]:
-    """Send for some seconds, from threads or with a window of unanswered messages.
-
-    Raises:
-        LoadError: not one message could be sent.
-    """
-    options = programs.flags(
-        name_server=name_server,
-        topic=topic,
-        threads=threads,
-        async_in_flight=async_in_flight,
-        batch=batch,
-        size=size,
-        topics=topics,
-        seconds=seconds,
-        warm_up=warm_up,
-    )
-    return programs.run(argv("send", *options), seconds + warm_up)
-
-
-def consume(name_server: str, topic: str, count: int, *, seconds: int = 120) -> dict[str, Any]:
-    """Consume the first `count` messages with a new group, for at most `seconds`.
-
-    Raises:
-        LoadError: the consumer could not start.
-    """
-    options = programs.flags(name_server=name_server, topic=topic, count=count, seconds=seconds)
-    return programs.run(argv("consume", *options), seconds)
-
-
-def argv(command: str, *options: str) -> list[str]:
-    """Return the command line of the load."""
-    return programs.python("bench.java_load", command, *options)
 
 
 def class_path() -> str:

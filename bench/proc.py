@@ -1,4 +1,4 @@
-"""CPU time, memory and context switches of processes. Linux only (/proc)."""
+"""CPU time and memory of processes. Linux only (/proc)."""
 
 import os
 import platform
@@ -37,14 +37,12 @@ class Usage:
         seconds: measured time.
         cpu_s: CPU time, user and system, without JIT compilers; missing if a process has ended.
         jit_cpu_s: CPU time of the JIT compilers of all JVMs, which stop in a server that runs long.
-        switches: context switches of all living threads.
         machine_cpu_s: CPU time of everything on the machine.
     """
 
     seconds: float = 0.0
     cpu_s: dict[str, float] = field(default_factory=dict)
     jit_cpu_s: float = 0.0
-    switches: dict[str, int] = field(default_factory=dict)
     machine_cpu_s: float = 0.0
 
 
@@ -77,16 +75,6 @@ def machine_cpu_s() -> float:
     ticks = Path("/proc/stat").read_text("ascii").splitlines()[0].split()[1:9]
     user, nice, system, _idle, _waiting, *interrupts = map(int, ticks)
     return (user + nice + system + sum(interrupts)) / _TICKS_PER_S
-
-
-def context_switches(pid: int) -> int:
-    """Return the context switches of all living threads of a process."""
-    total = 0
-    for task in list(Path(f"/proc/{pid}/task").iterdir()):
-        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has just ended
-            lines = (task / "status").read_text("ascii", "replace").splitlines()
-            total += sum(int(line.split()[1]) for line in lines if "_ctxt_switches:" in line)
-    return total
 
 
 def memory(pid: int) -> Memory:
@@ -123,7 +111,6 @@ def pss_bytes(pid: int, without_files: bool = True) -> int:
 def usage(processes: Mapping[str, int]) -> Iterator[Usage]:
     """Measure the resource use of processes during the `with` block."""
     used = Usage()
-    switches_before = {name: context_switches(pid) for name, pid in processes.items()}
     jit_before = {name: jit_cpu_s(pid) for name, pid in processes.items()}
     cpu_before = {name: cpu_s(pid) for name, pid in processes.items()}
     machine_before = machine_cpu_s()
@@ -139,7 +126,6 @@ def usage(processes: Mapping[str, int]) -> Iterator[Usage]:
                 jit_s = jit_cpu_s(pid) - jit_before[name]
                 used.cpu_s[name] = round(total_s - jit_s, 6)
                 used.jit_cpu_s += jit_s
-                used.switches[name] = context_switches(pid) - switches_before[name]
 
 
 def machine() -> dict[str, str]:
