@@ -15,7 +15,6 @@ from ledgermq.dledger.raft.state import RaftState
 
 from .harness import Cluster
 from .invariants import ViolationError
-from .network import Conditions
 from .test_random import run_seed
 
 SEEDS = 400
@@ -138,16 +137,17 @@ def test_runs_detect_pre_votes_counted_as_votes(
 
 def restart_both_followers_of_an_isolated_leader() -> None:
     """The followers forget that they have heard the leader, whose lease is still valid."""
-    cluster = Cluster(3, Random(1), Conditions(break_ms=(5000, 5000)))
+    cluster = Cluster(3, Random(1))
     cluster.start_all()
     assert cluster.run_until(lambda: cluster.ready_leader() is not None, 10_000)
     cluster.run(1000)
     leader = cluster.ready_leader()
     assert leader is not None
+    cluster.network.forget(leader.name)  # so the leader notices no broken connection
     for name in sorted(cluster.nodes.keys() - {leader.name}):
         cluster.network.cut(leader.name, name)
         cluster.network.cut(name, leader.name)
-        cluster.nodes[name].crash(0)  # behind the cut, the leader notices nothing
+        cluster.crash(name, hint_chance=0)
         cluster.start(name)
     assert cluster.run_until(lambda: cluster.ready_leader() not in (None, leader), 10_000)
 
