@@ -17,6 +17,7 @@ _TIMEOUT_MS = 3000
 # Share of the requests that go to a random node, which forwards them if it does not lead.
 _STRAY_SHARE = 0.2
 _PAUSE_S = 0.2
+_EXPECTED = ResponseCode.SUCCESS, ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND
 
 
 class Client:
@@ -48,7 +49,7 @@ class Client:
             reply = await self._remoting.request(node or self.choose_node(), command, _TIMEOUT_MS)
         except LedgerMQError as e:
             reply = response(ResponseCode.SYSTEM_ERROR, str(e))
-        if reply.code not in (ResponseCode.SUCCESS, ResponseCode.POLLING_TIMEOUT):
+        if reply.code not in _EXPECTED:
             self._group.tell("client", f"request {code}: {reply.code} {reply.remark}")
             self._group.operations["refused"] += 1
             await asyncio.sleep(_PAUSE_S)

@@ -19,6 +19,7 @@ class Mark(Enum):
     BATCHED_SEND = "a send on the batched path"
     RELAYED_SEND = "a send that a follower forwards in a batch"
     HELD_SEND = "a delayed or half message on the batched path"
+    PULLED = "a pull that returns messages"
     FILES_EXPIRE = "log files removed under clients"
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"

@@ -14,6 +14,7 @@ from .client import Client
 from .consumer import Consumer
 from .marks import EXPECTED_SENDS
 from .producer import QUEUES, Producer
+from .puller import Puller
 from .subscriptions import BACKLOG, DELETED_TOPIC, SUBSCRIPTIONS, TOO_LONG, Subscription
 from .work import TOPICS
 
@@ -54,6 +55,9 @@ class Traffic:
             consumer = Consumer(self._group, self._group.deliveries, self._rng, subscription)
             self._consumers.append(consumer)
             self._spawn(consumer.run())
+        pulled = self._rng.choice([s for s in self._subscriptions if not s.absent]).topic
+        for queue_id in range(QUEUES):
+            self._spawn(Puller(self._group, self._rng, pulled, queue_id).run())
         self._spawn(self._produce())
         self._spawn(self._send_heartbeats())
 
