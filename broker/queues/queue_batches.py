@@ -67,7 +67,7 @@ def read_batches(
 ) -> tuple[QueueBatches, int] | None:
     """Return the messages of the entries from byte `at` on, and the byte after them.
 
-    They end before an entry that needs a closer look: its index or queue offset is not the next
+    They end before an entry that the caller must handle: its index or queue offset is not the next
     one, its record does not fill it, or it is not a message of a user. None if that is the first.
 
     Args:

@@ -1,4 +1,4 @@
-# Big-endian numbers in bytes.
+# Loads and stores big-endian integers at any alignment. A store returns the next byte.
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 

@@ -1,4 +1,4 @@
-# CRC-32 as zlib computes it, with the processor's own instructions where it has them.
+# CRC-32 as zlib computes it, with the CPU's instructions where it has them.
 
 from libc.stdint cimport uint8_t, uint32_t
 
@@ -17,7 +17,7 @@ cdef extern from *:
     #define CHECKSUM_FOLD(x, k, y) _mm_xor_si128(_mm_xor_si128( \\
         _mm_clmulepi64_si128(x, k, 0x00), _mm_clmulepi64_si128(x, k, 0x11)), y)
     #define CHECKSUM_LOAD(p) _mm_loadu_si128((const __m128i *) (p))
-    #define CHECKSUM_LEAST 16
+    #define CHECKSUM_MIN_BYTES 16
 
     static inline int checksum_is_fast(void) {
         return __builtin_cpu_supports("pclmul") && __builtin_cpu_supports("sse4.1");
@@ -110,7 +110,7 @@ cdef extern from *:
     }
 
     #elif defined(__GNUC__) && defined(__AARCH64EL__)
-    #define CHECKSUM_LEAST 1
+    #define CHECKSUM_MIN_BYTES 1
 
     #ifdef __linux__
     #include <sys/auxv.h>
@@ -131,13 +131,13 @@ cdef extern from *:
     }
 
     #else
-    #define CHECKSUM_LEAST 1
+    #define CHECKSUM_MIN_BYTES 1
     #define checksum_is_fast() 0
     #define checksum_fast(crc, p, size) 0
     #endif
 
     static inline uint32_t checksum(uint32_t crc, const uint8_t *p, size_t size) {
-        if (size >= CHECKSUM_LEAST && checksum_is_fast()) return checksum_fast(crc, p, size);
+        if (size >= CHECKSUM_MIN_BYTES && checksum_is_fast()) return checksum_fast(crc, p, size);
         return size ? (uint32_t) crc32_z(crc, p, size) : crc;
     }
     """

@@ -6,7 +6,7 @@ from cpython.buffer cimport PyBUF_SIMPLE, Py_buffer, PyBuffer_Release, PyObject_
 from ._checksum cimport crc32 as checksum, uint8_t, uint32_t
 
 cdef enum:
-    # Other threads wait for this long at most: some µs.
+    # Release the GIL for data of at least this size; smaller data takes a few µs at most.
     LONG_BYTES = 16384
 
 

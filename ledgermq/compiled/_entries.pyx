@@ -76,7 +76,7 @@ cdef class EntryBatch:
         cdef Py_ssize_t n
         cdef int64_t wanted
         if not MIN_INDEX <= first <= MAX_INDEX - self._count:
-            # A peer may send any number, also one outside 64 bits.
+            # `first` comes from a peer, so it may not fit into 64 bits.
             for n in range(self._count):
                 if entry_index(self._at(n)) != first + <object>n:
                     return n

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twin of `gather_cached` in `dledger/disk.py`: the kernel copies each range straight to its place."""
+"""Twin of `gather_cached` in `dledger/disk.py`; the kernel copies each range to its place."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 

@@ -21,7 +21,7 @@ cdef enum:
     HOSTS_V6 = 0x30
 
 cdef uint32_t MAGIC_V1 = 0xDAA320A7
-# Makes a named tuple without a call of Python code.
+# Creates a named tuple without calling Python code.
 cdef object _new_tuple = tuple.__new__
 # Set by `twin_in`.
 Unit = None

@@ -22,11 +22,11 @@ cdef enum:
 # Set by `twin_in`.
 QueueBatch = QueueBatches = None
 
-# Makes a named tuple without a call of Python code.
+# Creates a named tuple without calling Python code.
 cdef object _new_tuple = tuple.__new__
 
 
-# A message: the number of its queue, and the fields of its consume queue unit.
+# A message: the position of its queue in `_Found.queues`, and its consume queue unit.
 cdef struct Unit:
     uint32_t queue
     uint32_t size
@@ -52,7 +52,7 @@ cdef class _Found:
     cdef Py_ssize_t count, room, queue_count, queue_room
     # Latest store time.
     cdef int64_t store_ms
-    # The number of the queue that a message with this hash of topic and queue id had last.
+    # A cache of queue numbers, by a hash of topic and queue id.
     cdef uint32_t recent[RECENT]
     # (topic, queue id) -> number of the queue, in the order of the numbers.
     cdef dict numbers
@@ -80,13 +80,13 @@ cdef class _Found:
         return 0
 
     cdef bint add(self, Record *record, uint32_t size, int64_t pos, int64_t index, codes) except -1:
-        """Add the message of a record; return False if it needs a closer look.
+        """Add the message of a record; return False if the caller must dispatch it by itself.
 
         Args:
             record: the record.
-            size: its bytes.
+            size: its size in bytes.
             pos: its physical offset.
-            index: index of its entry, or what stands for that.
+            index: index of its entry, or its physical offset in a log without entries.
             codes: computes tags codes.
         """
         cdef Py_ssize_t number

@@ -1,4 +1,4 @@
-# The parts of a stored message; remoting/message/record.py describes the layout.
+# A parsed record, which points into its bytes; remoting/message/record.py describes the layout.
 
 from libc.string cimport memcmp
 
@@ -34,7 +34,7 @@ cdef bint read_record(const uint8_t *p, int64_t size, Record *record) noexcept n
 # separator \x01.
 cdef Value last_value(Record *record, const char *name, uint32_t name_bytes, bint filled) noexcept nogil
 
-# Java's String.hashCode of an ASCII text, continued from `value`. Sets `is_ascii` to False if the
+# Java's String.hashCode of an ASCII text, continued from `value`. It sets `is_ascii` to False if the
 # text is not ASCII; the result is then invalid.
 cdef uint32_t java_hash(
     const uint8_t *text, uint32_t size, uint32_t value, bint *is_ascii

@@ -11,9 +11,11 @@ from ._bytes cimport (
 from ._checksum cimport crc32
 
 cdef enum:
-    # Size to born time; store time; reconsume times, prepared transaction offset, body size.
+    # The fields from the size to the born time, which precede the born host.
     HEAD_BYTES = 48
+    # The store time, between the two hosts.
     TIME_BYTES = 8
+    # Reconsume times, prepared transaction offset and body size, which follow the store host.
     TAIL_BYTES = 16
     BORN_HOST_V6 = 0x10
     STORE_HOST_V6 = 0x20

@@ -29,7 +29,7 @@ cdef enum:
     KEY_BYTES = 20
     ENTRY_BYTES = 20
     PAGE_SLOTS = 1024
-    # Slots are spread over 20 MB: each is fetched while those before it are used.
+    # Prefetch the slot of the key this far ahead: the slots take 20 MB, so most are cache misses.
     AHEAD = 8
     MAX_SECONDS = 0x7FFFFFFF
 
@@ -59,7 +59,7 @@ cdef class _Keys:
         )
 
     cdef uint8_t *grow(self, Py_ssize_t size) except NULL:
-        """Return where to write the next `size` bytes, at least one."""
+        """Append `size` bytes, at least one; return where they start."""
         if self.size + size > self.room:
             self.room = 2 * self.room + size + 4000
             packed = <uint8_t *>PyMem_Realloc(self.packed, self.room)
@@ -70,7 +70,7 @@ cdef class _Keys:
         return self.packed + self.size - size
 
     cdef int read(self, bytes data, Py_ssize_t begin, Py_ssize_t end, int64_t offset) except -1:
-        """Add the keys of the record at these bytes, which are inside `data`."""
+        """Add the keys of the record in `data[begin:end]`, which must be within bounds."""
         cdef Record record
         cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(data) + begin
         if not (read_record(p, end - begin, &record) and self.put(&record, offset)):
@@ -78,7 +78,7 @@ cdef class _Keys:
         return 0
 
     cdef int leave(self, bytes data, place) except -1:
-        """Leave a record to the pure function: it is incomplete, or its keys are not ASCII."""
+        """Let the pure function read a record that is damaged or has non-ASCII keys."""
         found = pure_read_keys(data, (place,))
         cdef bytes packed = found.keys
         self.unreadable += found.unreadable
@@ -108,7 +108,7 @@ cdef class _Keys:
             self.topic, self.topic_bytes = record.topic, record.topic_bytes if is_ascii else 0
         while p < end:
             stop = _end_of(p, end, 2)
-            # If a name is repeated, the last value counts that is not empty.
+            # If a name is repeated, its last non-empty value counts.
             if stop - p > 9 and memcmp(p, b"UNIQ_KEY\x01", 9) == 0:
                 unique, unique_end = p + 9, stop
             elif stop - p > 5 and memcmp(p, b"KEYS\x01", 5) == 0:
