@@ -362,11 +362,11 @@ class LogServer:
     # --- appends of the leader ----------------------------------------------------------------
 
     def reserve(self, record_bytes: int) -> int:
-        """Return the physical offset of the next record of this length; see `reserve_run`."""
-        return self.reserve_run((record_bytes,))[0]
+        """Return the physical offset of the next record of this length; see `reserve_batch`."""
+        return self.reserve_batch((record_bytes,))[0]
 
-    def reserve_run(self, sizes: Sequence[int]) -> list[int]:
-        """Return the physical offsets of the next records of these lengths, to `stage_run` them.
+    def reserve_batch(self, sizes: Sequence[int]) -> list[int]:
+        """Return the physical offsets of the next records of these lengths, to `stage_batch` them.
 
         Raises:
             CallerError: one is too long for the log's files, or for the frames between nodes.
@@ -380,10 +380,10 @@ class LogServer:
 
     def stage(self, record: bytes) -> int:
         """Add the record for which `reserve` was called; return its index. Leader only."""
-        return self.stage_run((record,))
+        return self.stage_batch((record,))
 
-    def stage_run(self, records: Sequence[bytes]) -> int:
-        """Add records for which `reserve_run` was called; return the last one's index."""
+    def stage_batch(self, records: Sequence[bytes]) -> int:
+        """Add records for which `reserve_batch` was called; return the last one's index."""
         if self.core.role is not Role.LEADER:
             raise InvariantError("staged by a member that does not lead")
         index = self.ledger.stage(self.core.term, records)

@@ -35,11 +35,11 @@ class RecordLog(Protocol):
             The record's mark: a number that rises with every record.
         """
 
-    def reserve_run(self, sizes: Sequence[int]) -> list[int]:
+    def reserve_batch(self, sizes: Sequence[int]) -> list[int]:
         """Return the physical offsets of the next records, which must be staged next."""
 
-    def stage_run(self, records: Sequence[bytes]) -> int:
-        """Add records at the offsets from `reserve_run`; returns the mark of the last one."""
+    def stage_batch(self, records: Sequence[bytes]) -> int:
+        """Add records at the offsets from `reserve_batch`; returns the mark of the last one."""
 
     def reserve_tail(self, stage: Callable[[], None]) -> tuple[int, Tail]:
         """Return the term and the end of the log, for records that the caller encodes over time.
@@ -185,14 +185,14 @@ class PendingAppends(Appender):
     @override
     def place_all(self, messages: Sequence[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
         sizes = self._records.sizes(messages)
-        offsets = self.log.reserve_run(sizes)  # first, as in `place`
+        offsets = self.log.reserve_batch(sizes)  # first, as in `place`
         queue_offsets, following = self._offsets_in([(m.topic, m.queue_id) for m in messages])
-        records = self._records.encode_run(messages, queue_offsets, offsets)
+        records = self._records.encode_all(messages, queue_offsets, offsets)
         if [*map(len, records)] != sizes:
             raise InvariantError(f"records of {[*map(len, records)]} bytes, {sizes} were expected")
         results = list(map(AppendResult, queue_offsets, offsets))
         self._add(
-            _Pending(self.log.stage_run(records), sum(sizes), results[-1], on_done, following)
+            _Pending(self.log.stage_batch(records), sum(sizes), results[-1], on_done, following)
         )
         return results
 

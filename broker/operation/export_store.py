@@ -189,7 +189,7 @@ def _append(
             queue_offsets.append(ends.get(queue, 0))
             ends[queue] = queue_offsets[-1] + 1
         places = [pos + entry.HEADER_BYTES for pos in ledger.reserve(builder.sizes(batch))]
-        ledger.stage(term, builder.encode_run(batch, queue_offsets, places))
+        ledger.stage(term, builder.encode_all(batch, queue_offsets, places))
         ledger.write_staged()
 
 

@@ -134,12 +134,12 @@ class StandaloneAppends(Appender, RecordLog):
         self.staged_end = pos
 
     @override
-    def reserve_run(self, sizes: Sequence[int]) -> list[int]:
+    def reserve_batch(self, sizes: Sequence[int]) -> list[int]:
         self._stage_tail()
-        return self._log.reserve_run(sizes)
+        return self._log.reserve_batch(sizes)
 
     @override
-    def stage_run(self, records: Sequence[bytes]) -> int:
+    def stage_batch(self, records: Sequence[bytes]) -> int:
         return [self.stage(record) for record in records][-1]
 
     @override

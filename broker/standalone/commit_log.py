@@ -89,7 +89,7 @@ class CommitLog:
             )
         return scan.place(self._staged_end, record_bytes, self.segment_bytes)
 
-    def reserve_run(self, sizes: Iterable[int]) -> list[int]:
+    def reserve_batch(self, sizes: Iterable[int]) -> list[int]:
         """Return the physical offsets of consecutive records, as `reserve` does for one."""
         end, places = self._staged_end, []
         for size in sizes:
@@ -270,29 +270,33 @@ class _Recent:
     def __init__(self, segment_bytes: int, max_bytes: int = _RECENT_BYTES) -> None:
         self._segment_bytes = segment_bytes
         self._max_bytes = max_bytes
-        self._runs: list[tuple[int, bytes]] = []
+        self._batches: list[tuple[int, bytes]] = []
         self._bytes = 0
 
     def add(self, start: int, data: bytes) -> None:
-        self._runs.append((start, data))
+        self._batches.append((start, data))
         self._bytes += len(data)
         if self._bytes > self._max_bytes:
             self._trim()
 
     def _trim(self) -> None:
-        """Drop a quarter at once: removing runs one by one would move all others each time."""
+        """Drop a quarter at once: removing batches one by one would move all others each time."""
         count = 0
-        while self._bytes > self._max_bytes * 3 // 4 and count < len(self._runs) - 1:
-            self._bytes -= len(self._runs[count][1])
+        while self._bytes > self._max_bytes * 3 // 4 and count < len(self._batches) - 1:
+            self._bytes -= len(self._batches[count][1])
             count += 1
-        del self._runs[:count]
+        del self._batches[:count]
 
     def get(self, pos: int, max_bytes: int) -> bytes | None:
-        runs = self._runs
-        if not runs or pos < runs[0][0]:
+        batches = self._batches
+        if not batches or pos < batches[0][0]:
             return None
-        at = len(runs) - 1 if pos >= runs[-1][0] else bisect_right(runs, pos, key=_start_of) - 1
-        start, data = runs[at]
+        at = (
+            len(batches) - 1
+            if pos >= batches[-1][0]
+            else bisect_right(batches, pos, key=_start_of) - 1
+        )
+        start, data = batches[at]
         if pos >= start + len(data):
             return None
         parts: list[bytes] = []
@@ -304,14 +308,18 @@ class _Recent:
             parts.append(data[begin : begin + length] if length < len(data) else data)
             size += length
             at += 1
-            if begin + length < len(data) or at == len(runs) or not self._goes_on(at, pos + size):
+            if (
+                begin + length < len(data)
+                or at == len(batches)
+                or not self._goes_on(at, pos + size)
+            ):
                 return parts[0] if len(parts) == 1 else b"".join(parts)
-            start, data = runs[at]
+            start, data = batches[at]
             begin = 0
 
     def _goes_on(self, at: int, pos: int) -> bool:
-        """Whether run `at` starts at `pos`, in the same file as the run before it."""
-        return self._runs[at][0] == pos and pos % self._segment_bytes != 0
+        """Whether batch `at` starts at `pos`, in the same file as the batch before it."""
+        return self._batches[at][0] == pos and pos % self._segment_bytes != 0
 
 
 def _whole(data: bytes, begin: int, start: int, max_bytes: int, *, must: bool) -> int:

@@ -11,7 +11,7 @@ from .entry_index import UNIT
 
 
 @twin_in("_entries")
-def encode_run(
+def encode_entries(
     index: int, term: int, pos: int, bodies: Sequence[bytes], chain: int
 ) -> tuple[bytes, bytes, int]:
     """Return consecutive entries of these bodies, their index units, and the new chain value.

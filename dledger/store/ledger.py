@@ -23,7 +23,7 @@ from ledgermq.dledger.ids import NONE, Standing
 from . import entry
 from .atomic_writes import AtomicWrites
 from .begin import Begin, BeginFile
-from .entry_batch import EntryBatch, encode_run
+from .entry_batch import EntryBatch, encode_entries
 from .entry_index import EntryIndex
 from .hard_state import Mark, MarkFile
 from .log_reader import LogReader
@@ -118,7 +118,7 @@ class Ledger(LogReader):
             pos, end = places[begin], begin + 1
             while end < len(bodies) and places[end] // segment_bytes == pos // segment_bytes:
                 end += 1
-            data, units, chain = encode_run(
+            data, units, chain = encode_entries(
                 self.staged_index + 1, term, pos, bodies[begin:end], self._staged_chain
             )
             self._stage(pos, data, units, end - begin, chain)

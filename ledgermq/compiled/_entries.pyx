@@ -134,7 +134,7 @@ cdef class EntryBatch:
         return made
 
 
-def encode_run(int64_t index, int64_t term, int64_t pos, bodies, uint32_t chain):
+def encode_entries(int64_t index, int64_t term, int64_t pos, bodies, uint32_t chain):
     cdef Py_ssize_t count, total = 0, size
     cdef bytes body, made, units
     cdef uint8_t *q

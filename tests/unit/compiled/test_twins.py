@@ -71,7 +71,7 @@ def test_every_twin_is_built() -> None:
     assert names == {
         "SendEncoder",
         "EntryBatch", "chain_entries", "count_usual_entries", "count_usual_records", "crc32",
-        "encode", "encode_record", "encode_records", "encode_run", "gather_cached", "lease_ms",
+        "encode", "encode_record", "encode_records", "encode_entries", "gather_cached", "lease_ms",
         "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
         "read_record_batches", "read_record_keys", "split_frames", "start_following",
         "start_leading", "unpack_units",
@@ -117,10 +117,10 @@ def test_encode_returns_the_same(index: int, term: int, pos: int, body: bytes, c
 
 @fuzzing(200)
 @given(INDEX, INDEX, INDEX, st.lists(BODY, min_size=1, max_size=9), CRC)
-def test_encode_run_returns_the_same(
+def test_encode_entries_returns_the_same(
     index: int, term: int, pos: int, bodies: list[bytes], chain: int
 ) -> None:
-    same(entry_batch.encode_run, index, term, pos, bodies, chain)
+    same(entry_batch.encode_entries, index, term, pos, bodies, chain)
 
 
 def spoiled(data: bytes, flips: list[tuple[int, int]], cut: int) -> bytes:
@@ -159,7 +159,7 @@ def test_entry_batch_returns_the_same(
 ) -> None:
     data, index, pos, value = b"", first, 8 * first, chain
     for bodies, term in parts:
-        run, _, value = entry_batch.encode_run(index, term, pos, bodies, value)
+        run, _, value = entry_batch.encode_entries(index, term, pos, bodies, value)
         data, index, pos = data + run, index + len(bodies), pos + len(run)
     data = spoiled(data, flips, cut)
     pure, twin = (outcome(each, data) for each in pair_of(entry_batch.EntryBatch))
@@ -184,14 +184,14 @@ def test_entry_batch_returns_the_same(
 
 
 @pytest.mark.parametrize("bodies", [[None], [b"x", None], ["text"]])
-def test_encode_run_rejects_bodies_that_are_not_bytes(bodies: list[Any]) -> None:
+def test_encode_entries_rejects_bodies_that_are_not_bytes(bodies: list[Any]) -> None:
     with pytest.raises(TypeError):
-        entry_batch.encode_run(0, 1, 0, bodies, 0)
+        entry_batch.encode_entries(0, 1, 0, bodies, 0)
 
 
-def test_encode_run_accepts_an_iterator() -> None:
+def test_encode_entries_accepts_an_iterator() -> None:
     bodies = [b"one", b"two"]
-    assert entry_batch.encode_run(0, 1, 0, iter(bodies), 0) == entry_batch.encode_run(
+    assert entry_batch.encode_entries(0, 1, 0, iter(bodies), 0) == entry_batch.encode_entries(
         0, 1, 0, bodies, 0
     )  # type: ignore[arg-type]
 

@@ -32,13 +32,13 @@ class Log:
     def reserve(self, _size):
         return 0
 
-    def reserve_run(self, sizes):
+    def reserve_batch(self, sizes):
         return [0] * len(sizes)
 
     def stage(self, record):
-        return self.stage_run([record])
+        return self.stage_batch([record])
 
-    def stage_run(self, records):
+    def stage_batch(self, records):
         return self.stage_encoded(b"", b"", len(records), 0)
 
     def stage_encoded(self, _data, _units, count, _chain):
