@@ -155,7 +155,7 @@ class ServiceKeys:
         "Maximum size of one pull of recent messages", unit="bytes", live=True,
     )  # fmt: skip
     max_transfer_count_in_memory: int = key(
-        "maxTransferCountOnMessageInMemory", v.integer(1), 32,
+        "maxTransferCountOnMessageInMemory", v.integer(1), 256,
         "Maximum number of recent messages in one pull", unit="messages", live=True,
     )  # fmt: skip
     max_transfer_bytes_in_disk: int = key(

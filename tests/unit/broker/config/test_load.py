@@ -124,7 +124,12 @@ def test_other_defaults_than_those_of_rocketmq_are_listed_as_differences() -> No
     others = {key for key, value in theirs.items() if ours[key] != value}
     differences = (ROOT / "docs" / "internals" / "differences.md").read_text()
     assert [key for key in others if f"`{key}" not in differences] == []
-    assert others == {"enablePropertyFilter", "inSyncReplicas", "recallMessageEnable"}
+    assert others == {
+        "enablePropertyFilter",
+        "inSyncReplicas",
+        "maxTransferCountOnMessageInMemory",
+        "recallMessageEnable",
+    }
 
 
 def test_defaults(tmp_path: Path) -> None:

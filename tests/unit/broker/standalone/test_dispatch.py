@@ -199,7 +199,7 @@ async def test_a_record_out_of_its_order_stops_the_node(world: World) -> None:
 async def test_a_log_that_cannot_be_read_stops_the_node(world: World) -> None:
     await world.catch_up()
     (pos,) = world.put(0)
-    world.log._recent._runs.clear()
+    world.log._recent._batches.clear()
     world.log.segments.write(pos, b"\xff" * 20)
     await world.reach()
     assert isinstance(world.failures[0], DamagedError)
