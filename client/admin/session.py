@@ -34,6 +34,7 @@ from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterReque
 from ledgermq.remoting.headers.offset import OffsetResponse, SearchOffsetRequest
 from ledgermq.remoting.headers.topic import DeleteTopicInNamesrvRequest, TopicRequest
 from ledgermq.remoting.in_turn import ask_in_turn
+from ledgermq.remoting.tls.contexts import ClientTls
 
 DEFAULT_TIMEOUT_MS = 5000
 # Short, so that a dead broker does not delay the table.
@@ -80,7 +81,7 @@ class Session:
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         keys: Credentials | None = None,
         *,
-        tls: Tls = None,
+        tls: Tls | ClientTls = None,
         wait_ms: int = 0,
     ) -> None:
         self._name_servers = list(name_servers)

@@ -1,19 +1,25 @@
-"""Authenticates and authorizes gRPC calls with the accounts of plain_acl.yml.
+"""Authenticates and authorizes gRPC calls with users, and with the accounts of plain_acl.yml.
 
 mqproxy signs a client's requests to the brokers with the keys of that client's account, so brokers
 check them like the requests of any other client.
 """
 
+import asyncio
 import hmac
 import re
-from collections.abc import Iterable, Mapping
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final
 
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Need
+from ledgermq.remoting.acl.users import MAX_NAME_CHARS
 
+from .http2.call import Call
 from .status import Code, Rejection
+from .users import UserCache
 
 _HEADER: Final = "authorization"
 _SIGNED_HEADER: Final = "x-mq-date-time"
@@ -23,40 +29,74 @@ _AUTHORIZATION: Final = re.compile(
 )
 
 
+@dataclass(slots=True)
+class _OpenCall:
+    """A stream or a long poll, with the reason why it is no longer allowed, if there is one."""
+
+    call: Call
+    needs: Sequence[Need]
+    name: str
+    rejection: Rejection | None = None
+
+
 class Accounts:
     """Applies the rules of `Access` to gRPC calls."""
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: Access, users: UserCache | None = None) -> None:
+        """`users` fills the users of `access`; None: there are none."""
         self._access = access
+        self._users = users
+        self._open: dict[asyncio.Task[Any], _OpenCall] = {}
+
+    def is_ready_for(self, headers: Mapping[str, str]) -> bool:
+        """Whether `identify` can decide now; otherwise `load` must read the caller's user first."""
+        if self._users is None:
+            return True
+        name, _ = _authorization(headers)
+        is_valid = 0 < len(name) <= MAX_NAME_CHARS
+        return not is_valid or self._users.touch(name) or self._access.configured(name) is not None
+
+    async def load(self, headers: Mapping[str, str]) -> None:
+        """Read the caller's user from a broker, if necessary.
+
+        Raises:
+            Rejection: no broker responds.
+        """
+        if self._users is not None and not self.is_ready_for(headers):
+            await self._users.load(_authorization(headers)[0])
 
     def identify(self, headers: Mapping[str, str], remote: str) -> Credentials | None:
         """Authenticate a call; return the keys that sign its broker requests, or None for unsigned.
 
         Raises:
-            Rejection: with `aclEnable=true`, the client has no account or a wrong secret.
+            Rejection: accounts are checked, and the client has none, a disabled one, or a wrong
+                secret.
         """
-        if _HEADER not in headers and not self._access.enabled:
+        access = self._access
+        if _HEADER not in headers and not access.enabled:
             return None
-        rules = self._access.rules
-        match = _AUTHORIZATION.match(headers.get(_HEADER, ""))
-        name, given = match.groups() if match else ("", "")
-        account = rules.accounts.get(name)
+        name, given = _authorization(headers)
+        # Without checks the file still supplies the keys, so that brokers can check.
+        account = access.find(name) if access.enabled else access.rules.accounts.get(name)
         signed = headers.get(_SIGNED_HEADER, "").encode()
         if account is not None and (
             hmac.compare_digest(_sign(account.credentials, signed), given.lower())
             or _host(remote) in account.white
         ):
+            if not account.enabled:
+                raise Rejection(Code.UNAUTHORIZED, f"User:{name} is disabled.")
             return account.credentials
-        if not self._access.enabled:
+        if not access.enabled:
             return None
-        if _host(remote) in rules.white:
-            return rules.node
+        if access.checks_files and _host(remote) in access.rules.white:
+            return access.own_keys
+        place = "at the brokers" if self._users else "in plain_acl.yml"
         if not name:
             reason = "the client has no accessKey: give it the keys of an account"
         elif account is None:
-            reason = f"there is no account {name} in plain_acl.yml"
+            reason = f"there is no account {name} {place}"
         else:
-            reason = f"the secretKey of {name} does not match the one in plain_acl.yml"
+            reason = f"the secretKey of {name} does not match the one {place}"
         raise Rejection(Code.UNAUTHORIZED, reason)
 
     def check(self, keys: Credentials | None, remote: str, needs: Iterable[Need]) -> None:
@@ -73,6 +113,50 @@ class Accounts:
             if guard is not None and not guard.allows(name, remote, need):
                 kind = "group" if need.is_group else "topic"
                 raise Rejection(Code.FORBIDDEN, f"{name} has no permission for {kind} {need.name}")
+
+    # --- calls that stay open -----------------------------------------------------------------
+
+    @contextmanager
+    def watching(self, call: Call, needs: Sequence[Need]) -> Iterator[None]:
+        """Interrupt the current task if a change of the caller's user forbids the call.
+
+        Raises:
+            Rejection: that has happened.
+        """
+        task = asyncio.current_task()
+        if self._users is None or task is None:
+            yield
+            return
+        watched = self._open[task] = _OpenCall(call, needs, _authorization(call.headers)[0])
+        try:
+            yield
+        except asyncio.CancelledError:
+            if watched.rejection is None or task.uncancel():
+                raise
+            raise watched.rejection from None
+        finally:
+            del self._open[task]
+
+    def names_with_open_calls(self) -> set[str]:
+        """Return the users whose changes must be noticed although they make no new calls."""
+        return {watched.name for watched in self._open.values()}
+
+    def check_again(self, name: str) -> None:
+        """End the open calls of a changed user that are no longer allowed."""
+        for task, watched in self._open.items():
+            if watched.name == name and watched.rejection is None:
+                headers, remote = watched.call.headers, watched.call.remote
+                try:
+                    self.check(self.identify(headers, remote), remote, watched.needs)
+                except Rejection as e:
+                    watched.rejection = e
+                    task.cancel()
+
+
+def _authorization(headers: Mapping[str, str]) -> tuple[str, str]:
+    """Return the name and the signature in a call's headers; both empty if there are none."""
+    match = _AUTHORIZATION.match(headers.get(_HEADER, ""))
+    return (match[1], match[2]) if match else ("", "")
 
 
 def _sign(keys: Credentials, text: bytes) -> str:

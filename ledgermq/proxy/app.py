@@ -2,11 +2,13 @@
 
 import asyncio
 
+from ledgermq.client.admin.session import Session
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.addresses import join_address
+from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import client_tls, server_tls
+from ledgermq.remoting.tls.contexts import ClientTls, client_tls, server_tls
 
 from .accounts import Accounts
 from .calls.broker_requests import HANDLERS
@@ -17,6 +19,7 @@ from .http2.server import GrpcServer
 from .metadata import Metadata
 from .metrics import CallCounts, figures_of
 from .service import Service
+from .users import TIMEOUT_MS, UserCache
 
 _READ_RULES_S = 1.0
 
@@ -31,15 +34,18 @@ class ProxyApp:
 
     def __init__(self, config: ProxyConfig) -> None:
         self.port = 0
-        self.access = Access.read(config.file, enabled=config.acl_enable)
+        users = config.user_table(config.rocketmq_cluster_name)
+        self.access = Access.read(config.file, enabled=config.acl_enable, users=users)
         self._config = config
         tls = client_tls(config.tls)
         self._clients = Clients(config, tls, HANDLERS)
-        self._metadata = Metadata(config, tls, self.access.rules.node)
+        self._metadata = Metadata(config, tls, self.access.own_keys)
+        self._users = self._make_user_cache(tls) if users.authenticates else None
+        self._accounts = Accounts(self.access, self._users)
         self._counts = CallCounts()
         self._metrics = MetricsServer(self._figures)
         endpoint = Endpoint(config, self._metadata, self._clients)
-        self._service = Service(endpoint, Accounts(self.access), self._counts)
+        self._service = Service(endpoint, self._accounts, self._counts)
         self._listener = GrpcServer(
             self._service.serve,
             host=config.host,
@@ -51,6 +57,30 @@ class ProxyApp:
             ),
         )
         self._rules_timer: asyncio.TimerHandle | None = None
+
+    def _make_user_cache(self, tls: ClientTls | None) -> UserCache:
+        config, table = self._config, self.access.users
+        if table.inner is None:
+            raise CallerError(
+                "authenticationEnabled=true needs innerClientAuthenticationCredentials, with which"
+                " mqproxy reads the users. Copy that line from the brokers' configuration"
+            )
+        session = Session(config.name_servers, TIMEOUT_MS, table.inner, tls=tls or False)
+        cache = UserCache(session, table.cluster, self._user_changed, self._names_in_use)
+        table.stored = cache.users
+        return cache
+
+    def _names_in_use(self) -> set[str]:
+        return self._accounts.names_with_open_calls()
+
+    def _user_changed(self, name: str) -> None:
+        """End the calls that a user may no longer make, and the clients whose keys are invalid."""
+        self._accounts.check_again(name)
+        account = self.access.find(name)
+        valid = account.credentials if account is not None and account.enabled else None
+        for client in self._clients.all():
+            if client.keys is not None and client.keys.access_key == name and client.keys != valid:
+                self._clients.drop(client)
 
     @property
     def address(self) -> str:
@@ -67,6 +97,8 @@ class ProxyApp:
         if port := self._config.metrics_prom_exporter_port:
             await self._metrics.start(self._config.host, port)
         self._clients.watch()
+        if self._users is not None:
+            self._users.start()
         self._read_rules()
 
     async def stop(self) -> None:
@@ -77,6 +109,8 @@ class ProxyApp:
         await self._listener.close()
         await self._clients.close()
         await self._metadata.close()
+        if self._users is not None:
+            await self._users.close()
 
     async def _figures(self) -> Figures:
         clients = {client.id: client.language for client in self._clients.all()}

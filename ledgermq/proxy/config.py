@@ -21,6 +21,7 @@ from ledgermq.remoting.process.configuration import OnePortConfig
 from ledgermq.remoting.process.keys import key
 from ledgermq.remoting.process.properties import DEFAULT, Property, parse_all
 from ledgermq.remoting.process.reading import ConfigReader, Reading
+from ledgermq.remoting.process.user_keys import OPTIONAL_READERS, UserKeys
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 
 from .http2.limits import Limits
@@ -53,7 +54,7 @@ def check_mode(mode: str) -> None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ProxyConfig(OnePortConfig):
+class ProxyConfig(UserKeys, OnePortConfig):
     """All keys that have an effect; docs/clients.md lists them.
 
     Times are in milliseconds and sizes in bytes, unless the name says otherwise.
@@ -61,6 +62,7 @@ class ProxyConfig(OnePortConfig):
 
     PROGRAM = "mqproxy"
     INERT = INERT
+    MAY_BE_EMPTY = OPTIONAL_READERS
 
     grpc_server_port: int = key(
         "grpcServerPort", v.exactly(0, 65535), 8081, "Where clients connect", important=True,

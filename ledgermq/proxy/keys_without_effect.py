@@ -62,6 +62,7 @@ _NAMES: Final = {
     "a send goes to the queue's leader, and waits while there is none": """
         sendLatencyEnable startDetectorEnable detectTimeout detectInterval""",
     "acknowledgements are sent as they come": "enableBatchAck",
+    "the brokers store the users": "authConfigPath initAuthenticationUser migrateAuthFromV1Enabled",
     "brokers are processes of their own": "brokerConfigPath",
     "write the addresses into namesrvAddr": "namesrvDomain namesrvDomainSubgroup",
     "mqproxy turns the metrics of clients off": "metricCollectorMode metricCollectorAddress",

@@ -50,6 +50,17 @@ class Service:
 
     def _start(self, method: Method, call: Call, data: bytes) -> None:
         responder = Responder(call, method.name, method.response, self._counts)
+        if self._accounts.is_ready_for(call.headers):
+            self._dispatch(method, responder, data)
+        else:
+            responder.run(partial(self._load_user, method, responder, data))
+
+    async def _load_user(self, method: Method, responder: Responder, data: bytes) -> None:
+        await self._accounts.load(responder.call.headers)
+        self._dispatch(method, responder, data)
+
+    def _dispatch(self, method: Method, responder: Responder, data: bytes) -> None:
+        call = responder.call
         try:
             caller = self._identify(call)
             request = parse(method.request, data)
@@ -57,13 +68,17 @@ class Service:
             for need in needs:
                 (check_group_name if need.is_group else check_topic_name)(need.name)
             self._accounts.check(caller.keys, call.remote, needs)
+            if method.is_long_poll:
+                responder.around_task = self._accounts.watching(call, needs)
             method.start(caller, request, responder)
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             responder.fail(e)
 
     async def _telemetry(self, call: Call) -> None:
         try:
-            await telemetry(self._identify(call), call)
+            await self._accounts.load(call.headers)
+            with self._accounts.watching(call, ()):
+                await telemetry(self._identify(call), call)
         except Rejection as e:
             log.info("Telemetry of %s rejected: %s", call.remote, e)
             command = pb.TelemetryCommand()

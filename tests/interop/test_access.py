@@ -87,7 +87,7 @@ def test_grpc_clients_have_the_rights_of_their_account(
         known = log.stat().st_size
         with client(keys=Credentials(APP.access_key, "guessed")) as session:
             session.begin("send,topic=Orders,kind=normal,bodies=a")
-            refusal = "the secretKey of orders-app is another one here"
+            refusal = "the secretKey of orders-app does not match"
             session.until(lambda: refusal in log.read_text("utf-8")[known:], 30, "the refusal")
     except (jvm.JavaMissingError, ClientMissingError) as e:
         unavailable(str(e))

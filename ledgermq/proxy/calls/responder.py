@@ -1,6 +1,7 @@
 """Ends a gRPC call with its response or its error, and counts it for the metrics."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from time import perf_counter
 
@@ -12,6 +13,8 @@ from ledgermq.remoting.logger import get_logger
 
 log = get_logger(__name__)
 
+_NOTHING = nullcontext()
+
 
 class Responder:
     """Responds to one request; a handler calls either `respond` or `fail`, once.
@@ -21,12 +24,16 @@ class Responder:
         name: the name of its method.
         kind: the class of its responses.
         counts: the metrics.
+
+    Attributes:
+        around_task: is entered around the work of `run`.
     """
 
-    __slots__ = ("_counts", "_kind", "_name", "_start_s", "call")
+    __slots__ = ("_counts", "_kind", "_name", "_start_s", "around_task", "call")
 
     def __init__(self, call: Call, name: str, kind: type[Response], counts: CallCounts) -> None:
         self.call = call
+        self.around_task: AbstractContextManager[None] = _NOTHING
         self._name = name
         self._kind = kind
         self._counts = counts
@@ -61,6 +68,7 @@ class Responder:
 
     async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await work()
+            with self.around_task:
+                await work()
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             self.fail(e)

@@ -5,6 +5,7 @@ import os
 from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
@@ -72,7 +73,15 @@ def signature(secret_key: str, fields: Mapping[str, str], body: bytes) -> str:
     if SIGNATURE in fields:
         names.remove(SIGNATURE)
     content = "".join(map(fields.__getitem__, names)).encode(errors="replace") + body
-    return b64encode(hmac.digest(secret_key.encode(), content, "sha1")).decode()
+    mac = _keyed(secret_key).copy()
+    mac.update(content)
+    return b64encode(mac.digest()).decode()
+
+
+@lru_cache(maxsize=1024)
+def _keyed(secret_key: str) -> hmac.HMAC:
+    """An HMAC without content: copying it is faster than setting the key up again."""
+    return hmac.new(secret_key.encode(), digestmod="sha1")
 
 
 def is_signed(secret_key: str, fields: Mapping[str, str], body: bytes) -> bool:

@@ -117,7 +117,7 @@ def needs_of(command: RemotingCommand) -> list[Need] | None:
     """
     code, ext = command.code, command.ext
     if code in _WRITTEN:
-        is_old_batch = code == Code.SEND_BATCH_MESSAGE and "b" not in ext
+        is_old_batch = "b" not in ext and code == Code.SEND_BATCH_MESSAGE
         topic = ext.get("topic" if is_old_batch else _WRITTEN[code], "")
         if topic == TRACE_TOPIC or (code in _REPLIES and topic.endswith(_REPLY_TOPIC_END)):
             return []

@@ -132,7 +132,9 @@ def test_the_pages_have_every_key_and_its_default(page):
     text = (Path(__file__).parents[3] / "docs" / page).read_text()
     rows = dict(re.findall(r"(?m)^\| `(\w+)` \| `(.*?)` \|", text))
     items = ProxyConfig().items()
-    assert rows == {key: text for key, text in items.items() if not key.startswith("tls.")}
+    own = {key: value for key, value in items.items() if not key.startswith("tls.")}
+    assert rows == {key: value for key, value in own.items() if value}
+    assert [key for key in own if f"`{key}`" not in text] == []
 
 
 def test_no_key_is_both_effective_and_inert():

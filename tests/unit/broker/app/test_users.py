@@ -6,6 +6,7 @@ import json
 import logging
 import stat
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -390,3 +391,18 @@ def test_keys_that_stop_the_start(tmp_path: Path, line: str, problem: str) -> No
 def test_contradictory_keys(tmp_path: Path, changes: dict[str, object], problem: str) -> None:
     with pytest.raises(CallerError, match=problem):
         read_access(standalone_config(tmp_path, **WITH_USERS | changes))
+
+
+@pytest.mark.thorough
+async def test_running_group_starts_to_check_users_node_by_node(tmp_path: Path) -> None:
+    """The steps of docs/security.md: clients that sign are served all the time."""
+    unchecked = WITH_USERS | {"authentication_enabled": False, "authorization_enabled": False}
+    async with Brokers(tmp_path, nodes=3, **unchecked) as group:
+        await set_up(group)
+        for name in group.peers:
+            await group.stop(name)
+            app = group.apps[name] = BrokerApp(replace(group.config(name), **WITH_USERS))
+            await app.start()
+            for node in [await group.leader(), *await group.followers()]:
+                assert await outcome(group, node, SHOP, send_request("shop-eu")) == (0, "")
+            assert (await outcome(group, app, SHOP, send_request("bills")))[0] == 16
