@@ -2,8 +2,8 @@
 
 The ready leader runs the handler. A follower forwards the request, on one pipelined connection.
 Without a leader the request waits: clients learn of a new leader late (Java queries the route every
-30 s), and with a short wait here their sends do not fail. If the leader is lost before it answers a
-send, the next leader gets that send too, which recognises what is stored already: see
+30 s), and with a short wait here their sends do not fail. If the leader is lost before it responds
+to a send, the follower forwards that send to the next leader, which detects duplicates: see
 `requests/recent_sends.py`. Source: docs/internals/architecture.md, "Requests at a follower".
 """
 
@@ -46,11 +46,11 @@ log = logging.getLogger(__name__)
 
 # Time for the leader's work, after the wait for a leader. Clients wait 3 s for a send.
 _WORK_MS = 1000
-# Time for which a replaced leader may still answer requests; then its connection is closed.
+# Time for which a replaced leader may still respond; then its connection is closed.
 _REPLACED_S = 0.2
 # Ordinal of V5_3_1. Later clients connect again after GO_AWAY, or send to another broker name.
 _LAST_WITHOUT_GO_AWAY = 475
-# If no request arrives for this long, the refused clients have moved to other nodes.
+# If no request arrives for this long, the rejected clients have moved to other nodes.
 _QUIET_MS = 100
 _MAX_HELD = 10_000
 _MAX_HELD_BYTES = 64 << 20
@@ -64,7 +64,7 @@ _SWEEP_S = 0.02
 # Maximum sends that are forwarded in one write; other connections are served in between.
 _MAX_RELAYED = 256
 
-# Requests that only a leader with a lease may answer: neither a replaced leader that does not know
+# Requests that only a leader with a lease may serve: neither a replaced leader that does not know
 # it yet, nor one that has applied fewer entries than its followers. Changes are among them if they
 # depend on the present state: the settings may be so already, or the topic to delete be unknown.
 _LEASE_CODES = frozenset(
@@ -146,7 +146,7 @@ class Gate:
         self._connecting: dict[str, asyncio.Task[None]] = {}
         # Where requests were forwarded last.
         self._linked_to: str | None = None
-        # Clients whose sends have no answer because this node stops.
+        # Clients whose sends get no response because this node stops.
         self._unanswered: set[Connection] = set()
         # Clients whose sends were forwarded.
         self._senders: set[Connection] = set()
@@ -174,9 +174,9 @@ class Gate:
             # Malformed fields must close this client's connection, not the one to the leader, which
             # has other clients' requests in flight.
             command.check_ext()
-            refusal = refuse_oversized(command)
-            if refusal is not None:
-                return refusal
+            error = refuse_oversized(command)
+            if error is not None:
+                return error
             size = max_fields_bytes(command) + len(command.body)
             deadline_ms = mono_ms() + self._hold_ms(command)
             self._pass_on(_Held(connection, command, handler, deadline_ms, size))
@@ -247,10 +247,10 @@ class Gate:
         self._linked_to = address
 
     def _unlink(self, address: str) -> None:
-        """Disconnect from a replaced leader that has not answered; its requests are repeated."""
+        """Disconnect from a replaced leader that has not responded; its requests are repeated."""
         link = self._client.peek(address)
         if link is not None and address != self._linked_to and self._has_in_flight:
-            link.abort("it no longer leads and has requests to answer")
+            link.abort("it no longer leads and has not responded to all requests")
 
     def _link_with_room(self) -> Connection | None:
         """The open connection to the leader, if its backlog has room."""
@@ -266,7 +266,7 @@ class Gate:
             self._clogged_since_ms = now_ms
         elif now_ms - max(self._clogged_since_ms, link.last_activity_ms) > _SILENCE_MS:
             self._clogged_since_ms = None
-            link.abort("the leader neither reads nor answers")
+            link.abort("the leader neither reads nor responds")
         return False
 
     def _pass_on(self, held: _Held) -> None:
@@ -295,7 +295,7 @@ class Gate:
                 _overload(held, "the leader has not read the earlier requests")
             return
         if not has_room or self._room() <= 0:
-            _overload(held, "too many requests are under way to the leader")
+            _overload(held, "too many requests are in flight to the leader")
             return
         self._in_flight += 1
         self._in_flight_bytes += size
@@ -330,7 +330,7 @@ class Gate:
             self.connection_closed(connection)
 
     def connection_closed(self, connection: Connection) -> None:
-        """Tell the leader that a client's last answers may be lost, unless it has unregistered."""
+        """Report that a client's last responses may be lost, unless it has unregistered."""
         self._unanswered.discard(connection)
         if connection not in self._senders:
             return
@@ -344,7 +344,7 @@ class Gate:
     def _may_repeat(self, held: _Held) -> bool:
         """Whether to forward a request again that a leader may have carried out.
 
-        Only sends: the next leader recognises those that are stored.
+        Only sends: the next leader detects duplicates of those.
         """
         is_send = held.command.code in SEND_CODES
         return is_send and not self._node.service.refuses and mono_ms() < held.deadline_ms
@@ -423,7 +423,7 @@ class Gate:
 
     @property
     def quiet(self) -> bool:
-        """After `refuse`: whether all answers are sent, and no request came for `_QUIET_MS`."""
+        """After `refuse`: whether all responses are sent, and no request came for `_QUIET_MS`."""
         return not self.busy and mono_ms() - self._refused_ms >= _QUIET_MS
 
     @property
@@ -432,7 +432,7 @@ class Gate:
         return self.holding or self._has_in_flight
 
     def refuse(self) -> None:
-        """Refuse held and new requests at once as a node that does not lead, because it stops."""
+        """Reject held and new requests at once as a node that does not lead, because it stops."""
         self._node.service.on(Event.REFUSES)
         self._refused_ms = mono_ms()
         held = list(self._held)
@@ -441,10 +441,10 @@ class Gate:
             self._turn_away(one)
 
     def _turn_away(self, held: _Held) -> None:
-        """Refuse a request; leave a client's send without an answer until `disconnect_senders`.
+        """Reject a request; leave a client's send without a response until `disconnect_senders`.
 
-        Java clients repeat an asynchronous send after a lost connection, but not after a refusal.
-        They may also forget a send on a lost connection, so newer ones are told to go away.
+        Java clients repeat an asynchronous send after a lost connection, but not after an error.
+        They may also forget a send on a lost connection, so newer ones get GO_AWAY.
         """
         if held.command.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP and self._knows_consumers:
             # The Go client takes an error for an empty list, and drops its queues.
@@ -459,7 +459,7 @@ class Gate:
 
     @property
     def has_senders(self) -> bool:
-        """Whether a client with an unanswered send still sends, or gets an earlier answer.
+        """Whether a client with an unanswered send still sends, or gets an earlier response.
 
         A client that writes while its connection is reset may forget what it has sent before.
         """
@@ -476,7 +476,7 @@ class Gate:
             connection.abort()
 
     def _mark(self, command: RemotingCommand) -> None:
-        """Mark a request of this node itself, which the leader must not send on."""
+        """Mark a request of this node itself, which the leader must not forward."""
         command.ext[HOP_FIELD] = "1"
         self._access.sign(command)
 
@@ -523,18 +523,18 @@ def _forwarding_fields(client: str, left_ms: int) -> dict[str, str]:
 
 
 def _lost_leader(outcome: Outcome) -> bool:
-    """Whether the leader was lost, or no longer leads, before it answered."""
+    """Whether the leader was lost, or no longer leads, before it responded."""
     if isinstance(outcome, Exception):
         return True
     return outcome.code != ResponseCode.SUCCESS and (outcome.remark or "").startswith(NOT_LEADER)
 
 
 def _refuse(held: _Held, code: ResponseCode | None = None) -> None:
-    refusal = not_leader()
-    held.connection.reply(held.command, response(code or refusal.code, refusal.remark))
+    error = not_leader()
+    held.connection.reply(held.command, response(code or error.code, error.remark))
 
 
 def _overload(held: _Held, reason: str) -> None:
     """Reject a request; the client's connection retries a one-way request."""
-    answer = response(ResponseCode.SYSTEM_BUSY, f"[OVERLOAD]{reason}")
-    held.connection.reply(held.command, answer)
+    busy = response(ResponseCode.SYSTEM_BUSY, f"[OVERLOAD]{reason}")
+    held.connection.reply(held.command, busy)

@@ -27,7 +27,7 @@ from .record_builder import RecordBuilder
 
 
 def busy() -> PeerError:
-    """The refusal while too many senders wait."""
+    """The error while too many senders wait."""
     return PeerError(
         ResponseCode.SYSTEM_BUSY, "[PC_SYNCHRONIZED]broker busy, start flow control for a while"
     )
@@ -43,7 +43,7 @@ class BrokerNode(ABC):
         metadata: topics, groups and committed offsets.
         service: what this node does with requests that only a leader or a master may run.
         records: checks which messages fit the log, and builds their records.
-        pending: appends that wait for their answer.
+        pending: appends that wait for their response.
         send_latency: see `BrokerStats`; the code that acknowledges a send observes it.
     """
 
@@ -65,7 +65,7 @@ class BrokerNode(ABC):
             metadata: topics and committed offsets.
             stats: counters.
             records: checks which messages fit the log.
-            pending: appends that wait for their answer.
+            pending: appends that wait for their response.
             offsets: consumer offsets that the metadata does not have yet.
             appender: appends admitted messages; `pending` unless given.
         """
@@ -78,7 +78,7 @@ class BrokerNode(ABC):
         self.pending = pending
         self._offsets = offsets
         self._appender = appender or pending
-        # Topic -> deletions under way.
+        # Topic -> deletions in progress.
         self._deleting: Counter[str] = Counter()
 
     @property
@@ -117,17 +117,17 @@ class BrokerNode(ABC):
 
     @property
     def pending_count(self) -> int:
-        """Appends that are not answered yet."""
+        """Appends that wait for their response."""
         return self.pending.pending_count
 
     @abstractmethod
     def halt(self, reason: str) -> None:
-        """Stop this node and refuse all pending appends."""
+        """Stop this node and fail all pending appends."""
 
     # --- appending ----------------------------------------------------------------------------
 
     def append(self, message: OutgoingRecord, on_done: OnDone) -> None:
-        """Append; `on_done` is called exactly once: when it can be read, or with a refusal."""
+        """Append; `on_done` is called exactly once: when it can be read, or with an error."""
         refusal = self._refuse(message.topic) or self.records.misfit(message)
         if refusal is not None:
             on_done(refusal)
@@ -143,7 +143,7 @@ class BrokerNode(ABC):
             on_done: see `append`.
 
         Returns:
-            The future position of each; empty when refused.
+            The future position of each; empty after an error.
         """
         refusal = self._refuse(messages[0].topic) or next(
             filter(None, map(self.refuse_topic, {m.topic for m in messages})), None
@@ -202,14 +202,14 @@ class BrokerNode(ABC):
         return self.refuse_topic(topic)
 
     def refuse_topic(self, topic: str) -> PeerError | None:
-        """The refusal of messages to a topic that is unknown or being deleted; else None."""
+        """The error for messages to a topic that is unknown or being deleted; else None."""
         if topic not in self.metadata.topics or topic in self._deleting:
             return PeerError(ResponseCode.TOPIC_NOT_EXIST, f"topic {topic} does not exist")
         return None
 
     @abstractmethod
     def _refuse_all(self) -> PeerError | None:
-        """The refusal of every message while this node takes none; else None."""
+        """The error for every message while this node takes none; else None."""
 
     def _end_deletion(self, topic: str) -> None:
         """Count one deletion of the topic less; after the last one it takes messages again."""

@@ -8,7 +8,6 @@ because a program may send one message object many times, and all copies have th
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
-from itertools import repeat
 
 from ledgermq.broker.delivery.delay_rules import HELD_UNTIL, TIMER_OUT
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -107,7 +106,11 @@ def _new_half() -> dict[str | None, Sent | None]:
 
 
 class RecentSends:
-    """The window of recent sends, by unique key."""
+    """The window of recent sends, by unique key.
+
+    Attributes:
+        keys: the unique keys in the two halves of the window; for reading only.
+    """
 
     def __init__(self, read_record: Callable[[int], Awaitable[bytes | None]]) -> None:
         """Start empty; `read_record` returns the visible record at a physical offset."""
@@ -115,6 +118,7 @@ class RecentSends:
         # None: several messages have the key, so a further one is not a repeat.
         self._young: dict[str | None, Sent | None] = _new_half()
         self._old: dict[str | None, Sent | None] = {}
+        self.keys: tuple[Container[str | None], Container[str | None]] = self._young, self._old
         self._begin_ms = 0
         # When other nodes lost the connections of clients whose sends they forward.
         self._lost_clients: dict[bytes, int] = {}
@@ -129,7 +133,7 @@ class RecentSends:
         now_ms = mono_ms()
         size = max(len(self._young), len(self._lost_clients))
         if now_ms - self._begin_ms >= _PERIOD_MS or size >= _MAX_SENDS:
-            self._old, self._young, self._begin_ms = self._young, _new_half(), now_ms
+            self._start_half(self._young, now_ms)
             self._lost_clients = {
                 address: ms
                 for address, ms in self._lost_clients.items()
@@ -137,10 +141,9 @@ class RecentSends:
             }
         return now_ms
 
-    @property
-    def keys(self) -> tuple[Container[str | None], Container[str | None]]:
-        """The unique keys in the two halves of the window."""
-        return self._young, self._old
+    def _start_half(self, old: dict[str | None, Sent | None], now_ms: int) -> None:
+        self._young, self._old, self._begin_ms = _new_half(), old, now_ms
+        self.keys = self._young, old
 
     def is_reused(self, key: str) -> bool:
         """Whether several messages had a key in `keys`; another one is then no duplicate."""
@@ -155,7 +158,9 @@ class RecentSends:
         The caller gets `begin_ms` from `rotate`, once for a whole batch.
         """
         sent.begin_ms = begin_ms
-        self._young.update(zip(sent.keys, repeat(sent)))
+        young = self._young
+        for key in sent.keys:
+            young[key] = sent
 
     def add(self, sent: Sent) -> None:
         """Add messages that were appended."""
@@ -170,7 +175,7 @@ class RecentSends:
 
     def take_over(self, records: Iterable[bytes]) -> None:
         """Start as a new leader, with the records whose responses the old one may not have sent."""
-        self._young, self._old, self._begin_ms = _new_half(), {}, mono_ms()
+        self._start_half({}, mono_ms())
         peeks = [peek_record(record) for record in records]
         sent = Sent(None, [_unique_key(peek.properties) for peek in peeks])
         sent.settle([peek.physical_offset for peek in peeks])

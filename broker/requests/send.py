@@ -1,7 +1,8 @@
-"""Sends: 10, 310 and 320, each also one-way.
+"""The handlers of sends: 10, 310 and 320, each also one-way.
 
-The answer is sent when the message is committed and dispatched. Until then no task waits: the node
-keeps an entry in its queue of pending appends.
+They serve the sends that the batched path (`send_batcher.py`) leaves, and reject the invalid ones.
+The response is sent when the message is committed and dispatched. Until then no task waits: the
+node keeps an entry in its queue of pending appends.
 """
 
 from collections.abc import Callable
@@ -99,10 +100,10 @@ def _create_topic_then(
 ) -> None:
     """Create the topic, then call `sender`."""
 
-    def proceed(refusal: PeerError | None) -> None:
+    def proceed(error: PeerError | None) -> None:
         try:
-            if refusal is not None:
-                raise refusal
+            if error is not None:
+                raise error
             config = broker.metadata.topics.get(header.topic)
             if config is None:
                 raise PeerError(
@@ -150,17 +151,17 @@ def _dead_letter_topic(
 ) -> str | None:
     """The dead-letter topic for a retried message that was delivered too often; else None.
 
-    An orderly consumer gives up a message whose count has reached the limit, and sends it with that
-    count. In the retry topic it would be redelivered again and again. Source: handleRetryAndDLQ of
-    RocketMQ 4.9.
+    When the count of a message has reached the limit, an orderly consumer sends it to the retry
+    topic with that count. There it would be redelivered again and again. Source: handleRetryAndDLQ
+    of RocketMQ 4.9.
     """
     if not topics.is_retry(header.topic):
         return None
     name = header.topic.removeprefix(topics.RETRY_PREFIX)
     found = topics.find_group(broker.metadata.groups, name)
     group = found or SubscriptionGroupConfig(group_name=name)
-    most = max_deliveries(group, header.max_reconsume_times, command.version)
-    if (header.reconsume_times or 0) < most:
+    limit = max_deliveries(group, header.max_reconsume_times, command.version)
+    if (header.reconsume_times or 0) < limit:
         return None
     return topics.dlq_topic(name)
 

@@ -56,7 +56,7 @@ class SendBatcher(OpenBatch):
         is_first = not self._is_open
         if is_first and not self._open():
             return self._gate.forward_sends(connection, frames, at)
-        recent, pending = self._recent, self._node.pending
+        recent = self._recent
         try:
             at, first, keys, hosts = self._encoder.take(connection.remote, frames, at, recent)
             if keys:
@@ -64,11 +64,16 @@ class SendBatcher(OpenBatch):
                 recent.add_new(sent, self._opened_ms)
                 self._parts.append((connection, first, sent))
         finally:
-            if is_first and self._was_alone and not pending.pending_count:
-                pending.log.flush_now()
-            elif is_first:
-                pending.log.flush_soon()
+            if is_first:
+                self._plan_write()
         return at
+
+    def _plan_write(self) -> None:
+        pending = self._node.pending
+        if self._was_alone and not pending.pending_count:
+            pending.log.flush_now()
+        else:
+            pending.log.flush_soon()
 
     def _open(self) -> bool:
         """Start a batch, unless this node takes no sends now."""
@@ -115,11 +120,11 @@ class SendBatcher(OpenBatch):
         if isinstance(outcome, PeerError):
             _reject(batch, parts, outcome)
             return
-        is_last = not self._node.pending.pending_count
+        code, is_last = outcome.status, not self._node.pending.pending_count
         for connection, first, sent in parts:
             count = len(sent.keys)
             sent.settle(batch.offsets(first, count))
-            connection.send_bytes(batch.responses(first, count, outcome.status), is_last=is_last)
+            connection.send_bytes(batch.responses(first, count, code), is_last=is_last)
         self._node.send_latency.observe(parts[-1][2].latency_ms, batch.senders)
 
 

@@ -3,7 +3,7 @@
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
-from cpython.unicode cimport PyUnicode_DecodeASCII
+from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeASCII
 from libc.string cimport memchr, memcmp, memcpy
 
 from ._bytes cimport int32_t, int64_t, load16, load32, store16, store32, store64, uint8_t, uint32_t
@@ -115,7 +115,7 @@ cdef class SendBatch:
     cdef readonly list topics
     cdef readonly dict next_offsets
     cdef bytes _places
-    # For each message that is the first of its request: the request's unique key, or None.
+    # For each message that is the first of its request: the request's unique key, or "".
     cdef list _keys
     # Number of a timer message -> its recall handle.
     cdef dict _handles
@@ -142,7 +142,7 @@ cdef class SendBatch:
         self._encoder._responses.size = 0
         for n in range(count):
             if places[n].count:
-                handle = self._handles.get(first + n) if self._handles else None
+                handle = self._handles.get(first + n, "") if self._handles else ""
                 self._encoder._respond(&places[n], code, self._keys[first + n], handle)
         return _drain(&self._encoder._responses)
 
@@ -155,7 +155,7 @@ cdef class SendEncoder:
     cdef bytes _store_host, _cluster_property
     cdef tuple _texts, _special_texts
     cdef int32_t _plain_flags
-    cdef Py_ssize_t _header_bytes
+    cdef Py_ssize_t _header_bytes, _response_bytes
     # The open batch.
     cdef int64_t _term, _index, _pos, _room, _store_ms, _size, _senders
     cdef int64_t _max_body, _max_record, _max_senders, _max_size
@@ -179,6 +179,7 @@ cdef class SendEncoder:
         self._cluster_property, self._texts = rules.answers.cluster_property, rules.answers.texts
         self._special_texts, self._plain_flags = rules.special_texts, rules.plain_flags
         self._header_bytes = rules.records.header_bytes
+        self._response_bytes = NUMBERS_BYTES + sum(map(len, self._texts))
         self._topics, self._handles, self._keys, self._uniques = {}, {}, [], []
         self._client = b""
 
@@ -291,7 +292,7 @@ cdef class SendEncoder:
         self._uniques.append(_text(unique) if unique.size else None)
         return True
 
-    cdef bint _add_keys(self, list keys, set seen, young, old, recent) except -1:
+    cdef bint _add_keys(self, list keys, set seen, dict young, dict old, recent) except -1:
         """Add the request's unique keys to `keys` and `seen`; False if it may be a duplicate."""
         for key in self._uniques:
             if key is None:
@@ -404,7 +405,7 @@ cdef class SendEncoder:
                 queue_offset + n, self._pos + self._header_bytes, send.queue_id, send.opaque, 0
             )
             self._write(&messages[n], &places[n], fixed, topic.encoded, queue_id, host)
-            self._keys.append(None)
+            self._keys.append("")
         places[0].count = count
         if send.unique.size:
             key = _text(&send.unique) if send.is_batch else self._uniques[0]
@@ -491,16 +492,12 @@ cdef class SendEncoder:
         """Add the response to a request to `_responses`, as `SendAnswers.encode` writes it."""
         cdef Buffer *out = &self._responses
         cdef tuple texts = self._texts
-        cdef bytes text, unique = key.encode() if key is not None else b""
-        cdef bytes recall = handle.encode() if handle is not None else b""
         cdef Py_ssize_t host = PyBytes_GET_SIZE(self._store_host), begin = out.size, n, m
-        cdef Py_ssize_t room = NUMBERS_BYTES + place.count * (2 * (host + 8) + 1)
+        cdef Py_ssize_t room = self._response_bytes + place.count * (2 * (host + 8) + 1)
         cdef uint8_t id[28]
         cdef uint8_t *start
         cdef uint8_t *q
-        for text in texts:
-            room += PyBytes_GET_SIZE(text)
-        start = _extend(out, room + len(unique) + len(recall))
+        start = _extend(out, room + len(key) + len(handle))
         q = _decimal(_put(start + 8, <bytes>texts[BEFORE_CODE]), code)
         q = _put(q, <bytes>texts[BEFORE_IDS])
         _put(id, self._store_host)
@@ -514,10 +511,10 @@ cdef class SendEncoder:
                 q += 2
         q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_ID]), place.queue_id)
         q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_OFFSET]), place.queue_offset)
-        if unique:
-            q = _put(_put(q, <bytes>texts[BEFORE_UNIQUE]), unique)
-        if recall:
-            q = _put(_put(q, <bytes>texts[BEFORE_HANDLE]), recall)
+        if key:
+            q = _put_ascii(_put(q, <bytes>texts[BEFORE_UNIQUE]), key)
+        if handle:
+            q = _put_ascii(_put(q, <bytes>texts[BEFORE_HANDLE]), handle)
         q = _decimal(_put(q, <bytes>texts[BEFORE_OPAQUE]), place.opaque)
         q = _put(q, <bytes>texts[AFTER_OPAQUE])
         out.size = begin + (q - start)
@@ -538,6 +535,15 @@ cdef inline bint _equals(bytes known, const Value *text):
 cdef inline uint8_t *_put(uint8_t *q, bytes text):
     memcpy(q, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
     return q + PyBytes_GET_SIZE(text)
+
+
+cdef inline uint8_t *_put_ascii(uint8_t *q, str text) except NULL:
+    cdef Py_ssize_t size
+    cdef const char *data = PyUnicode_AsUTF8AndSize(text, &size)
+    if size != len(text):
+        raise ValueError(f"{text!r} is not ASCII")
+    memcpy(q, data, size)
+    return q + size
 
 
 cdef inline uint8_t *_decimal(uint8_t *q, int64_t value) noexcept:

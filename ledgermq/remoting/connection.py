@@ -25,8 +25,8 @@ log = get_logger(__name__)
 # Above this many unsent bytes, a server neither reads from the connection nor serves its received
 # requests, until the other side has read them.
 WRITE_HIGH_WATER_BYTES = 64 << 10
-# Most requests of one connection that wait while it does not read its answers; no chunk that is
-# received at once holds more.
+# Maximum requests of one connection that wait while it does not read its responses. No single read
+# holds more.
 MAX_WAITING = 32_768
 _CHUNK_BYTES = 256 << 10
 
@@ -53,14 +53,14 @@ class Handlers(Protocol):
         """The handler of `code`, or None when the code is not served."""
 
 
-class _Refusals:
-    """Answers every request with the same refusal."""
+class _Rejections:
+    """Rejects every request with the same error."""
 
     def __init__(self, reason: str) -> None:
         self.fast_path: FastPath | None = None
         self._reason = reason
 
-    def get(self, code: int) -> Handler:  # noqa: ARG002 (all codes are refused)
+    def get(self, code: int) -> Handler:  # noqa: ARG002 (all codes are rejected)
         return lambda _connection, _command: response(ResponseCode.NO_PERMISSION, self._reason)
 
 
@@ -73,7 +73,7 @@ class Connection(asyncio.Protocol):
         account: access key that signed the last heartbeat, if a server checks accounts.
         lost: set when the connection is lost; nothing is written after that.
         lost_ms: when it was lost, else None.
-        unregistered: the client has unregistered, so it has read its answers.
+        unregistered: the client has unregistered, so it has read its responses.
         limits: the memory limits that all connections of its server share.
     """
 
@@ -123,7 +123,7 @@ class Connection(asyncio.Protocol):
         self._writable = asyncio.Event()
         self._writable.set()
         self._waiting: deque[tuple[RemotingCommand, Handler]] = deque()
-        # Frames to serve in a later turn of the event loop; reading is paused until then.
+        # Frames to serve in a later loop iteration; reading is paused until then.
         self._deferred: list[bytes] = []
         self._calls = PendingCalls()
         self._tasks = RequestTasks(self.reply, self._writable, self._apply_back_pressure)
@@ -160,7 +160,7 @@ class Connection(asyncio.Protocol):
         elif frames and self.limits.turn.is_over():
             self._defer(frames)
         else:
-            self._serve_frames(frames, most=len(frames))
+            self._serve_frames(frames, limit=len(frames))
 
     def _defer(self, frames: list[bytes]) -> None:
         self._deferred = frames
@@ -168,8 +168,8 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
         self.limits.turn.put_off(self._serve_deferred, is_single=len(frames) == 1)
 
-    def _serve_frames(self, frames: list[bytes], most: int) -> None:
-        """Serve frames in order; defer the rest after `most`, or when this turn is over.
+    def _serve_frames(self, frames: list[bytes], limit: int) -> None:
+        """Serve frames in order; defer the rest after `limit` or at the iteration's time limit.
 
         What the fast path serves together counts as one.
         """
@@ -182,8 +182,8 @@ class Connection(asyncio.Protocol):
                 if at == first:
                     self._dispatch(self._decoder.decode(frames[at]))
                     at += 1
-                most -= 1
-                if at < len(frames) and (most <= 0 or self.limits.turn.is_over()):
+                limit -= 1
+                if at < len(frames) and (limit <= 0 or self.limits.turn.is_over()):
                     self._defer(frames[at:])
                     break
         except FrameError as e:
@@ -191,7 +191,7 @@ class Connection(asyncio.Protocol):
 
     def _serve_deferred(self) -> None:
         frames, self._deferred = self._deferred, []
-        self._serve_frames(frames, most=1)
+        self._serve_frames(frames, limit=1)
         self._continue()
 
     def _continue(self) -> None:
@@ -202,7 +202,7 @@ class Connection(asyncio.Protocol):
             self._resume_reading()
 
     def _count_partial_request(self, *, is_new: bool) -> None:
-        """Count a partially received request as used memory; a large one waits until it may be."""
+        """Count a partially received request as used memory; a large one waits for room."""
         if self.closed:
             return
         partial, requests = self._decoder.splitter, self.limits.requests
@@ -300,7 +300,7 @@ class Connection(asyncio.Protocol):
     # --- sending ------------------------------------------------------------------------------
 
     def send(self, command: RemotingCommand) -> None:
-        """Send a command; several in one turn of the event loop are written together."""
+        """Send a command; several in one loop iteration are written together."""
         *head, body = frame.encode_parts(command, self._serialize_type)
         if len(body) > SMALL_BYTES:  # joining the parts would copy it
             self.send_bytes(b"".join(head))
@@ -309,7 +309,7 @@ class Connection(asyncio.Protocol):
             self.send_bytes(b"".join((*head, body)))
 
     def send_bytes(self, data: bytes, *, is_last: bool = False) -> None:
-        """Send whole frames that are already encoded; `is_last`: of this turn, probably."""
+        """Send whole frames that are already encoded; `is_last`: no more are expected soon."""
         if self.closed:
             return
         if is_last:
@@ -321,7 +321,7 @@ class Connection(asyncio.Protocol):
 
     async def drain(self) -> None:
         """Wait until the write buffer has space, or the connection is lost."""
-        await asyncio.sleep(0)  # frames queued in this turn are written at its end
+        await asyncio.sleep(0)  # frames queued in this loop iteration are written at its end
         await self._writable.wait()
 
     @property
@@ -372,9 +372,9 @@ class Connection(asyncio.Protocol):
         try:
             self.send(answer)
         except FrameError as e:
-            refusal = response(ResponseCode.SYSTEM_ERROR, f"the answer cannot be sent: {e.remark}")
-            refusal.opaque = to.opaque
-            self.send(refusal)
+            error = response(ResponseCode.SYSTEM_ERROR, f"the answer cannot be sent: {e.remark}")
+            error.opaque = to.opaque
+            self.send(error)
 
     def answer(
         self, make_body: Callable[[], Body], *, standard: bool = True
@@ -384,7 +384,7 @@ class Connection(asyncio.Protocol):
         A long body is made again when it is encoded: those of all requests that wait for it would
         take much memory.
         """
-        if self.closed:  # the answer cannot be sent
+        if self.closed:  # the response cannot be sent
             return response(ResponseCode.SUCCESS)
         body = make_body()
         if not body.is_long:
@@ -427,7 +427,7 @@ class Connection(asyncio.Protocol):
             return await future
         except asyncio.CancelledError:
             if not future.cancelled() and future.exception() is None:
-                settle(future.result())  # the reply came in the same turn
+                settle(future.result())  # the reply came in the same loop iteration
             raise
         finally:
             if on_late is None:
@@ -523,9 +523,9 @@ class Connection(asyncio.Protocol):
             keepalive.reset_when_killed(opened, enabled=enabled)
 
     def refuse(self, reason_for: Callable[[asyncio.BaseTransport], str]) -> None:
-        """Refuse all requests if `reason_for` returns a reason for this transport."""
+        """Reject all requests if `reason_for` returns a reason for this transport."""
         if self._transport and (reason := reason_for(self._transport)):
-            self._handlers = _Refusals(reason)
+            self._handlers = _Rejections(reason)
 
     def stop(self) -> None:
         """Close; drop waiting requests of the other side and cancel running ones."""
@@ -551,7 +551,7 @@ class Connection(asyncio.Protocol):
             self.serve(command, handler)
 
     def serve(self, command: RemotingCommand, handler: Handler) -> None:
-        """Run `handler` for a request of this connection and send its answer.
+        """Run `handler` for a request of this connection and send its response.
 
         The request waits until the connection `serves_now`.
         """
@@ -572,7 +572,7 @@ class Connection(asyncio.Protocol):
         self._continue()
 
     def serves_now(self) -> bool:
-        """Whether the other side reads its answers and no earlier request waits."""
+        """Whether the other side reads its responses and no earlier request waits."""
         return self._writable.is_set() and not self._waiting and not self._is_congested
 
     def _run_again(self, command: RemotingCommand) -> None:
@@ -601,7 +601,7 @@ def _address(name: tuple[str, int] | str | None) -> str:
 def _duplicate_socket(transport: asyncio.Transport | None) -> socket.socket | None:
     """Duplicate the socket, because asyncio closes it as soon as the connection is lost.
 
-    None by TLS: what is left in the socket cannot be decrypted any more.
+    None with TLS: what is left in the socket cannot be decrypted any more.
     """
     if transport is None or transport.get_extra_info("ssl_object"):
         return None

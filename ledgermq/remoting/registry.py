@@ -1,14 +1,9 @@
 """Maps request codes to their handlers."""
 
-import re
 from collections.abc import Iterator
 
 from .connection import Connection, FastPath, Handler
 from .errors import CallerError
-
-# The start of a frame with a JSON header. All known clients write the code first; the frames of
-# others go to the handlers.
-_match_code = re.compile(rb'\0...\{\s*"code"\s*:\s*(\d+)', re.DOTALL).match
 
 
 class ProcessorRegistry:
@@ -21,7 +16,7 @@ class ProcessorRegistry:
     def __init__(self) -> None:
         self.fast_path: FastPath | None = None
         self._handlers: dict[int, Handler] = {}
-        # By the digits of the code.
+        # By the start of a JSON header, up to the first comma.
         self._batched: dict[bytes, FastPath] = {}
 
     def add(self, code: int, handler: Handler) -> None:
@@ -31,16 +26,16 @@ class ProcessorRegistry:
         self._handlers[code] = handler
 
     def add_batched(self, code: int, handler: FastPath) -> None:
-        """Offer undecoded frames to `handler` whenever the next one seems to have `code`.
+        """Offer undecoded frames to `handler` whenever the next header starts with `code`.
 
-        The handler must check each frame that it serves. The handler of `add` gets the others.
+        All known clients write the code first. `handler` must check each frame that it serves; the
+        handler of `add` gets the others.
         """
-        self._batched[b"%d" % code] = handler
+        self._batched[b'{"code":%d' % code] = self._batched[b'{"code": %d' % code] = handler
         self.fast_path = self._serve_batched
 
     def _serve_batched(self, connection: Connection, frames: list[bytes], at: int) -> int:
-        found = _match_code(frames[at])
-        handler = self._batched.get(found[1]) if found else None
+        handler = self._batched.get(frames[at][4:24].partition(b",")[0])
         return handler(connection, frames, at) if handler else at
 
     def get(self, code: int) -> Handler | None:

@@ -189,7 +189,7 @@ async def test_object_sent_again_after_a_change_of_leader_is_a_new_message(tmp_p
         successor = await group.leader(other_than=leader)
         assert (await group.ask(successor, send())).code == 0
         # The others know that the leader has had time to answer.
-        end = successor.log.core.log.last_index
+        end = successor.log.ledger.end_index
         others = await group.followers()
         await until(lambda: all(app.log.core.commit >= end for app in others))
         known_ms = mono_ms()
