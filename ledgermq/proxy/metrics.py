@@ -1,6 +1,6 @@
 """The Prometheus metrics of mqproxy."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -19,9 +19,9 @@ class CallCounts:
     """Counts the calls since the start."""
 
     def __init__(self) -> None:
-        self._calls: Counter[tuple[str, int]] = Counter()
-        self._messages: Counter[str] = Counter(dict.fromkeys(_DIRECTIONS, 0))
-        self._seconds: dict[str, float] = {}
+        self._calls: defaultdict[tuple[str, int], int] = defaultdict(int)
+        self._messages = dict.fromkeys(_DIRECTIONS, 0)
+        self._seconds: defaultdict[str, float] = defaultdict(float)
 
     def record(self, call: str, responses: Sequence[Response], seconds: float) -> None:
         """Count a call.
@@ -34,7 +34,7 @@ class CallCounts:
         first = responses[0]
         code = first.status.code
         self._calls[call, code] += 1
-        self._seconds[call] = self._seconds.get(call, 0.0) + seconds
+        self._seconds[call] += seconds
         if isinstance(first, pb.SendMessageResponse):
             entries = first.entries
             self._messages[call] += (

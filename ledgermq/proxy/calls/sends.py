@@ -16,7 +16,6 @@ from ledgermq.client.routing.route_table import TopicRoute, jump_hash
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, outgoing, sent_type
-from ledgermq.proxy.metadata import ALL_TYPES
 from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
@@ -53,22 +52,23 @@ def send_message(caller: Caller, request: pb.SendMessageRequest, responder: Resp
     outs, types, size = _convert(messages[:], config)
     topic, upstream = outs[0].topic, caller.producer(size)
     checks_types = config.enable_topic_message_type_check
-    accepted = metadata.cached_types(topic) if checks_types else ALL_TYPES
+    accepted = metadata.cached_types(topic) if checks_types else types
     route = upstream.ready_route(topic)
-    if accepted and route:
-        if checks_types:
-            _check_types(topic, types, accepted)
+    if route and accepted and types.issubset(accepted):
         _Send(caller, responder, upstream, route, outs).send_next()
-        return
+    else:
+        responder.run(partial(_look_up_and_send, caller, responder, upstream, outs, types))
 
-    async def look_up_and_send() -> None:
-        if checks_types:
-            _check_types(topic, types, await metadata.types(topic, caller.left_ms))
-        await upstream.open(caller.left_ms)
-        route = await upstream.route(topic, caller.left_ms)
-        _Send(caller, responder, upstream, route, outs).send_next()
 
-    responder.run(look_up_and_send)
+async def _look_up_and_send(
+    caller: Caller, responder: Responder, upstream: Upstream, outs: list[Outgoing], types: set[int]
+) -> None:
+    topic = outs[0].topic
+    if caller.endpoint.config.enable_topic_message_type_check:
+        _check_types(topic, types, await caller.endpoint.metadata.types(topic, caller.left_ms))
+    await upstream.open(caller.left_ms)
+    route = await upstream.route(topic, caller.left_ms)
+    _Send(caller, responder, upstream, route, outs).send_next()
 
 
 def _convert(

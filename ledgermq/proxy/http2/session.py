@@ -365,9 +365,8 @@ class Session:
             text = f"sends more than {self._limits.header_fields} headers with a request"
             raise StreamFault(ErrorCode.ENHANCE_YOUR_CALM, text)
         headers = request_headers(fields)
-        is_grpc = headers[":method"] == "POST" and headers.get("content-type", "").startswith(
-            "application/grpc"
-        )
+        content_type = headers.get("content-type", "")
+        is_grpc = headers[":method"] == "POST" and content_type.startswith("application/grpc")
         now_ms = self._now_ms
         stream = self.streams[stream_id] = Stream(
             stream_id,
