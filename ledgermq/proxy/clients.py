@@ -60,6 +60,7 @@ class Client:
         topics: the topics of a producer.
         subscriptions: the subscriptions of a consumer, by topic.
         is_ordered: its consumer group is a FIFO group.
+        has_failed: a background job of its connections has failed, so it must be replaced.
         created_ms: the time of its first call, in ms since 1970.
         streams: its Telemetry streams.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
@@ -86,6 +87,7 @@ class Client:
         self.streams: list[SendCommand] = []
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = False
+        self.has_failed = False
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self._last_call_ms = mono_ms()
@@ -100,6 +102,7 @@ class Client:
             producer_groups=lambda: self.topics,
             consumer_data=self._consumer_data if group else None,
             registry=registry,
+            on_failure=self._fail,
             identity=identity,
         )
         self.upstream = Upstream(self._instance)
@@ -116,10 +119,8 @@ class Client:
             subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
         )
 
-    @property
-    def is_healthy(self) -> bool:
-        """False once it is closed or a background job has failed."""
-        return self._instance.healthy
+    def _fail(self) -> None:
+        self.has_failed = True
 
     def touch(self) -> None:
         """Record that the client is alive."""
@@ -230,7 +231,7 @@ class Clients:
             Rejection: there are too many clients.
         """
         client = self._clients.get(identity.client_id, {}).get((group, keys))
-        if client is not None and not client.is_healthy:
+        if client is not None and client.has_failed:
             self.drop(client)
             client = None
         if client is None:
@@ -262,15 +263,14 @@ class Clients:
         if request_bytes > _MAX_SHARED_BYTES:
             return client.upstream
         shared = self._shared.get(keys)
-        if shared is None or not shared.instance.healthy:
-            if shared is not None:
-                self._close_later(shared)
+        if shared is None:
             instance = Instance(
                 "mqproxy",
                 self._config.name_servers,
                 tls=self._tls or False,
                 keys=keys,
                 on_route=self._route_changed,
+                on_failure=partial(self._close_shared, keys),
             )
             shared = self._shared[keys] = Upstream(instance)
         return shared
@@ -295,7 +295,12 @@ class Clients:
     def _close_unused(self) -> None:
         """Close the shared connections of accounts without a client."""
         for keys in self._shared.keys() - {client.keys for client in self.all()}:
-            self._close_later(self._shared.pop(keys))
+            self._close_shared(keys)
+
+    def _close_shared(self, keys: Credentials | None) -> None:
+        """Close the shared connections of an account; its next request opens new ones."""
+        if shared := self._shared.pop(keys, None):
+            self._close_later(shared)
 
     def _close_later(self, unused: Client | Upstream) -> None:
         task = asyncio.get_running_loop().create_task(unused.close())

@@ -118,8 +118,7 @@ def set_error(status: pb.Status, error: ClientError | Rejection) -> None:
 
 def summarize(response: pb.SendMessageResponse | pb.AckMessageResponse) -> None:
     """Set the status of a response to that of its entries, or to MULTIPLE_RESULTS."""
-    entries = response.entries
-    if len(entries) == 1 or len({entry.status.code for entry in entries}) == 1:
-        response.status.CopyFrom(entries[0].status)
+    if len({entry.status.code for entry in response.entries}) == 1:
+        response.status.CopyFrom(response.entries[0].status)
     else:
-        response.status.code = Code.MULTIPLE_RESULTS
+        response.status.CopyFrom(pb.Status(code=Code.MULTIPLE_RESULTS))

@@ -27,14 +27,24 @@ from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
 from .responder import Responder
 from .transactions import TransactionId
 
-_CODES = {
-    SendStatus.SEND_OK: Code.OK,
-    SendStatus.FLUSH_DISK_TIMEOUT: Code.PERSISTENCE_TIMEOUT,
-    SendStatus.FLUSH_SLAVE_TIMEOUT: Code.REPLICATION_TIMEOUT,
-    SendStatus.SLAVE_NOT_AVAILABLE: Code.HA_NOT_AVAILABLE,
+
+def _result(status: SendStatus, code: Code) -> bytes:
+    both = pb.Status(code=code, message=status.name)
+    response = pb.SendMessageResponse(status=both, entries=[pb.SendResultEntry(status=both)])
+    return response.SerializeToString()
+
+
+# For each outcome, an encoded response with one entry. Merging it into a response adds that entry
+# and sets the status, faster than assignments to the fields.
+_RESULTS = {
+    status: _result(status, code)
+    for status, code in (
+        (SendStatus.SEND_OK, Code.OK),
+        (SendStatus.FLUSH_DISK_TIMEOUT, Code.PERSISTENCE_TIMEOUT),
+        (SendStatus.FLUSH_SLAVE_TIMEOUT, Code.REPLICATION_TIMEOUT),
+        (SendStatus.SLAVE_NOT_AVAILABLE, Code.HA_NOT_AVAILABLE),
+    )
 }
-# The code and the text of a send's status.
-_STATUSES = {status: (int(code), status.name) for status, code in _CODES.items()}
 
 
 def needs_to_send(request: pb.SendMessageRequest) -> Sequence[Need]:
@@ -154,13 +164,14 @@ class _Send:
             self._responder.fail(e)
 
     def _on_stored(self, stored: Stored) -> None:
-        _add_result(self._response.entries.add(), self._outs[self._sent], stored)
+        _add_result(self._response, self._outs[self._sent], stored)
         self._sent += 1
         if self._sent < len(self._outs):
             self.send_next()
-        else:
+            return
+        if self._sent > 1:
             summarize(self._response)
-            self._responder.respond(self._response)
+        self._responder.respond(self._response)
 
     def _on_error(self, error: ClientError) -> None:
         if not self._sent:
@@ -179,10 +190,9 @@ def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
     return queues[jump_hash(java_hash(message_group), len(queues))] if queues else None
 
 
-def _add_result(entry: pb.SendResultEntry, out: Outgoing, stored: Stored) -> None:
-    header = stored.header
-    status = entry.status
-    status.code, status.message = _STATUSES[stored.status]
+def _add_result(response: pb.SendMessageResponse, out: Outgoing, stored: Stored) -> None:
+    response.MergeFromString(_RESULTS[stored.status])
+    entry, header = response.entries[-1], stored.header
     entry.message_id = out.msg_id
     entry.offset = header.queue_offset
     if header.recall_handle:

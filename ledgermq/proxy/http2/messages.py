@@ -13,12 +13,14 @@ class MessageReader:
 
     Attributes:
         size: the length of the unfinished message; 0: none, or its prefix is incomplete.
+        is_empty: there is no unfinished message.
     """
 
-    __slots__ = ("_buffer", "_max_bytes", "size")
+    __slots__ = ("_buffer", "_max_bytes", "is_empty", "size")
 
     def __init__(self, max_bytes: int) -> None:
         self.size = 0
+        self.is_empty = True
         self._max_bytes = max_bytes
         self._buffer = bytearray()
 
@@ -26,11 +28,6 @@ class MessageReader:
     def received_bytes(self) -> int:
         """The bytes received of the unfinished message, or of its prefix."""
         return len(self._buffer)
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether there is no unfinished message."""
-        return not (self.size or self._buffer)
 
     @property
     def missing_bytes(self) -> int:
@@ -60,6 +57,7 @@ class MessageReader:
             at += self.size
             self.size = 0
         del self._buffer[:at]
+        self.is_empty = not (self.size or self._buffer)
         return messages
 
     def _read_prefix(self, data: bytes | bytearray, at: int) -> int:

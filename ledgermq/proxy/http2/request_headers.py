@@ -1,6 +1,7 @@
 """Validates and reads the header fields of a request."""
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from itertools import islice
 from typing import Final
 
@@ -63,9 +64,12 @@ def _malformed(text: str) -> StreamFault:
 def deadline_ms(headers: Mapping[str, str], now_ms: int) -> int | None:
     """Return the call's deadline from `grpc-timeout`, which has up to 8 digits and a unit."""
     text = headers.get("grpc-timeout")
-    if text is None:
-        return None
+    return None if text is None else now_ms + _timeout_ms(text)
+
+
+@lru_cache(maxsize=256)  # clients repeat a few values
+def _timeout_ms(text: str) -> int:
     digits, unit = text[:-1], text[-1:]
     if unit not in _MS or not digits.isdecimal() or len(digits) > _MAX_DIGITS:
         raise _malformed("sends an invalid grpc-timeout")
-    return now_ms + int(int(digits) * _MS[unit])
+    return int(int(digits) * _MS[unit])

@@ -26,7 +26,7 @@ def _text(text: str) -> bytes:
 
 def trailers(status: GrpcStatus, text: str = "") -> bytes:
     """Return the trailers, which carry the status of the call."""
-    if status == GrpcStatus.OK:
+    if not status:  # OK; naming an enum member is slow
         return _OK
     message = quote(text[:_MAX_TEXT_BYTES], safe=_PLAIN)
     return field("grpc-status", str(int(status))) + field("grpc-message", message)

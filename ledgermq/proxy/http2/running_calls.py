@@ -34,26 +34,31 @@ class GrpcCall(Call):
         held_bytes: the memory that is counted for its request.
     """
 
-    # Defaults, so that a call that does not stream sets and allocates none of these.
-    is_long_lived = False
-    on_cancel: Callable[[], None] | None = None
-    task: asyncio.Task[None] | None = None
-    held_bytes = 0
-    _on_request: Callable[[bytes], None] | None = None
-    _inbox: deque[bytes] | None = None
-    # The last received message counts as held until the handler asks for the next one.
-    _taken_bytes = 0
-    _is_request_over = False
-    _arrived: asyncio.Event | None = None
-    _drained: asyncio.Event | None = None
+    __slots__ = (
+        "_arrived", "_calls", "_drained", "_inbox", "_is_request_over", "_on_request",
+        "_taken_bytes", "deadline_ms", "headers", "held_bytes", "is_long_lived", "on_cancel",
+        "path", "remote", "stream", "task",
+    )  # fmt: skip
 
     def __init__(self, stream: Stream, calls: "RunningCalls") -> None:
         self.path = stream.headers[":path"]
         self.headers = stream.headers
         self.remote = calls.remote
         self.deadline_ms = stream.deadline_ms
+        self.is_long_lived = False
+        self.on_cancel: Callable[[], None] | None = None
         self.stream = stream
+        self.task: asyncio.Task[None] | None = None
+        self.held_bytes = 0
         self._calls = calls
+        self._on_request: Callable[[bytes], None] | None = None
+        # The last received message counts as held until the handler asks for the next one.
+        self._taken_bytes = 0
+        self._is_request_over = False
+        # Created on demand: only a streaming call needs them.
+        self._inbox: deque[bytes] | None = None
+        self._arrived: asyncio.Event | None = None
+        self._drained: asyncio.Event | None = None
 
     @override
     def on_request(self, handler: Callable[[bytes], None]) -> None:
@@ -106,7 +111,7 @@ class GrpcCall(Call):
 
     @override
     def end(self) -> None:
-        self._calls.end(self, GrpcStatus.OK, "")
+        self._calls.end(self)
 
     # --- events of the connection -------------------------------------------------------------
 
@@ -202,7 +207,7 @@ class RunningCalls:
             except Exception as e:  # noqa: BLE001 (`fail` logs it)
                 self.fail(call, e)
 
-    def end(self, call: GrpcCall, status: GrpcStatus, text: str) -> None:
+    def end(self, call: GrpcCall, status: GrpcStatus = GrpcStatus.OK, text: str = "") -> None:
         """End a call after its messages, unless it has ended or was cancelled."""
         if self.by_stream.pop(call.stream.id, None) is None:
             return

@@ -53,7 +53,8 @@ class Sender:
         if not stream.has_headers:
             self.begin(stream, HEADERS)
         size = len(message) + PREFIX_BYTES
-        if stream.pending or size > min(self._window, stream.send_window, self.max_payload):
+        fits = size <= self._window and size <= stream.send_window and size <= self.max_payload
+        if stream.pending or not fits:
             self.send_data(stream, b"\0%b%b" % (frames.number(len(message)), message))
             return
         self._window -= size
@@ -78,7 +79,8 @@ class Sender:
     def end(self, stream: Stream, trailers: bytes) -> None:
         """Send the trailers after the pending messages."""
         stream.trailers = trailers if stream.has_headers else HEADERS + trailers
-        self._flush(stream)
+        if not stream.pending:
+            self._send_trailers(stream)
 
     def drop(self, stream: Stream) -> None:
         """Discard the pending messages of a stream."""
@@ -143,9 +145,12 @@ class Sender:
             else:
                 del pending[0]
         if stream.trailers:
-            flags = frames.END_HEADERS | frames.END_STREAM
-            self._output.append(frames.frame(frames.HEADERS, flags, stream.id, stream.trailers))
-            self._on_end(stream)
+            self._send_trailers(stream)
+
+    def _send_trailers(self, stream: Stream) -> None:
+        flags = frames.END_HEADERS | frames.END_STREAM
+        self._output.append(frames.frame(frames.HEADERS, flags, stream.id, stream.trailers))
+        self._on_end(stream)
 
 
 def _fault(stream: Stream | None, code: ErrorCode, text: str) -> Fault:

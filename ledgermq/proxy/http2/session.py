@@ -233,9 +233,9 @@ class Session:
 
     def _take_frames(self, data: bytes, at: int = 0) -> int:
         """Process the complete frames; return the position after them."""
-        end = len(data)
+        end, unpack_head = len(data), frames.HEAD.unpack_from
         while end - at >= frames.HEAD_BYTES:
-            high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
+            high, low, kind, flags, stream_id = unpack_head(data, at)
             begin = at + frames.HEAD_BYTES
             size = high << 8 | low
             if size > frames.MAX_PAYLOAD_BYTES:
