@@ -268,7 +268,8 @@ class Member:
         """
         has_waited = False
         while True:
-            self.instance.check()
+            if not (has_waited and self.instance.healthy):  # process and event loop are the same
+                self.instance.check()
             if self.ready.is_stopped:
                 raise ClientClosed("the consumer is closing", "Create a new one")
             if (received := self.ready.take()) is not None:

@@ -121,7 +121,7 @@ class PullReply(msgspec.Struct):
         )
 
 
-class PullTarget(NamedTuple):
+class PullTarget(msgspec.Struct):
     """The node to pull from."""
 
     address: str

@@ -38,7 +38,8 @@ class ReadyQueue:
     def add(self, *arrived: Received) -> None:
         """Queue messages; one that must wait for an earlier one with its key is queued later."""
         self.messages.extend(arrived if self._order is None else filter(self._order.enter, arrived))
-        self._wake(min(len(self.messages), 1))
+        if self.messages:
+            self._wake(1)
 
     def take(self) -> Received | None:
         """Return the next message if one is ready, else None."""
@@ -68,7 +69,8 @@ class ReadyQueue:
         """Remove a waiter, whether it was woken or not; wake the next one if messages remain."""
         with suppress(ValueError):
             self._waiters.remove(wake)
-        self._wake(min(len(self.messages), 1))
+        if self.messages:
+            self._wake(1)
 
     def wake_more(self) -> None:
         """Wake two waiters if messages remain, so that n idle tasks need log n loop iterations."""

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -94,6 +95,21 @@ def test_threads_share_the_producer(remote, busy):
 def test_a_topic_without_a_cached_route_is_looked_up(remote, busy):
     remote.cluster.topics["U"] = 1
     assert busy.send("U", b"x").queue.topic == "U"
+
+
+def test_the_event_loop_sends_if_no_link_can_be_opened(remote, monkeypatch):
+    attempts = []
+
+    def refuse(*arguments):
+        attempts.append(arguments)
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(socket, "create_connection", refuse)
+    with sync.Producer("pg", remote.nameserver) as producer:
+        warm_up(producer)
+        producer.send("T", b"x")
+        assert (producer.stats.sent, producer.stats.retries) == (WARM_UP + 1, 0)
+    assert len(attempts) == 1
 
 
 def test_a_rejection_is_raised(remote, busy):
