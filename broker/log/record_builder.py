@@ -9,7 +9,7 @@ from ledgermq.broker.state import topics
 from ledgermq.broker.state.metadata import Op, encode_op
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
-from ledgermq.dledger.store.entry_batch import encode_all
+from ledgermq.dledger.store.entry_batch import encode_entries
 from ledgermq.dledger.store.ledger import Tail
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
@@ -213,7 +213,7 @@ class RecordBuilder:
         if not self.header_bytes:
             return b"".join(records), b"", 0
         index, pos, chain, _ = tail
-        return encode_all(index, term, pos, records, chain)
+        return encode_entries(index, term, pos, records, chain)
 
     def forget_topic(self, name: str) -> None:
         """Drop the cached name of a deleted topic."""

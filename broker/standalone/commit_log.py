@@ -50,10 +50,10 @@ class CommitLog:
         self._recent = _Recent(self.segment_bytes)
         self._writes = AtomicWrites(segments)
         self._zero_ahead: ZeroAhead | None = None
-        # Staged bytes: complete runs, and the parts of the last one. A run is within one file.
-        self._runs: list[tuple[int, bytes]] = []
+        # Staged bytes: complete batches, and the parts of the last one. Each is within one file.
+        self._batches: list[tuple[int, bytes]] = []
         self._parts: list[bytes] = []
-        self._run_start = end_pos
+        self._batch_start = end_pos
         self._staged_end = end_pos
 
     def zero_ahead_in(self, executor: Executor) -> None:
@@ -120,14 +120,14 @@ class CommitLog:
         if pos != self._staged_end:
             self._parts.append(scan.blank(pos - self._staged_end))
             self._close_run()
-            self._run_start = pos
+            self._batch_start = pos
         self._parts.append(record)
         self._staged_end = pos + len(record)
         return self._staged_end
 
     def _close_run(self) -> None:
         if self._parts:
-            self._runs.append((self._run_start, b"".join(self._parts)))
+            self._batches.append((self._batch_start, b"".join(self._parts)))
             self._parts = []
 
     def write_staged(self) -> int:
@@ -141,22 +141,22 @@ class CommitLog:
         if self._zero_ahead is not None:
             self._zero_ahead.before_write(self._staged_end)
         try:
-            self._writes.write(self._runs)
+            self._writes.write(self._batches)
         except BaseException:
             self.drop_staged()
             raise
-        for start, data in self._runs:
+        for start, data in self._batches:
             self._recent.add(start, data)
-        self._runs = []
-        self.end_pos = self._run_start = self._staged_end
+        self._batches = []
+        self.end_pos = self._batch_start = self._staged_end
         if self._zero_ahead is not None:
             self._zero_ahead.after_write(self.end_pos)
         return self.end_pos
 
     def drop_staged(self) -> None:
         """Drop the staged records."""
-        self._runs, self._parts = [], []
-        self._run_start = self._staged_end = self.end_pos
+        self._batches, self._parts = [], []
+        self._batch_start = self._staged_end = self.end_pos
 
     def sync(self) -> None:
         """Sync everything written so far. May run in a thread.
@@ -264,7 +264,7 @@ def damage(segments: Segments, pos: int, what: str, *, is_short: bool = False) -
 class _Recent:
     """The newest bytes of the log, as in its files.
 
-    Invariant: runs are in order, each within one file, and the last ends at the log's end.
+    Invariant: batches are in order, each within one file, and the last ends at the log's end.
     """
 
     def __init__(self, segment_bytes: int, max_bytes: int = _RECENT_BYTES) -> None:
