@@ -53,6 +53,7 @@ _BUFFERS = _in_both("the operating system sizes socket buffers")
 _CLIENT = _in_both("the limits of connections to name servers are fixed")
 _COMMERCIAL = _in_both("there are no commercial statistics")
 _LMQ = _in_both("light message queues are not supported")
+_RETRY_LEVELS = _in_both("a retry keeps its priority, and precedes the other messages of its level")
 _SCHEDULE = _in_both("delayed messages are always delivered many at a time")
 _STATS = _in_both("the statistics are fixed; those of a name end after a day without messages")
 
@@ -158,6 +159,7 @@ INERT: dict[str, Inert] = {
         "followers and slaves never respond 'offset moved' for a message they do not have yet"
     ),
     "osPageCacheBusyTimeOutMills": _FAST_FAILURE,
+    "popFromRetryProbabilityForPriority": _RETRY_LEVELS,
     "processReplyMessageThreadPoolNums": _THREADS,
     "processReplyMessageThreadPoolQueueCapacity": _QUEUES,
     "pullMessageThreadPoolNums": _THREADS,
@@ -193,6 +195,7 @@ INERT: dict[str, Inert] = {
     "transientStorePoolSize": _MEMORY,
     "useEpollNativeSelector": _THREADS,
     "useReentrantLockWhenPutMessage": _in_both("one event loop appends; there is no lock"),
+    "useSeparateRetryQueue": _RETRY_LEVELS,
     "useServerSideResetOffset": _in_both(
         "the broker always stores new offsets, and also tells the consumers"
     ),

@@ -171,6 +171,11 @@ class ServiceKeys:
         "Maximum number of popped messages of a queue that a consumer group has not acknowledged;"
         " it gets no further ones", unit="messages", live=True,
     )  # fmt: skip
+    priority_order_asc: bool = key(
+        "priorityOrderAsc", v.boolean, True,
+        "In a topic of type PRIORITY, a higher priority is more urgent; false: 0 is the most"
+        " urgent", live=True,
+    )  # fmt: skip
     register_name_server_period_ms: int = key(
         "registerNameServerPeriod", v.integer(10_000, 60_000), 30_000,
         "Time between registrations at the name servers; a change is registered at once", unit="ms",

@@ -270,7 +270,7 @@ class DelayedMessages(LeaderService):
         if error := self._node.records.misfit(moved):
             log.error("the delayed message at byte %d is dropped: %s", pos, error.remark)
             return None
-        moved.queue_id = queue_now(topic, moved.queue_id)
+        moved.queue_id = queue_now(topic, moved.queue_id, moved.properties)
         return moved
 
     # --- offsets ------------------------------------------------------------------------------

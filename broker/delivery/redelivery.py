@@ -10,15 +10,18 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from msgspec import structs
+
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.errors import PeerError
 
 from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Invisible, InvisibleTable
 from .pop_notes import PopNotes
-from .retries import to_retry
+from .retries import retry_level, to_retry
 
 log = logging.getLogger(__name__)
 
@@ -109,14 +112,35 @@ class Redelivery:
 
 
 async def prepare_copy(node: BrokerNode, copy: OutgoingRecord) -> bool:
-    """Create the topic of a copy if necessary; return False if the copy does not fit a log file.
+    """Give a copy its priority level, and create its queue; False: it does not fit a log file.
 
     Sends leave room for what a copy adds. A message that was stored without that room is dropped,
     because its copy would block the notes of all consumer groups.
     """
     if copy.topic not in node.metadata.topics:
         await node.create_topic(topics.new_one_queue_topic(copy.topic))
+    copy.queue_id, levels = retry_level(node.metadata.topics, copy)
+    if copy.queue_id:
+        # All levels at once: of two concurrent changes, the smaller one could be the last.
+        await add_retry_queues(node, copy.topic, levels, Feature.PRIORITIES)
     error = node.records.misfit(copy)
     if error is not None:
         log.error("a message for %s is dropped: %s", copy.topic, error.remark)
     return error is None
+
+
+async def add_retry_queues(node: BrokerNode, name: str, count: int, feature: Feature) -> None:
+    """Give a retry topic at least `count` queues, which `feature` needs.
+
+    Raises:
+        NotStoredError: a member of the group is too old, and would read only queue 0.
+    """
+    topic = node.metadata.topics.get(name)
+    if topic is None or count <= topic.read_queue_nums:
+        return
+    if topic.read_queue_nums == 1:
+        try:
+            node.require(feature)
+        except PeerError as e:
+            raise NotStoredError(f"{name} needs a second queue: {e.remark}") from e
+    await node.put_topic(structs.replace(topic, read_queue_nums=count))

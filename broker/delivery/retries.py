@@ -7,6 +7,7 @@ each group skips the copies of the others.
 """
 
 from collections.abc import Container, Mapping
+from typing import Final
 
 from ledgermq.broker.filter.sql import Filter
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -20,8 +21,11 @@ from ledgermq.remoting.message import (
     decode_properties,
     join_properties,
 )
+from ledgermq.remoting.message.priority import PRIORITY, level_of
 
 from .invisible import GroupQueue, Popped
+
+_PRIORITY: Final = PRIORITY.encode()
 
 
 def to_retry(
@@ -48,15 +52,28 @@ def to_retry(
     return message
 
 
-def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> list[GroupQueue]:
-    """Return the retry queues of a group that pops `topic`, those with older messages first.
+def retry_level(known: Mapping[str, TopicConfig], copy: OutgoingRecord) -> tuple[int, int]:
+    """Return the priority level of a copy from `to_retry`, and the number of its topic's levels."""
+    if _PRIORITY in copy.properties and topics.is_retry(copy.topic):
+        properties = decode_properties(copy.properties)
+        origin = known.get(properties.get(PropertyName.RETRY_TOPIC, ""))
+        if origin is not None and origin.has_priorities:
+            return level_of(properties, origin.write_queue_nums), origin.write_queue_nums
+    return 0, 1
 
-    Queue 0 is included even before the retry topic exists. For further queues see `unread.py`.
+
+def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> list[GroupQueue]:
+    """Return the retry queues of a group that pops `topic`, from the last one down to queue 0.
+
+    Queue 0, or one queue for each priority level, is included even before the retry topic has it.
+    For further queues see `unread.py`.
     """
     retry = topics.pop_retry_topic(group, topic)
     if retry == topic:
         return []
     count = known[retry].read_queue_nums if retry in known else 1
+    if topic in known and known[topic].has_priorities:
+        count = max(count, known[topic].read_queue_nums)
     return [GroupQueue(group, retry, queue_id) for queue_id in reversed(range(max(count, 1)))]
 
 

@@ -215,7 +215,7 @@ class TransactionEnds:
         if not end.request.commit:
             return transaction, None
         if topic := node.metadata.topics.get(message.topic):
-            message.queue_id = queue_now(topic, message.queue_id)
+            message.queue_id = queue_now(topic, message.queue_id, message.properties)
         message = self._hold(message)
         self._table.check_room(transaction)
         if rejection := node.refuse_topic(message.topic) or node.records.misfit(message):

@@ -6,14 +6,12 @@ and the note that moves the group's offset past them.
 
 A group that pops in order reads the retry topic first, from its last queue down to queue 0. When
 copies must move again, they go to the next higher queue, because in their own queue they would
-follow newer messages. Other groups have only queue 0.
+follow newer messages. For other groups, the queue of a copy is its priority level.
 """
 
 import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final
-
-from msgspec import structs
 
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
@@ -23,13 +21,12 @@ from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_properties
 
-from .internal_queues import InternalQueues, NotStoredError
+from .internal_queues import InternalQueues
 from .invisible import GroupQueue, Handle, Popped
 from .popped import PoppedMessages
-from .redelivery import prepare_copy
+from .redelivery import add_retry_queues, prepare_copy
 from .retries import own_copies, retry_queues, to_retry
 
 # Time limit for one pass, so that disk checks keep running; the file stays until the next pass.
@@ -121,9 +118,9 @@ class UnreadMessages:
             old = [s for s in old if own.matches(decode_properties(s.message.properties))]
         made = (to_retry(group, note, stored.message) for stored in old)
         copies = [copy for copy in made if await prepare_copy(self._node, copy)]
-        if copies and queue.topic != topic and self._is_ordered(topic, group):
-            queue_id = min(queue.queue_id + 1, _MAX_RETRY_QUEUES - 1)
-            await self._add_queue(queue.topic, queue_id)
+        if copies and self._is_ordered(topic, group):
+            queue_id = 0 if queue.topic == topic else min(queue.queue_id + 1, _MAX_RETRY_QUEUES - 1)
+            await add_retry_queues(self._node, copies[0].topic, queue_id + 1, Feature.RETRY_QUEUES)
             for copy in copies:
                 copy.queue_id = queue_id
         return copies
@@ -132,15 +129,3 @@ class UnreadMessages:
         found = self._metadata.topics.get(topic)
         is_fifo = found is not None and found.attributes.get("message.type") == "FIFO"
         return is_fifo or group.consume_message_orderly
-
-    async def _add_queue(self, name: str, queue_id: int) -> None:
-        topic = self._metadata.topics.get(name)
-        if topic is not None and topic.read_queue_nums <= queue_id:
-            if topic.read_queue_nums == 1:
-                try:
-                    self._node.require(Feature.RETRY_QUEUES)
-                except PeerError as e:
-                    raise NotStoredError(
-                        f"ordered messages need a second queue in {name}: {e.remark}"
-                    ) from e
-            await self._node.put_topic(structs.replace(topic, read_queue_nums=queue_id + 1))

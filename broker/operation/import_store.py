@@ -96,8 +96,8 @@ async def _fill(config: BrokerConfig, java: JavaStore, report: Report) -> None:
     begins.close()
     tables = JavaTables(java)
     for _, topic in tables.topics:
-        if (kind := topic.attributes.get("message.type")) in ("PRIORITY", "LITE"):
-            report(f"{topic.topic_name} is served as an ordinary topic, not as a {kind} topic")
+        if topic.attributes.get("message.type") == "LITE":
+            report(f"{topic.topic_name} is served as an ordinary topic, not as a LITE topic")
     ledger = open_ledger(target, config.mapped_file_size_commit_log, config.dledger_data_dir)
     try:
         async with LogCopy(config, ledger, tables.topics) as copy:

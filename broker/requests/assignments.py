@@ -87,7 +87,9 @@ def _assigned(
     if body.client_id not in members:
         return None
     rank, shared = members.index(body.client_id), (stored or 1) - 1
-    if stored and not 0 < shared < len(members) - 1:
+    topic = broker.metadata.topics.get(body.topic)
+    # Only a pop of all queues goes by priority.
+    if stored and ((topic and topic.has_priorities) or not 0 < shared < len(members) - 1):
         names = sorted({queue.broker_name for queue in queues})
         return [MessageQueue(topic=body.topic, broker_name=n, queue_id=_ANY_QUEUE) for n in names]
     if stored and len(members) > len(queues):

@@ -68,7 +68,8 @@ class BatchRules:
         if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
             return 0
         found = self._node.metadata.topics[topic]
-        return 0 if is_closed(self._config, found) else found.write_queue_nums
+        is_plain = not (found.has_priorities or is_closed(self._config, found))
+        return found.write_queue_nums if is_plain else 0
 
     def destination(
         self, topic: str, queue_id: int, sys_flag: int, properties: bytes

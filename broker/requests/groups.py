@@ -9,8 +9,10 @@ from typing import Any, Final
 
 import msgspec
 
+from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
 from ledgermq.broker.state.clients import Member
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.consumer import (
     Connection as ConnectionInfo,
 )
@@ -22,6 +24,7 @@ from ledgermq.remoting.bodies.consumer import (
     ProducerTable,
 )
 from ledgermq.remoting.bodies.group import (
+    PRIORITY_FACTOR,
     SubscriptionGroupConfig,
     SubscriptionGroupList,
     SubscriptionGroupTable,
@@ -59,8 +62,7 @@ async def put_group(
 ) -> RemotingCommand:
     """200: create a consumer group or replace its settings."""
     settings = SubscriptionGroupConfig.decode(command.body)
-    _check(broker, settings, len(command.body))
-    await broker.node.put_group(settings)
+    await broker.node.put_group(_checked(broker, settings, len(command.body)))
     return response(ResponseCode.SUCCESS)
 
 
@@ -71,8 +73,7 @@ async def put_groups(
     groups = SubscriptionGroupList.decode(command.body).group_config_list
 
     def checked(settings: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
-        _check(broker, settings, len(settings.encode()))
-        return settings
+        return _checked(broker, settings, len(settings.encode()))
 
     return await put_several(
         ((settings.group_name, partial(checked, settings)) for settings in groups),
@@ -81,22 +82,24 @@ async def put_groups(
     )
 
 
-def _check(broker: Broker, settings: SubscriptionGroupConfig, size: int) -> None:
-    """Refuse settings that are not possible; `size`: of their JSON, in bytes."""
+def _checked(
+    broker: Broker, settings: SubscriptionGroupConfig, size: int
+) -> SubscriptionGroupConfig:
+    """The settings with the attributes after their changes; rejects settings that are not possible.
+
+    `size` is that of their JSON, in bytes.
+    """
     problem = rules.group_name_problem(settings.group_name) or _number_problem(settings)
     if size > _MAX_SETTINGS_BYTES:
         problem = f"the settings have {size} bytes, more than {_MAX_SETTINGS_BYTES}"
-    elif new := settings.attributes.items() - _attributes(broker, settings.group_name).items():
-        names = ", ".join(sorted(name for name, _ in new))
-        problem = f"{names}: a consumer group has no such attribute; leave it out"
     if problem:
         raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
-
-
-def _attributes(broker: Broker, name: str) -> dict[str, str]:
-    """The attributes that a group already has, from an older version or a Java store."""
-    known = broker.metadata.groups.get(name)
-    return known.attributes if known else {}
+    known = broker.metadata.groups.get(settings.group_name)
+    before = known.attributes if known else {}
+    settings.attributes = attributes.of_group(before, settings.attributes)
+    if PRIORITY_FACTOR in settings.attributes.keys() - before.keys():
+        broker.node.require(Feature.PRIORITIES)
+    return settings
 
 
 def _number_problem(settings: SubscriptionGroupConfig) -> str | None:

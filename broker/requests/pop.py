@@ -15,6 +15,8 @@ from ledgermq.broker.log.stored_message import without_property
 from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits
 from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.attributes import priority_factor
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -44,6 +46,7 @@ class _Pop:
         codes: tags codes that the consumer wants; None for all.
         sql: its filter, if it is not one by tags.
         pop_ms: ms since 1970.
+        by_priority: the queues are priority levels, so each is read to its end before the next.
         rest: number of messages that are left in the queues.
         count: number of messages found.
         size: bytes of their records.
@@ -59,6 +62,7 @@ class _Pop:
     codes: Collection[int] | None
     sql: Filter | None
     pop_ms: int
+    by_priority: bool = False
     rest: int = 0
     count: int = 0
     size: int = 0
@@ -80,8 +84,8 @@ async def pop(
     return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
 
 
-def _check(broker: Broker, header: PopMessageRequest) -> None:
-    """Reject an invalid request."""
+def _check(broker: Broker, header: PopMessageRequest) -> SubscriptionGroupConfig:
+    """Reject an invalid request; return the settings of its consumer group."""
     group = check_reader(
         broker.config, broker.metadata, header.consumer_group, header.topic, header.queue_id
     )
@@ -93,6 +97,7 @@ def _check(broker: Broker, header: PopMessageRequest) -> None:
     check_invisible_time(header.invisible_time)
     if problem := topics.pop_problem(group.group_name, header.topic, broker.metadata.topics):
         raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+    return group
 
 
 async def _run(
@@ -106,17 +111,20 @@ async def _run(
     if not broker.node.takes_appends:
         # The client retries the request, which then reaches the leader.
         return _reply(_Pop(connection, header, None, None, 0), ResponseCode.POLLING_TIMEOUT)
-    _check(broker, header)
-    queues = list(_queues(broker, header))  # now: the topic may be deleted meanwhile
+    group = _check(broker, header)
+    is_plain = header.queue_id <= ANY_QUEUE and not header.order
+    by_priority = is_plain and broker.metadata.topics[header.topic].has_priorities
+    # A list, because the topic may be deleted meanwhile.
+    queues = list(_levels(broker, header, group) if by_priority else _queues(broker, header))
     await broker.popped.ready()
     enabled = broker.config.enable_property_filter
     sql = filter_of(header.exp or "", header.exp_type, sql_enabled=enabled)
     codes = None if sql else tag_codes(header.exp or "")
-    p = _Pop(connection, header, codes, sql, broker.popped.now_ms())
+    p = _Pop(connection, header, codes, sql, broker.popped.now_ms(), by_priority)
     for queue in queues:
         if not await _take(broker, p, queue):
             end = broker.reader.max_offset(*queue[1:])
-            p.rest += max(end - (broker.popped.position(queue) or 0), 0)
+            p.rest += max(end - _position(broker, header, queue), 0)
     for commit in p.commits:
         await commit
     if p.notes:
@@ -173,21 +181,36 @@ def _queues(broker: Broker, header: PopMessageRequest) -> Iterator[GroupQueue]:
         yield from retries
 
 
+def _levels(
+    broker: Broker, header: PopMessageRequest, group: SubscriptionGroupConfig
+) -> Iterator[GroupQueue]:
+    """Yield the retry queue and then the queue of each priority level, the most urgent first.
+
+    The pops beyond the group's `priority.factor` start at a random level, so that none starves.
+    """
+    known = broker.metadata.topics
+    retries = retry_queues(known, header.consumer_group, header.topic)
+    if not broker.config.priority_order_asc:
+        retries.reverse()
+    first = 0 if randrange(100) < priority_factor(group) or not retries else randrange(len(retries))
+    for retry in retries[first:] + retries[:first]:
+        yield retry
+        if retry.queue_id < known[header.topic].read_queue_nums:
+            yield GroupQueue(retry.group, header.topic, retry.queue_id)
+
+
 async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
     """Take the next messages of a queue; False: the pop is full, or too many are invisible."""
     popped = broker.popped
-    if queue.topic not in broker.metadata.topics:
-        p.read_to[queue] = 0  # the retry topic, before its first message
+    topic = broker.metadata.topics.get(queue.topic)
+    if topic is None or queue.queue_id >= max(topic.read_queue_nums, 1):
+        p.read_to[queue] = 0  # a retry queue, before its first message
         return True
-    has_room = p.count < p.header.max_msg_nums and p.size < _max_bytes(broker)
-    while has_room and not popped.is_full(queue) and not p.connection.closed:
+    while _has_room(broker, p) and not popped.is_full(queue) and not p.connection.closed:
         if _waits(broker, p, queue):
             p.waiting_for.append(queue)
             return True
-        offset = popped.position(queue)
-        if offset is None:
-            offset = _first_offset(broker, p.header, queue)
-            broker.node.commit_offset(*queue, offset)
+        offset = _position(broker, p.header, queue)
         if offset == broker.reader.max_offset(*queue[1:]):
             p.read_to[queue] = offset
             return True
@@ -201,6 +224,25 @@ async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
             _keep(broker, p, queue, found, records)
         return True
     return False
+
+
+def _has_room(broker: Broker, p: _Pop) -> bool:
+    """Whether the pop may take messages of a further queue."""
+    if p.by_priority and p.count and p.rest:
+        return False  # more urgent messages are left, which were too large for this response
+    return p.count < p.header.max_msg_nums and p.size < _max_bytes(broker)
+
+
+def _position(broker: Broker, header: PopMessageRequest, queue: GroupQueue) -> int:
+    """Return the offset of the group's next pop; store the first one if the group has none.
+
+    A full pop does that too. Else a group would skip what arrives before it reaches the queue.
+    """
+    offset = broker.popped.position(queue)
+    if offset is None:
+        offset = _first_offset(broker, header, queue)
+        broker.node.commit_offset(*queue, offset)
+    return offset
 
 
 def _waits(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:

@@ -123,7 +123,7 @@ def _send_one(
     header: SendMessageRequest,
     config: TopicConfig,
 ) -> None:
-    queue_id = choose_queue(broker.config, header, config)
+    queue_id = choose_queue(broker.config, header, config, header.properties or "")
     topic = _dead_letter_topic(broker, command, header)
     if topic is not None:
         queue_id = 0
@@ -173,7 +173,6 @@ def _send_many(
     header: SendMessageRequest,
     config: TopicConfig,
 ) -> None:
-    queue_id = choose_queue(broker.config, header, config)
     born_host = pack_host(client_address(connection, command))
     items = decode_batch(command.body)
     if not items:
@@ -181,6 +180,7 @@ def _send_many(
     check_batch(broker.config, header.topic, items)
     for item in items:
         check_batched(item.properties.decode(errors="replace"))
+    queue_id = choose_queue(broker.config, header, config, items[0].properties)
     records = [
         OutgoingRecord(
             header.topic,

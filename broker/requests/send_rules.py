@@ -1,6 +1,7 @@
 """Checks sends and chooses their queue."""
 
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from random import randrange
 
 from ledgermq.broker.config.fields import BrokerConfig
@@ -9,9 +10,11 @@ from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.headers.send import SendMessageRequest
+from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.message.batch import BatchItem
+from ledgermq.remoting.message.priority import PRIORITY, level_of
 from ledgermq.remoting.message.types import SysFlag
 
 _INTERNAL = topics.INTERNAL_TOPIC
@@ -19,6 +22,8 @@ _INTERNAL = topics.INTERNAL_TOPIC
 _ENCODING_BYTES = 64 << 10
 # Ordinal of V3_4_9.
 _OWN_LIMIT_VERSION = 121
+# A negative priority means that the message has none.
+_WHOLE_NUMBER = re.compile(r"-?[0-9]{1,10}")
 
 
 def check_send(config: BrokerConfig, body_bytes: int, header: SendMessageRequest) -> None:
@@ -113,11 +118,16 @@ def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
     return topic.order and not config.broker_permission & topics.PERM_WRITE
 
 
-def choose_queue(config: BrokerConfig, header: SendMessageRequest, topic: TopicConfig) -> int:
+def choose_queue(
+    config: BrokerConfig, header: SendMessageRequest, topic: TopicConfig, properties: str | bytes
+) -> int:
     """The queue that the request names; a random one if that is below 0.
 
+    In a topic with priorities, the `properties` of the request's first message decide instead.
+
     Raises:
-        PeerError: 16 the topic is closed to sends, 29 it has no such queue.
+        PeerError: 16 the topic is closed to sends, 29 it has no such queue, 13 the priority is
+            invalid.
     """
     if is_closed(config, topic):
         raise PeerError(
@@ -125,6 +135,8 @@ def choose_queue(config: BrokerConfig, header: SendMessageRequest, topic: TopicC
             f"this broker accepts no sends to the ordered topic {header.topic}: brokerPermission is"
             f" {config.broker_permission}",
         )
+    if topic.has_priorities:
+        return _level(decode_properties(properties), topic)
     if header.queue_id < 0:
         return randrange(max(topic.write_queue_nums, 1))
     if header.queue_id >= max(topic.read_queue_nums, topic.write_queue_nums):
@@ -134,3 +146,14 @@ def choose_queue(config: BrokerConfig, header: SendMessageRequest, topic: TopicC
             f" {topic.write_queue_nums} queues to write to",
         )
     return header.queue_id
+
+
+def _level(properties: Mapping[str, str], topic: TopicConfig) -> int:
+    text = properties.get(PRIORITY, "0")
+    if not _WHOLE_NUMBER.fullmatch(text):
+        raise PeerError(
+            ResponseCode.MESSAGE_ILLEGAL,
+            f"{PRIORITY}={shortened(text, 40)!r} is not a whole number of up to 10 digits; topic"
+            f" {topic.topic_name} has the levels 0 to {topic.write_queue_nums - 1}",
+        )
+    return level_of(properties, topic.write_queue_nums)

@@ -1,12 +1,13 @@
 """Topics, for operators: 17, 18, 21, 202, 215, 305, 351."""
 
 from functools import partial
-from typing import Final
 
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     TopicConfig,
@@ -25,13 +26,6 @@ from .broker import Broker
 from .several import put_several
 
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
-# Attributes of 5.x -> (values that are served here, values that only upstream serves). The latter
-# mean: one id and offset range per batch; only the last message of each key.
-_ATTRIBUTES: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
-    "message.type": (("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"), ()),
-    "queue.type": (("SimpleCQ",), ("BatchCQ",)),
-    "cleanup.policy": (("DELETE",), ("COMPACTION",)),
-}
 
 
 async def put_topic(
@@ -57,8 +51,12 @@ async def put_topics(
 ) -> RemotingCommand:
     """18: the same for several topics; one that is refused stops no other."""
     topics = TopicConfigList.decode(command.body).topic_config_list
+
+    def checked(topic: TopicConfig) -> TopicConfig:
+        return _checked(broker, topic, attributes.as_changes(topic.attributes))
+
     return await put_several(
-        ((t.topic_name, partial(_checked, broker, t, _changes(t.attributes))) for t in topics),
+        ((topic.topic_name, partial(checked, topic)) for topic in topics),
         broker.node.put_topic,
         connection.limits.turn,
     )
@@ -70,17 +68,29 @@ def _checked(broker: Broker, topic: TopicConfig, changes: str) -> TopicConfig:
     problem = _settings_problem(topic)
     if problem:
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {topic.topic_name}: {problem}")
-    topic.attributes = _changed_attributes(broker.metadata.topics.get(topic.topic_name), changes)
+    known = broker.metadata.topics.get(topic.topic_name)
+    topic.attributes = attributes.of_topic(known.attributes if known else {}, changes)
+    if topic.has_priorities:
+        _check_priorities(broker, topic)
     group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
     return topic
 
 
-def _changes(attributes: dict[str, str]) -> str:
-    """The changes in a `TopicConfigList`; a name without a sign is from an exported topic."""
-    signed = ((name if name[:1] in {"+", "-"} else f"+{name}", v) for name, v in attributes.items())
-    return ",".join(name if name[0] == "-" else f"{name}={value}" for name, value in signed)
+def _check_priorities(broker: Broker, topic: TopicConfig) -> None:
+    name = topic.topic_name
+    if rules.is_retry(name) or rules.is_dlq(name):
+        problem = "the broker chooses the queues of retries and dead letters; omit the type"
+    elif topic.read_queue_nums < topic.write_queue_nums:
+        problem = (
+            f"consumers would never read the levels from {topic.read_queue_nums} on; give at least"
+            f" {topic.write_queue_nums} read queues"
+        )
+    else:
+        broker.node.require(Feature.PRIORITIES)
+        return
+    raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {name} of type PRIORITY: {problem}")
 
 
 async def delete_topic(
@@ -191,34 +201,3 @@ def _settings_problem(topic: TopicConfig) -> str | None:
     if topic.topic_filter_type not in _FILTER_TYPES:
         return f"filter type {topic.topic_filter_type!r}; use SINGLE_TAG or MULTI_TAG"
     return None
-
-
-def _changed_attributes(known: TopicConfig | None, changes: str) -> dict[str, str]:
-    """The topic's attributes after changes of the form `+name=value,-name`."""
-    attributes = dict(known.attributes) if known else {}
-    for change in filter(None, changes.split(",")):
-        name, equals, value = change[1:].partition("=")
-        if change[0] == "+" and equals:
-            problem = _attribute_problem(name, value)
-            attributes[name] = value
-        elif change[0] == "-" and not equals:
-            problem = None if attributes.pop(name, None) else "the topic has no such attribute"
-        else:
-            problem = "write +name=value or -name, separated by commas"
-        if problem:
-            raise PeerError(
-                ResponseCode.INVALID_PARAMETER, f"attribute change {change!r}: {problem}"
-            )
-    return attributes
-
-
-def _attribute_problem(name: str, value: str) -> str | None:
-    """Why this attribute is refused; None when it is valid."""
-    if name == KEEP_UNREAD_FOR:
-        return rules.group_name_problem(value)
-    if name not in _ATTRIBUTES:
-        return f"unknown attribute; use one of {', '.join((*_ATTRIBUTES, KEEP_UNREAD_FOR))}"
-    served, others = _ATTRIBUTES[name]
-    if value in others:
-        return f"{value} is not served by this broker, only {', '.join(served)}"
-    return None if value in served else f"use one of {', '.join(served)}"

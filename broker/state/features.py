@@ -27,6 +27,10 @@ def _has_retry_queues(metadata: Metadata) -> bool:
     return any(is_retry(t.topic_name) and t.read_queue_nums > t.write_queue_nums for t in configs)
 
 
+def _has_priorities(metadata: Metadata) -> bool:
+    return any(topic.has_priorities for topic in metadata.topics.values())
+
+
 class Feature(Enum):
     """A feature that older releases lack.
 
@@ -40,6 +44,7 @@ class Feature(Enum):
     MEMBER_LISTS = "lists", "changes of members", lambda m: m.members is not None
     RETRY_QUEUES = "rq", "several queues in a retry topic", _has_retry_queues
     USERS = "users", "users and rules", lambda m: bool(m.users)
+    PRIORITIES = "prio", "priorities", _has_priorities
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

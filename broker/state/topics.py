@@ -14,6 +14,8 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError, shortened
+from ledgermq.remoting.message import decode_properties
+from ledgermq.remoting.message.priority import level_of
 
 PERM_READ: Final = 4
 PERM_WRITE: Final = 2
@@ -209,8 +211,10 @@ def check_queue(topics: Mapping[str, TopicConfig], name: str, queue_id: int) -> 
     return topic
 
 
-def queue_now(topic: TopicConfig, queue_id: int) -> int:
-    """The queue for a message that has waited: its own one, unless the topic has fewer by now."""
+def queue_now(topic: TopicConfig, queue_id: int, properties: bytes) -> int:
+    """The queue for a message that has waited: its own one, unless the topic has changed."""
+    if topic.has_priorities:
+        return level_of(decode_properties(properties), topic.write_queue_nums)
     return queue_id % max(topic.read_queue_nums, topic.write_queue_nums, 1)
 
 

@@ -12,7 +12,9 @@ from ledgermq.remoting.headers.topic import CreateTopicRequest
 DEFAULT_TOPIC = "TBW102"
 
 
-def topic_request(topic: str, queues: int, perm: int = 6) -> RemotingCommand:
+def topic_request(
+    topic: str, queues: int, perm: int = 6, attributes: str | None = None
+) -> RemotingCommand:
     """Request that creates or changes a topic."""
     header = CreateTopicRequest(
         topic=topic,
@@ -23,6 +25,7 @@ def topic_request(topic: str, queues: int, perm: int = 6) -> RemotingCommand:
         topic_filter_type="SINGLE_TAG",
         topic_sys_flag=0,
         order=False,
+        attributes=attributes,
     )
     return request(RequestCode.UPDATE_AND_CREATE_TOPIC, header.to_ext())
 

@@ -1,7 +1,7 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Consumer groups: their settings and their offsets."""
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -9,6 +9,9 @@ from ledgermq.remoting.headers.base import Int64
 
 from .base import Body
 from .registration import DataVersion
+
+# An attribute of a consumer group: the percentage of its pops that go by priority.
+PRIORITY_FACTOR: Final = "priority.factor"
 
 
 class ExponentialRetryPolicy(Body):
@@ -43,7 +46,10 @@ class SimpleSubscriptionData(Body):
 
 
 class SubscriptionGroupConfig(Body):
-    """Settings of a consumer group: body of 200, reply of 352."""
+    """Settings of a consumer group: body of 200, reply of 352.
+
+    In a request, `attributes` are changes, as "+name" -> value and "-name" -> "".
+    """
 
     group_name: str = ""
     consume_enable: bool = True

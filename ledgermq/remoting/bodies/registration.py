@@ -40,6 +40,7 @@ class DataVersion(Body):
 
 # A topic attribute of ledgermq: retention keeps the messages that this consumer group has not read.
 KEEP_UNREAD_FOR: Final = "keep.unread.for"
+MESSAGE_TYPE: Final = "message.type"
 
 
 class TopicConfig(Body):
@@ -53,6 +54,11 @@ class TopicConfig(Body):
     topic_sys_flag: int = 0
     order: bool = False
     attributes: dict[str, str] = {}
+
+    @property
+    def has_priorities(self) -> bool:
+        """Whether each queue stores the messages of one priority level."""
+        return self.attributes.get(MESSAGE_TYPE) == "PRIORITY"
 
     @classmethod
     def from_text(cls, text: str) -> Self:

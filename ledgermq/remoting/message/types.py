@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from ledgermq.remoting.errors import CallerError
 
+from .priority import PRIORITY, priority_of
 from .properties import PropertyName
 
 
@@ -42,6 +43,7 @@ class Message:
         flag: the application's own 32 bits; no part of RocketMQ reads them.
         delay_level: 0 at once, else a level of `messageDelayLevel`.
         key: messages with the same key go to one queue, which keeps their order.
+        priority: see `Producer.send`.
     """
 
     topic: str
@@ -52,9 +54,10 @@ class Message:
     flag: int = 0
     delay_level: int = 0
     key: str = ""
+    priority: int | None = None
 
     def all_properties(self) -> dict[str, str]:
-        """Return a new dict of `properties` and those for tag, keys, delay level and key."""
+        """Return a new dict of `properties` and those for tag, keys, delay, key and priority."""
         found = dict(self.properties)
         if self.tag:
             found[PropertyName.TAGS] = self.tag
@@ -64,6 +67,8 @@ class Message:
             found[PropertyName.DELAY] = str(self.delay_level)
         if self.key:
             found[PropertyName.SHARDING_KEY] = self.key
+        if self.priority is not None:
+            found[PRIORITY] = str(self.priority)
         return found
 
 
@@ -168,6 +173,11 @@ class MessageExt(ClientPart):
     def key(self) -> str:
         """The key that the sender has given for the order of messages, else the first of `keys`."""
         return self.properties.get(PropertyName.SHARDING_KEY) or next(iter(self.keys), "")
+
+    @property
+    def priority(self) -> int | None:
+        """The priority that the sender has given, if any."""
+        return priority_of(self.properties)
 
     @property
     def value(self) -> Any:

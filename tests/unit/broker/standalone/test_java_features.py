@@ -89,10 +89,10 @@ async def test_import_refuses_a_store_without_its_tables(tmp_path, table):
         await import_java_store(Brokers(tmp_path, **SIZE).config("n0"), [java], quiet)
 
 
-async def test_import_names_topics_that_lose_their_priorities(tmp_path):
+async def test_import_names_lite_topics(tmp_path):
     java = java_store(tmp_path / "java")
-    table = b'{"topicConfigTable":{"P":{"topicName":"P","attributes":{"message.type":"PRIORITY"}}}}'
+    table = b'{"topicConfigTable":{"P":{"topicName":"P","attributes":{"message.type":"LITE"}}}}'
     write(java, {"config/topics.json": table})
     lines = []
     await import_java_store(Brokers(tmp_path, **SIZE).config("n0"), [java], lines.append)
-    assert "P is served as an ordinary topic, not as a PRIORITY topic" in lines
+    assert "P is served as an ordinary topic, not as a LITE topic" in lines

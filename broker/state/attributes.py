@@ -1,0 +1,96 @@
+"""The attributes of topics and consumer groups, and how requests change them. Pure."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.errors import PeerError, shortened
+from ledgermq.remoting.message import whole_number
+
+from .topics import group_name_problem
+
+# Topic attributes of 5.x -> (values that are served here, values that only upstream serves).
+# BatchCQ has one id and offset range per batch; COMPACTION keeps only the last message of each key.
+_OF_TOPICS: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
+    MESSAGE_TYPE: (
+        ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"),
+        ("LITE",),
+    ),
+    "queue.type": (("SimpleCQ",), ("BatchCQ",)),
+    "cleanup.policy": (("DELETE",), ("COMPACTION",)),
+}
+_MAX_FACTOR: Final = 100
+_SHOWN_CHARS: Final = 300
+
+
+def of_topic(known: Mapping[str, str], changes: str) -> dict[str, str]:
+    """Return a topic's attributes after changes of the form `+name=value,-name`.
+
+    Raises:
+        PeerError: 29, a change is invalid.
+    """
+    return _changed("topic", known, changes, _topic_problem)
+
+
+def of_group(known: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
+    """Return a consumer group's attributes after the changes in its settings; see `as_changes`.
+
+    Unchanged attributes are not checked: older releases and Java stores may have left others.
+
+    Raises:
+        PeerError: 29, a change is invalid.
+    """
+    changes = as_changes({name: v for name, v in given.items() if known.get(name) != v})
+    return _changed("consumer group", known, changes, _group_problem)
+
+
+def as_changes(given: Mapping[str, str]) -> str:
+    """Convert the attributes in a request body; a name without a sign is from exported settings."""
+    signed = ((name if name[:1] in {"+", "-"} else f"+{name}", v) for name, v in given.items())
+    return ",".join(name if name[0] == "-" else f"{name}={value}" for name, value in signed)
+
+
+def priority_factor(group: SubscriptionGroupConfig) -> int:
+    """Return the percentage of a consumer group's pops that start at the most urgent level."""
+    return whole_number(group.attributes.get(PRIORITY_FACTOR, ""), _MAX_FACTOR)
+
+
+def _changed(
+    owner: str, known: Mapping[str, str], changes: str, check: Callable[[str, str], str | None]
+) -> dict[str, str]:
+    attributes = dict(known)
+    for change in filter(None, changes.split(",")):
+        name, equals, value = change[1:].partition("=")
+        if change[0] == "+" and equals:
+            problem = check(name, value)
+            attributes[name] = value
+        elif change[0] == "-" and not equals:
+            problem = None if attributes.pop(name, None) else f"the {owner} has no such attribute"
+        else:
+            problem = "write +name=value or -name, separated by commas"
+        if problem:
+            shown = shortened(change, _SHOWN_CHARS)
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER, f"attribute change {shown!r}: {problem}"
+            )
+    return attributes
+
+
+def _topic_problem(name: str, value: str) -> str | None:
+    if name == KEEP_UNREAD_FOR:
+        return group_name_problem(value)
+    if name not in _OF_TOPICS:
+        return f"unknown attribute; use one of {', '.join((*_OF_TOPICS, KEEP_UNREAD_FOR))}"
+    served, others = _OF_TOPICS[name]
+    if value in others:
+        return f"{value} is not served by this broker, only {', '.join(served)}"
+    return None if value in served else f"use one of {', '.join(served)}"
+
+
+def _group_problem(name: str, value: str) -> str | None:
+    if name != PRIORITY_FACTOR:
+        return f"a consumer group has no such attribute, only {PRIORITY_FACTOR}"
+    is_valid = value.isascii() and 0 <= whole_number(value, -1) <= _MAX_FACTOR
+    return None if is_valid else f"use a whole number from 0 to {_MAX_FACTOR}"
