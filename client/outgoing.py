@@ -17,6 +17,7 @@ from ledgermq.remoting.message import (
     encode_properties,
 )
 from ledgermq.remoting.message.compression import Compression
+from ledgermq.remoting.message.priority import MAX_PRIORITY
 
 from .arguments import Seconds, checked_ms, to_seconds
 from .errors import InvalidArgument, WrongType
@@ -82,6 +83,7 @@ def make_message(
     properties: Mapping[str, str] | None,
     delay_level: int,
     key: str | None = None,
+    priority: int | None = None,
 ) -> Message:
     """Return the `Message` for the arguments of `Producer.send`.
 
@@ -91,9 +93,9 @@ def make_message(
     """
     whole = topic if isinstance(topic, Message) else body if isinstance(body, Message) else None
     if whole is not None:
-        if tag or keys or properties or delay_level or key:
+        if tag or keys or properties or delay_level or key or priority is not None:
             raise InvalidArgument(
-                "tag, keys, properties and a delay cannot be given beside a Message",
+                "tag, keys, properties, a priority and a delay cannot be given beside a Message",
                 "Set them on the Message",
             )
         return whole
@@ -107,6 +109,7 @@ def make_message(
         properties=dict(properties or {}),
         delay_level=delay_level,
         key=_checked_key(key),
+        priority=priority,
     )
 
 
@@ -191,9 +194,24 @@ def prepare(message: Message, msg_id: str, *, compress: Compress = True) -> Outg
         InvalidArgument: the broker would refuse it.
     """
     check_topic(message.topic)
+    if message.priority is not None:
+        _check_priority(message)
     body, sys_flag = _encode_body(message.topic, body_bytes(message.body), compress=compress)
     properties = _properties(message, msg_id)
     return Outgoing(message.topic, body, message.flag, sys_flag, properties, msg_id, message.key)
+
+
+def _check_priority(message: Message) -> None:
+    priority: object = message.priority
+    if not isinstance(priority, int) or isinstance(priority, bool):
+        raise WrongType(f"a priority of type {type(priority).__name__}", "Give an int")
+    if not 0 <= priority <= MAX_PRIORITY:
+        raise InvalidArgument(f"priority={priority}", f"Give 0 to {MAX_PRIORITY}")
+    if message.key:
+        raise InvalidArgument(
+            "a message with a key and a priority",
+            "Give one of them: messages with one key keep their order, so none can overtake",
+        )
 
 
 def with_delay(
@@ -256,7 +274,9 @@ class MessageSeries:
         properties: Mapping[str, str] | None,
         compress: Compress,
         key: str | None = None,
+        priority: int | None = None,
     ) -> None:
+        self._priority = priority
         self._key = _checked_key(key)
         self._topic = topic
         self._tag = tag
@@ -291,6 +311,7 @@ class MessageSeries:
                 properties=self._properties,
                 delay_level=0,
                 key=self._key,
+                priority=self._priority,
             )
             out = prepare(message, msg_id, compress=self._compress)
             self._shared = out.properties.removesuffix(_id_properties(msg_id))

@@ -21,7 +21,7 @@ from ledgermq.client.routing.route_table import MASTER_ID
 from ledgermq.remoting.acl.rules import CUSTOM, Rule
 from ledgermq.remoting.bodies.consumer import ResetOffsetBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import MESSAGE_TYPE, TopicConfig
 from ledgermq.remoting.bodies.stats import ConsumeStats, OffsetWrapper
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -218,6 +218,7 @@ class Admin:
         writable: bool = True,
         readable: bool = True,
         attributes: Mapping[str, str] | None = None,
+        priorities: int | None = None,
     ) -> None:
         """Create a topic, or change its settings; return when producers can find it.
 
@@ -229,8 +230,17 @@ class Admin:
             readable: whether consumers may use it.
             attributes: such as {"message.type": "FIFO"}; {"keep.unread.for": "mail"} keeps what the
                 group mail has not received, however old it is.
+            priorities: instead of `queues`, the number of priority levels; with 10, messages have
+                the priorities 0 to 9, and higher ones count as 9.
         """
         check_topic(topic)
+        if priorities is not None:
+            if priorities < 1 or queues not in (DEFAULT_QUEUES, priorities):
+                raise InvalidArgument(
+                    f"priorities={priorities}, queues={queues}",
+                    "Give 1 or more priorities, and omit queues: each level is one queue",
+                )
+            queues, attributes = priorities, {**(attributes or {}), MESSAGE_TYPE: "PRIORITY"}
         if queues < 1:
             raise InvalidArgument(f"queues={queues}", "Give 1 or more")
         header = CreateTopicRequest(
@@ -350,6 +360,7 @@ class Admin:
         leaders = await self._session.leaders(await self._cluster(cluster))
         for name, address in leaders.items():
             settings = known.get(name) or SubscriptionGroupConfig(group_name=group)
+            settings.attributes = {}  # no change
             if max_retries is not None:
                 settings.retry_max_times = max_retries
             code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP

@@ -5,9 +5,11 @@ from datetime import UTC, datetime
 
 from ledgermq.client.errors import AdminError, InvalidArgument
 from ledgermq.client.routing.routes import DEFAULT_TOPIC
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
+from ledgermq.remoting.message.priority import level_of
 
 from .group_queries import connections_of, group_settings, groups_of
 from .session import LEADER_ID, Session
@@ -97,7 +99,7 @@ def copy_of(message: MessageExt, topic: str) -> SendSpec:
 async def redeliver(session: Session, letter: DeadLetter) -> Sent:
     """Send a copy of a dead letter to the retry topic that its consumer group reads.
 
-    A consumer group that pops has one retry topic for each topic, and reads only its first queue.
+    A consumer group that pops has one retry topic for each topic, with a queue for each priority.
     """
     dead, origin = letter.message, letter.topic
     copy = copy_of(dead, RETRY + letter.group)
@@ -128,16 +130,24 @@ async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str)
     leader = broker and broker.broker_addrs.get(LEADER_ID)
     if not leader:
         raise AdminError(f"no leader: {broker_name}", "An election takes about a second. Try again")
-    code, asked = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=copy.topic)
-    known = await session.call_broker(leader, code, asked, accept={ResponseCode.TOPIC_NOT_EXIST})
-    if known.code == ResponseCode.TOPIC_NOT_EXIST:
+    origin = await _topic_at(session, leader, copy.properties[PropertyName.RETRY_TOPIC])
+    levels = origin.write_queue_nums if origin and origin.has_priorities else 1
+    known = await _topic_at(session, leader, copy.topic)
+    if known is None or known.read_queue_nums < levels:
         header = CreateTopicRequest(
             topic=copy.topic,
             default_topic=DEFAULT_TOPIC,
-            read_queue_nums=1,
+            read_queue_nums=max(levels, 1),
             write_queue_nums=1,
             perm=_READ_AND_WRITE,
             topic_filter_type="SINGLE_TAG",
         )
         await session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
-    return await send(session, copy, Target(broker_name, 0, leader))
+    level = level_of(copy.properties, levels)
+    return await send(session, copy, Target(broker_name, level, leader))
+
+
+async def _topic_at(session: Session, leader: str, topic: str) -> TopicConfig | None:
+    code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+    found = await session.call_broker(leader, code, header, accept={ResponseCode.TOPIC_NOT_EXIST})
+    return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None

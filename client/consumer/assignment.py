@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -15,6 +15,7 @@ from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.message.priority import PRIORITY
 
 from .process_queue import ProcessQueue
 from .pulls import PullReply, PullTarget
@@ -233,6 +234,8 @@ class Assignment:
         self._puller.broker_id = header.suggest_which_broker_id
         if not reply.moved:
             new = queue.add(reply.decode(), header.next_begin_offset)
+            if new and PRIORITY in new[0].properties:
+                _warn_of_priorities(new[0].topic)
             self._deliver(*[Received(self, queue, m, m.queue_offset) for m in new])
             return
         log.warning(
@@ -271,3 +274,11 @@ class Assignment:
                 log.debug("%s: %s", self.queue, e)
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
         await self._pull_after(pause_s)
+
+
+@lru_cache(maxsize=1024)  # once for each topic
+def _warn_of_priorities(topic: str) -> None:
+    log.warning(
+        "topic %s has messages with priorities, which a Consumer ignores; use a SimpleConsumer",
+        topic,
+    )

@@ -162,6 +162,7 @@ class Producer:
         delay: Seconds = 0,
         deliver_at: datetime | int | None = None,
         key: str | None = None,
+        priority: int | None = None,
         queue: MessageQueue | None = None,
         timeout: Seconds | None = None,
     ) -> SendResult:
@@ -179,6 +180,8 @@ class Producer:
             deliver_at: the same as a time: a datetime, or milliseconds since 1970.
             key: messages with the same key go to one queue, and a `Consumer` with `ordered=True`
                 processes them in order. Await one send before the next with the same key.
+            priority: 0 or more. In a topic with priorities (`Admin.create_topic`), a
+                `SimpleConsumer` gets the highest first; without one, a message has 0.
             queue: the queue to use; by default the queues take turns.
             timeout: seconds, retries included.
         """
@@ -190,6 +193,7 @@ class Producer:
             properties=with_delay(properties, delay, deliver_at),
             delay_level=delay_level,
             key=key,
+            priority=priority,
         )
         with observed(self._hooks, "sending", message.topic, message.properties, 1):
             out = self._prepare(message)
@@ -205,15 +209,16 @@ class Producer:
         keys: str | Iterable[str] | None = None,
         properties: Mapping[str, str] | None = None,
         key: str | None = None,
+        priority: int | None = None,
         timeout: Seconds | None = None,
         in_flight: int = MAX_IN_FLIGHT,
     ) -> list[SendResult]:
         """Send messages without waiting for each; return the results in the order of `bodies`.
 
         The queues take turns; in a long series, up to 32 small messages share a request and go to
-        one queue. `tag`, `keys`, `properties` and `key` apply to all messages. `timeout` is per
-        message, from the time it is written. At most `in_flight` messages wait for a reply at a
-        time.
+        one queue. `tag`, `keys`, `properties`, `key` and `priority` apply to all messages.
+        `timeout` is per message, from the time it is written. At most `in_flight` messages wait for
+        a reply at a time.
 
         If the topic exists, each queue stores its messages in the order of `bodies`, except
         messages that are retried. A list is checked completely before anything is sent; an iterator
@@ -234,7 +239,13 @@ class Producer:
             bodies = list(bodies) if listed else bodies
         with observed(self._hooks, "sending", topic, own, count):
             series = MessageSeries(
-                topic, tag=tag, keys=keys, properties=own, key=key, compress=self._compress
+                topic,
+                tag=tag,
+                keys=keys,
+                properties=own,
+                key=key,
+                priority=priority,
+                compress=self._compress,
             )
             if isinstance(bodies, Collection):
                 for body in bodies:
@@ -285,22 +296,27 @@ class Producer:
         *,
         tag: str | None = None,
         key: str | None = None,
+        priority: int | None = None,
         queue: MessageQueue | None = None,
         timeout: Seconds | None = None,
     ) -> list[SendResult]:
         """Send messages in one request; all are stored in one queue, or none is stored.
 
         Raises:
-            InvalidArgument: no message, more than 4 MiB together, another topic, or a delay.
+            InvalidArgument: no message, more than 4 MiB together, another topic, a delay, or
+                several priorities.
         """
         self._instance.check()
         _check_bodies(bodies)
         bodies = list(bodies)
         own: dict[str, str] = {}
         with observed(self._hooks, "sending", topic, own, len(bodies)):
-            outs = [self._prepare_batched(topic, body, tag, own, key) for body in bodies]
+            parts = {"tag": tag, "properties": own, "key": key, "priority": priority}
+            outs = [self._prepare_batched(topic, body, parts) for body in bodies]
             if not outs:
                 raise InvalidArgument("an empty batch", "Give at least one message")
+            if len({b.priority if isinstance(b, Message) else priority for b in bodies}) > 1:
+                raise InvalidArgument("a batch with several priorities", "Use send or send_many")
             batch = make_batch(topic, outs)
             if len(batch.body) > MAX_BODY_BYTES:
                 raise InvalidArgument(
@@ -463,17 +479,14 @@ class Producer:
     def _prepare(self, message: Message) -> Outgoing:
         return prepare(message, self._ids.next_id(), compress=self._compress)
 
-    def _prepare_batched(
-        self, topic: str, body: Any, tag: str | None, properties: dict[str, str], key: str | None
-    ) -> Outgoing:
+    def _prepare_batched(self, topic: str, body: Any, parts: Mapping[str, Any]) -> Outgoing:
+        """Prepare a message of a batch; `parts` are the arguments that apply to plain bodies."""
         if self._serializer is not None:
             body = serialized(self._serializer, body)
         if isinstance(body, Message):
             message = body
         else:
-            message = make_message(
-                topic, body, tag=tag, keys=None, properties=properties, delay_level=0, key=key
-            )
+            message = make_message(topic, body, keys=None, delay_level=0, **parts)
         if message.topic != topic or message.delay_level or is_timed(message.properties):
             raise InvalidArgument(
                 "a batch must have messages of one topic without delay", "Use send or send_many"

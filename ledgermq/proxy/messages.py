@@ -17,13 +17,15 @@ from ledgermq.remoting.message import (
     whole_number,
 )
 from ledgermq.remoting.message.compression import decompress_all
+from ledgermq.remoting.message.priority import MAX_PRIORITY, priority_of
+from ledgermq.remoting.message.priority import PRIORITY as PRIORITY_PROPERTY
 
 from .config import ProxyConfig
 from .names import check_topic_name
 from .schema import pb, set_ms, to_ms
 from .status import Code, Rejection
 
-NORMAL, FIFO, DELAY, TRANSACTION = 1, 2, 3, 4
+NORMAL, FIFO, DELAY, TRANSACTION, PRIORITY = 1, 2, 3, 4, 6
 _UNSPECIFIED = 0
 _PLAIN, _GZIP = 1, 2
 # Accepts a gzip or a zlib header: clients send both as gzip.
@@ -41,7 +43,7 @@ _RESERVED_NAMES: Final = """
     TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_ENQUEUE_MS TIMER_DEQUEUE_MS TIMER_ROLL_TIMES TIMER_OUT_MS
     TIMER_DEL_UNIQKEY TIMER_DELAY_LEVEL __BORNHOST BORN_TIMESTAMP DLQ_ORIGIN_TOPIC
     DLQ_ORIGIN_MESSAGE_ID __CRC32# __SHARDINGKEY TRACE_CONTEXT CHECK_IMMUNITY_TIME_IN_SECONDS
-    TRANSACTION_CHECK_TIMES __transactionId__
+    TRANSACTION_CHECK_TIMES __transactionId__ _SYS_MSG_PRIORITY_
 """
 _RESERVED: Final = frozenset(_RESERVED_NAMES.split())
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
@@ -65,10 +67,10 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     check_topic_name(topic)
     if not message_id:
         raise Rejection(Code.ILLEGAL_MESSAGE_ID, "the message has no id")
-    if not _UNSPECIFIED <= kind <= TRANSACTION:
+    if not _UNSPECIFIED <= kind <= TRANSACTION and kind != PRIORITY:
         reason = (
-            f"message type {kind} (5: LITE, 6: PRIORITY) is not supported; send a"
-            " normal, FIFO, delayed or transactional message"
+            f"message type {kind} (5: LITE) is not supported; send a"
+            " normal, FIFO, delayed, transactional or priority message"
         )
         raise Rejection(Code.NOT_SUPPORTED, reason)
     properties = _system_properties(system, group, config, now_ms)
@@ -77,6 +79,8 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     properties[PropertyName.PGROUP] = topic  # gRPC producers have no producer group
     properties[PropertyName.UNIQ_KEY] = message_id
     properties[PropertyName.WAIT] = "true"
+    if system.HasField("priority"):
+        properties[PRIORITY_PROPERTY] = _priority_text(system.priority)
     is_half = kind == TRANSACTION
     if is_half:
         properties[PropertyName.TRAN_MSG] = "true"
@@ -87,6 +91,12 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     sys_flag = SysFlag.TRANSACTION_PREPARED if is_half else 0
     body = _body(message.body, system.body_encoding, config)
     return Outgoing(topic, body, 0, sys_flag, text, message_id, group)
+
+
+def _priority_text(priority: int) -> str:
+    if not 0 <= priority <= MAX_PRIORITY:
+        raise Rejection(Code.BAD_REQUEST, f"priority {priority}; use 0 to {MAX_PRIORITY}")
+    return str(priority)
 
 
 def _body(body: bytes, encoding: int, config: ProxyConfig) -> bytes:
@@ -205,6 +215,8 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.
         system.message_group = group
     if due_ms := whole_number(properties.get(_DELIVERY_TIME, "")):
         set_ms(system.delivery_timestamp, due_ms)
+    if (priority := priority_of(properties)) is not None:
+        system.priority = priority
     if trace := properties.get(_TRACE):
         system.trace_context = trace
     if handle:
@@ -221,4 +233,6 @@ def _type_of(properties: dict[str, str]) -> int:
         return TRANSACTION
     if _DELIVERY_TIME in properties or PropertyName.DELAY in properties:
         return DELAY
-    return FIFO if PropertyName.SHARDING_KEY in properties else NORMAL
+    if PropertyName.SHARDING_KEY in properties:
+        return FIFO
+    return PRIORITY if PRIORITY_PROPERTY in properties else NORMAL

@@ -17,7 +17,7 @@ from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config import ProxyConfig
-from .messages import DELAY, FIFO, NORMAL, TRANSACTION
+from .messages import DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION
 from .upstream import Upstream
 
 T = TypeVar("T")
@@ -29,6 +29,7 @@ _TYPES: Final = {
     "FIFO": (FIFO,),
     "DELAY": (DELAY,),
     "TRANSACTION": (TRANSACTION,),
+    "PRIORITY": (PRIORITY,),
     "MIXED": ALL_TYPES,
 }
 _NO_SUCH_GROUP: Final = frozenset(

@@ -5,10 +5,10 @@ A step is a line `NAME,as=LABEL,topic=T,key=value,…`:
 - `send`: `bodies` with spaces between, as messages of a `kind`: normal, fifo (in `groups` groups,
   by turns), delay (3 s), recall (a delayed one, recalled at once), commit, rollback, or open, which
   the client commits when it is asked. Each message has its body as tag and key, and its number;
-  `pause` is the time between them, in seconds.
+  `pause` is the time between them, in seconds. Python has the kind priority too: body `a:p3` has 3.
 - `consume`: a push consumer of a `group`, with a `tag` or an `sql` filter, whose listener takes
   `pause` seconds.
-- `receive`: a simple consumer of a `group`.
+- `receive`: a simple consumer of a `group`; Python's asks for `batch` messages at a time.
 
 Consumers go on until the process ends. They refuse messages by their bodies: `refused` the first
 time, `dead` always. A simple consumer makes `refused` visible again after 1 s, and hides `hidden`

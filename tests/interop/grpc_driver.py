@@ -48,6 +48,7 @@ def report_received(step: str, message: Message) -> None:
         tag=message.tag,
         key=" ".join(message.keys),
         number=message.properties.get("number"),
+        priority=message.priority,
     )
 
 
@@ -88,19 +89,19 @@ def consume(
     return consumer
 
 
-def receive(label: str, topic: str, group: str) -> SimpleConsumer:
+def receive(label: str, topic: str, group: str, batch: str = "16") -> SimpleConsumer:
     """Consume until the process ends, with a simple consumer."""
     wanted = {topic: FilterExpression()}
     consumer = SimpleConsumer(CONFIGURATION, group, wanted, await_duration=5, **TLS)
     consumer.startup()
-    threading.Thread(target=receive_all, args=(consumer, label), daemon=True).start()
+    threading.Thread(target=receive_all, args=(consumer, label, int(batch)), daemon=True).start()
     return consumer
 
 
-def receive_all(consumer: SimpleConsumer, label: str) -> None:
+def receive_all(consumer: SimpleConsumer, label: str, batch: int) -> None:
     while True:
         try:
-            for message in consumer.receive(16, 20) or []:
+            for message in consumer.receive(batch, 20) or []:
                 take(consumer, label, message)
         except Exception as e:  # noqa: BLE001 - the test names it
             report("error", label, error=repr(e))
@@ -132,6 +133,8 @@ def send(
         message.add_property("number", str(number))
         if kind == "fifo":
             message.message_group = f"é{number % int(groups)}"
+        if kind == "priority":
+            message.priority = int(body.partition(":p")[2])
         if kind in ("delay", "recall"):
             message.delivery_timestamp = int(time.time()) + 3
         if kind in ("commit", "rollback", "open"):

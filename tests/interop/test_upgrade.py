@@ -12,6 +12,7 @@ from tests.interop.conftest import unavailable
 from tests.support import wait_until
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.releases import ReleaseLauncher, ReleaseMissingError
+from tests.support.requests import topic_request
 from tests.support.users import SHOP, create_user
 
 pytestmark = pytest.mark.interop
@@ -19,6 +20,7 @@ pytestmark = pytest.mark.interop
 # A new feature adds a line: its title in `Feature` -> a request that is its first use.
 FIRST_USES: dict[str, Callable[[], RemotingCommand]] = {
     "users and rules": partial(create_user, SHOP),
+    "priorities": partial(topic_request, "Jobs", 4, attributes="+message.type=PRIORITY"),
 }
 
 

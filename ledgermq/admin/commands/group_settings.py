@@ -57,7 +57,9 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
 @click.option("-i", "--brokerId", "broker_id", type=click.IntRange(0))
 @click.option("-w", "--whichBrokerWhenConsumeSlowly", "which_broker_when_consume_slowly", type=int)
 @click.option("-a", "--notifyConsumerIdsChanged", "notify_consumer_ids_changed_enable", type=bool)
-@click.option("--attributes", help="Changes of attributes, as +a=b,-c. RocketMQ 5.3 has none.")
+@click.option(
+    "--attributes", help="Changes of attributes, as +priority.factor=80 or -priority.factor."
+)
 async def update_sub_group(
     common: CommonOptions,
     broker_addr: str | None,

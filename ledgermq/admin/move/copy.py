@@ -5,6 +5,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 import click
+from msgspec import structs
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
@@ -110,8 +111,10 @@ async def _create(session: Session, target: Broker, found: Plan) -> None:
     """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
         code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+        changes = {f"+{name}": value for name, value in group.attributes.items()}
+        body = structs.replace(group, attributes=changes).encode()
         with found.recording_rejection(f"group {group.group_name}"):
-            await session.call_broker(target.address, code, body=group.encode())
+            await session.call_broker(target.address, code, body=body)
     for topic in found.topics:
         with found.recording_rejection(f"topic {topic.topic_name}"):
             await put_topic(session, target.address, topic, is_new=True)

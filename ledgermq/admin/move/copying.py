@@ -123,8 +123,8 @@ def _settings(group: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
     return msgspec.structs.replace(group, group_retry_policy=None) if is_empty else group
 
 
-def _shape(topic: TopicConfig) -> tuple[int, int]:
-    return topic.read_queue_nums, topic.write_queue_nums
+def _shape(topic: TopicConfig) -> tuple[int, int, bool]:
+    return topic.read_queue_nums, topic.write_queue_nums, topic.has_priorities
 
 
 def with_brokers(value: str, queues: Mapping[str, int]) -> str:

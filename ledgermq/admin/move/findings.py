@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 
 from .facts import Broker, Cluster
@@ -32,13 +33,12 @@ class Finding(NamedTuple):
 
 # Attribute of a topic -> the values that ledgermq supports.
 _SERVED_VALUES: Final = {
-    "message.type": ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "MIXED"),
+    "message.type": ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"),
     "queue.type": ("SimpleCQ",),
     "cleanup.policy": ("DELETE",),
 }
 # The features behind other attributes, by "name=value" or by name.
 _FEATURES: Final = {
-    "message.type=PRIORITY": "topics with priorities (message.type=PRIORITY)",
     "message.type=LITE": "lite topics (message.type=LITE)",
     "queue.type": "queues of batches",
     "cleanup.policy": "topics that keep only the last message of each key",
@@ -51,6 +51,7 @@ _COPIED_KEYS: Final = {
     "fileReservedTime": "72",
     "autoCreateTopicEnable": "true",
     "autoCreateSubscriptionGroup": "true",
+    "priorityOrderAsc": "true",
 }
 # Maximum number of names in one line of the output.
 _SHOWN = 5
@@ -66,6 +67,10 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
             setting = f"{name}={value}"
             return _FEATURES.get(setting) or _FEATURES.get(name, f"topics with {setting}")
     return None
+
+
+def _missing_attributes(group: SubscriptionGroupConfig) -> set[str]:
+    return group.attributes.keys() - {PRIORITY_FACTOR}
 
 
 # --- checks ---------------------------------------------------------------------------------------
@@ -88,7 +93,9 @@ def topics(cluster: Cluster) -> Iterator[Finding]:
             "Leave them at the old brokers, or create them by hand as ordinary topics",
         )
     if movable := names.difference(*lacking.values()):
-        groups = {n for b in cluster.brokers for n, g in b.groups.items() if not g.attributes}
+        groups = {
+            n for b in cluster.brokers for n, g in b.groups.items() if not _missing_attributes(g)
+        }
         yield Finding(
             Verdict.FINE,
             f"topics: {len(movable)}, consumer groups: {len(groups)}",
@@ -97,13 +104,16 @@ def topics(cluster: Cluster) -> Iterator[Finding]:
 
 
 def group_attributes(cluster: Cluster) -> Iterator[Finding]:
-    """Consumer groups that ledgermq rejects, such as those with priority.factor."""
-    found = [g for broker in cluster.brokers for g in broker.groups.values() if g.attributes]
+    """Consumer groups that ledgermq rejects, such as those of lite topics."""
+    found = [
+        g for broker in cluster.brokers for g in broker.groups.values() if _missing_attributes(g)
+    ]
     if found:
+        names = _listed(name for group in found for name in _missing_attributes(group))
         yield Finding(
             Verdict.IMPOSSIBLE,
             f"consumer groups {_listed(group.group_name for group in found)}",
-            f"ledgermq has no group attributes: {_listed(a for g in found for a in g.attributes)}",
+            f"ledgermq has no group attributes {names}",
             "Leave them at the old brokers, or remove the attributes there",
         )
 

@@ -15,7 +15,7 @@ from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import PropertyName
 
 READ, WRITE = 4, 2
-_TYPES = ("NORMAL", "FIFO", "DELAY", "TRANSACTION")
+_TYPES = ("NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY")
 _DEFAULT_QUEUES = 8
 
 

@@ -86,7 +86,7 @@ def test_keys_of_a_broker(key, value, verdict):
         ({"queue.type": "BatchCQ"}, "queues of batches"),
         ({"cleanup.policy": "COMPACTION"}, "last message of each key"),
         ({"reserve.time": "3600"}, "retention time"),
-        ({"message.type": "PRIORITY"}, "message.type=PRIORITY"),
+        ({"message.type": "PRIORITY"}, None),
         ({"lite.topic.expiration": "60", "message.type": "LITE"}, "message.type=LITE"),
         ({"yet.to.come": "1"}, "topics with yet.to.come=1"),
         ({"keep.unread.for": "mail"}, None),
@@ -101,14 +101,15 @@ def test_attributes_of_topics(attributes, lacking):
     assert lacking is None or (worst.subject == "topics Prices" and lacking in worst.reason)
 
 
-def test_groups_with_attributes_stay():
-    group = SubscriptionGroupConfig(group_name="vip", attributes={"priority.factor": "50"})
-    cluster = Cluster({}, (replace(java_broker("5.3.3"), groups={"vip": group}),))
+def test_groups_with_unknown_attributes_stay():
+    given = {"vip": {"lite.bind.topic": "T"}, "fair": {"priority.factor": "50"}}
+    groups = {n: SubscriptionGroupConfig(group_name=n, attributes=a) for n, a in given.items()}
+    cluster = Cluster({}, (replace(java_broker("5.3.3"), groups=groups),))
     assert judged(cluster) == [
         (Verdict.IMPOSSIBLE, "consumer groups vip"),
-        (Verdict.FINE, "topics: 1, consumer groups: 0"),
+        (Verdict.FINE, "topics: 1, consumer groups: 1"),
     ]
-    assert "priority.factor" in examine(cluster)[0].reason
+    assert "lite.bind.topic" in examine(cluster)[0].reason
 
 
 def test_static_topics_stay():

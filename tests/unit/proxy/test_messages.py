@@ -46,7 +46,7 @@ CONFIG = ProxyConfig(max_message_size=1000, max_user_property_size=100, user_pro
         (41301, {"body": gzip.compress(bytes(600)) * 2, "body_encoding": 2}),
         (40000, {"body_encoding": 3}),
         (50100, {"kind": 5}),
-        (50100, {"kind": 6}),
+        (50100, {"kind": 7}),
     ],
 )
 def test_refuses(code, fields):
@@ -79,6 +79,21 @@ def test_what_was_sent_is_delivered():
     assert (system.born_host, system.delivery_timestamp.seconds) == ("here", NOW_MS // 1000)
     # MD5 in capital letters: clients disagree about other digests.
     assert system.body_digest.checksum == "841A2D689AD86BD1611447453C22C6FC"
+
+
+@pytest.mark.parametrize("priority", [0, 9])
+def test_priority_is_delivered_as_it_was_sent(priority):
+    sent = message("T", kind=6, priority=priority)
+    got = delivered(stored(outgoing(sent, CONFIG, NOW_MS)))
+    system = got.system_properties
+    assert (system.message_type, system.HasField("priority")) == (6, True)
+    assert (system.priority, list(got.user_properties)) == (priority, [])
+
+
+@pytest.mark.parametrize("priority", [-1, 1 << 31])
+def test_priority_out_of_range_is_rejected(priority):
+    with pytest.raises(Rejection, match=f"priority {priority}; use 0 to"):
+        outgoing(message("T", kind=6, priority=priority), CONFIG, NOW_MS)
 
 
 def test_all_members_of_a_gzip_body_are_stored():
