@@ -18,11 +18,13 @@ from ledgermq.client.admin.session import LEADER_ID, Session
 from ledgermq.client.consumer.reader import Reader
 from ledgermq.client.errors import AdminError, ClientError, InvalidArgument
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.routes import DEFAULT_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import GroupRequest
+from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 
 from .delayed import DelayedTasks
 from .names import is_owner_group, owner_group, second_topic_of, topic_of
@@ -121,32 +123,77 @@ class Catalog:
 
     # --- creating -----------------------------------------------------------------------------
 
-    async def declare(self, queue: str, options: Options) -> None:
-        """Create the topic and the group of a queue, if they are missing."""
+    async def declare(self, queue: str, options: Options, levels: int) -> None:
+        """Create the topic and the group of a queue, if they are missing.
+
+        `levels` is the number of priorities, 0 for none. A queue that cannot get its priorities
+        works without them, and a warning says why.
+        """
         self._no_topics.pop(queue, None)
         if not await self.find(queue):
-            self._topics[queue] = await until_done(lambda: self._create(queue, options))
+            self._topics[queue] = await until_done(lambda: self._create(queue, options, levels))
+        try:
+            if levels:
+                await self._set_levels(self._topics[queue], levels)
+        except ClientError as e:
+            log.warning("queue %s: max_priority=%d is not applied: %s", queue, levels - 1, e)
 
-    async def _create(self, queue: str, options: Options) -> str:
+    async def _create(self, queue: str, options: Options, levels: int) -> str:
         admin, cluster = self._admin, await self._cluster()
         name = await self._claim(queue, cluster)
         await admin.create_group(name, max_retries=options.max_redeliveries, cluster=cluster)
-        await self._create_topic(name, options.queues, cluster)
+        await self._create_topic(name, options.queues, levels, cluster)
         await self.set_limit(name, options)
         return name
 
-    async def _create_topic(self, name: str, queues: int, cluster: str | None) -> None:
+    async def _create_topic(self, name: str, queues: int, levels: int, cluster: str | None) -> None:
         """Create a topic that keeps unread tasks, or an ordinary one if brokers lack that feature.
 
         Java reports an unknown attribute as SYSTEM_ERROR, which a failover may cause too. So the
         attribute counts as unsupported only if it is rejected again after a successful request.
         """
-        create = partial(self._admin.create_topic, name, queues=queues, cluster=cluster)
+        create = partial(self._admin.create_topic, name, queues=levels or queues, cluster=cluster)
         kept = {KEEP_UNREAD_FOR: name}
+        if levels and not await _rejection(create(attributes=kept, priorities=levels)):
+            return
         if await _rejection(create(attributes=kept)):
             await create()
             if error := await _rejection(create(attributes=kept)):
                 log.warning("%s: brokers will delete tasks that wait for days: %s", name, error)
+
+    async def _set_levels(self, topic: str, levels: int) -> None:
+        """Give a topic its priority levels, unless tasks wait: their queues would become levels.
+
+        Consumers keep all their queues, because a task may arrive in one at this moment.
+        """
+        outdated = await until_done(lambda: self._with_other_levels(topic, levels))
+        if outdated and (count := sum((await self._waiting(topic)).values())):
+            raise AdminError(
+                f"{count} tasks wait, which were sent without it",
+                "Let the queue run empty, then restart a worker",
+            )
+        for leader, found in outdated.items():
+            header = CreateTopicRequest(
+                topic=topic,
+                default_topic=DEFAULT_TOPIC,
+                read_queue_nums=max(found.read_queue_nums, levels),
+                write_queue_nums=levels,
+                perm=found.perm,
+                topic_filter_type=found.topic_filter_type,
+                attributes=f"+{MESSAGE_TYPE}=PRIORITY",
+            )
+            await self._session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+
+    async def _with_other_levels(self, topic: str, levels: int) -> dict[str, TopicConfig]:
+        """Return the topic's settings by leader, where it does not have these priority levels."""
+        code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+        found = {
+            leader: TopicConfig.decode((await self._session.call_broker(leader, code, header)).body)
+            for leader in (await self._leaders(topic)).values()
+        }
+        return {
+            a: t for a, t in found.items() if not t.has_priorities or t.write_queue_nums != levels
+        }
 
     async def _claim(self, queue: str, cluster: str | None) -> str:
         """Return the name for a queue's new topic, and record the owner."""
@@ -196,7 +243,7 @@ class Catalog:
                 code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=topic)
                 group = SubscriptionGroupConfig.decode((await call(leader, code, header)).body)
                 if group.retry_max_times != options.redeliveries(group.retry_max_times):
-                    group.retry_max_times = wanted
+                    group.retry_max_times, group.attributes = wanted, {}  # {}: no change
                     code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
                     await call(leader, code, body=group.encode())
 

@@ -19,6 +19,7 @@ from ledgermq.remoting.override import override
 from .inbox import Inbox
 from .link import Link
 from .names import is_for_results, is_generated
+from .priorities import declared_levels
 
 if TYPE_CHECKING:
     from .transport import Transport
@@ -70,8 +71,9 @@ class DeclaringChannel(virtual.Channel):
 
     @override
     def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
-        """Pass `expires` on to `queue_declare`."""
-        return to_rabbitmq_queue_arguments(arguments, expires=options.get("expires"))
+        """Pass `expires` and `max_priority` on to `queue_declare`."""
+        known = {name: options.get(name) for name in ("expires", "max_priority")}
+        return to_rabbitmq_queue_arguments(arguments, **known)
 
     @override
     def queue_declare(self, queue: str | None = None, passive: bool = False, **kwargs: Any) -> Any:
@@ -107,8 +109,11 @@ class DeclaringChannel(virtual.Channel):
         if is_private or queue in link.inboxes:
             self._declare_inbox(queue, (arguments or {}).get("x-expires"))
             return
-        if queue not in link.declared.topics:
-            self._call(lambda: link.catalog.declare(queue, options))
+        levels = declared_levels(queue, arguments or {})
+        if queue not in link.declared.topics or (levels and queue not in link.declared.prioritized):
+            self._call(lambda: link.catalog.declare(queue, options, levels))
+        if levels:
+            link.declared.prioritized.add(queue)
         link.declared.bindings_of(queue)
         if auto_delete:
             link.declared.auto_delete.add(queue)

@@ -29,6 +29,7 @@ from .catalog import Catalog, until_done
 from .link_thread import LinkThread
 from .names import Payload, due_s, exchange_tag, queue_tag
 from .outage import log
+from .priorities import task_priority
 from .target import SEND_S, Target
 
 # Brokers delay for 3 days at most. A worker that receives a task early republishes it.
@@ -63,6 +64,7 @@ class Declared:
         topics: queue -> topic, for the shared queues that are known to exist.
         bindings: queue -> its bindings.
         auto_delete: the shared queues that were declared with this flag.
+        prioritized: those that were declared with `max_priority`.
     """
 
     def __init__(self) -> None:
@@ -70,6 +72,7 @@ class Declared:
         self.topics: dict[str, str] = {}
         self.bindings: dict[str, Bindings] = {}
         self.auto_delete: set[str] = set()
+        self.prioritized: set[str] = set()
 
     def bindings_of(self, queue: str) -> Bindings:
         """Return the bindings of a queue; at first it has none."""
@@ -83,6 +86,7 @@ class Declared:
         self.state.queue_bindings_delete(queue)
         self.bindings.pop(queue, None)
         self.auto_delete.discard(queue)
+        self.prioritized.discard(queue)
 
 
 class Link:
@@ -236,7 +240,11 @@ class Link:
         deliver_at = None
         if due > now_s + _MIN_DELAY_S:
             deliver_at = int(min(due, now_s + _MAX_DELAY_S) * 1000)
-        await self._producer.send(topic, dumps(payload), deliver_at=deliver_at, timeout=SEND_S)
+        # Java's brokers give a message without a priority a random level, so 0 is sent too.
+        priority = task_priority(payload) or (0 if queue in self.declared.prioritized else None)
+        await self._producer.send(
+            topic, dumps(payload), deliver_at=deliver_at, priority=priority, timeout=SEND_S
+        )
 
     async def cast(self, exchange: str, payload: Payload) -> None:
         """Send a message to the inboxes of all processes that are bound to an exchange."""

@@ -73,3 +73,13 @@ def again(self: Any) -> float:
 def refuse() -> None:
     note("refused")
     raise Reject("not now", requeue=True)
+
+
+@app.task(shared=False, ignore_result=True, acks_late=True, bind=True)
+def step(self: Any, name: str, *, retries: int = 0) -> None:
+    """Run once the file `go` exists beside the notes, after some retries."""
+    while not Path(os.environ["DRILL_NOTES"]).with_name("go").exists():
+        time.sleep(0.02)
+    note(name)
+    if self.request.retries < retries:
+        raise self.retry(countdown=0)

@@ -26,7 +26,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
-from tests.drill.celery_workers import Workers
+from tests.drill.celery_workers import ONE_AT_A_TIME, Workers
 from tests.support import wait_until
 from tests.support.ports import reserve_port
 
@@ -309,13 +309,23 @@ def two_workers_share(queue: str, workers: Workers, *, early: int = 1) -> Any:
     return sorted(set(noted_after(workers, 1, **options).values()))
 
 
-def priorities(_: Workers) -> Any:
-    """Return the first message; a new topic has one queue, so the order is that of sending."""
-    connection = Connection(os.environ["DRILL_BROKER"], transport_options={"queues": 1})
-    with connection, connection.SimpleQueue("jobs") as jobs:
-        jobs.put("later", priority=9)
-        jobs.put("urgent", priority=0)
+def first_priority(_: Workers) -> Any:
+    """Return the priority of the message that is delivered first."""
+    with connect() as connection, connection.SimpleQueue(Queue("jobs", max_priority=9)) as jobs:
+        for priority in (3, 9, 0, 6):
+            jobs.put(priority, priority=priority)
         return wait_until(lambda: jobs.channel.basic_get("jobs")).payload
+
+
+def urgent_task_overtakes(workers: Workers) -> Any:
+    """Return whether a task and its retry are each among the next three, behind 100 others."""
+    low, high = (9, 0) if os.environ["DRILL_BROKER"].startswith("redis") else (0, 9)
+    for _ in range(100):
+        tasks.step.apply_async(["low"], priority=low)
+    start(workers, "prefork", *ONE_AT_A_TIME)
+    tasks.step.apply_async(["urgent"], {"retries": 1}, priority=high)
+    first, retry = workers.run_steps(102, "urgent")
+    return [first <= 3, retry - first <= 3]
 
 
 def virtual_hosts_meet(_: Workers) -> Any:
@@ -500,10 +510,14 @@ SCENARIOS: dict[str, Scenario] = {
     "broadcast with one name": Scenario(
         partial(two_workers_share, "all", early=0), [2], with_queue(Broadcast("all", queue="same"))
     ),
-    "priorities": Scenario(
-        priorities,
-        "urgent",
-        difference=Difference("later", "| priorities | none", "| 优先级 | 没有"),
+    "first priority": Scenario(
+        first_priority, 0, difference=Difference(9, "higher first", "数字大的先执行")
+    ),
+    "task_queue_max_priority": Scenario(
+        urgent_task_overtakes, [True, True], {"task_queue_max_priority": 9}
+    ),
+    "max_priority of a queue": Scenario(
+        urgent_task_overtakes, [True, True], with_queue(Queue("celery", max_priority=9))
     ),
     "virtual hosts meet": Scenario(virtual_hosts_meet, {"live": ["live"], "test": ["test"]}),
     "result before get": Scenario(result_before_get, [1, 2, 3]),

@@ -13,6 +13,7 @@ from tests.support import wait_until
 
 APP = "tests.drill.celery_app"
 NAMES = count()
+ONE_AT_A_TIME = ("-c", "1", "--prefetch-multiplier", "1")
 
 
 class Workers:
@@ -70,6 +71,12 @@ class Workers:
         tasks = {str(n) for n in range(total)}
         wait_until(lambda: tasks <= self.noted().keys(), 120, "all tasks")
         return Counter({name: times for name, times in self.noted().items() if name in tasks})
+
+    def run_steps(self, total: int, name: str) -> list[int]:
+        """Let the `step` tasks run until there are `total` notes; return the positions of one."""
+        self.notes.with_name("go").touch()
+        wait_until(lambda: self.noted().total() >= total, 120, "all tasks")
+        return [at for at, text in enumerate(self.notes.read_text().splitlines()) if text == name]
 
     def close(self) -> None:
         for worker in self._running.values():

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from importlib import import_module
 from pathlib import Path
@@ -15,10 +16,10 @@ import pytest
 from celery import chord, group
 from kombu.exceptions import OperationalError
 
-from ledgermq import sync
+from ledgermq import ClientError, sync
 from ledgermq.celery_transport.link import links
 from ledgermq.testing import SyncCluster, cluster
-from tests.drill.celery_workers import APP, Workers
+from tests.drill.celery_workers import APP, ONE_AT_A_TIME, Workers
 from tests.drill.fast_try import ROOT
 from tests.support import wait_until
 from tests.unit.docs.blocks import blocks_of
@@ -137,6 +138,28 @@ def test_a_refused_task_never_becomes_a_dead_letter(
     wait_until(lambda: workers.noted()["refused"] > 40)
     with sync.Admin(brokers.nameserver) as admin:
         assert not [topic for topic in admin.topics() if topic.startswith("%DLQ%")]
+
+
+def test_priority_outlives_a_countdown_a_killed_leader_and_a_retry(
+    brokers: SyncCluster, workers: Workers, tasks: ModuleType
+) -> None:
+    tasks.app.conf.task_queue_max_priority = 9
+    for _ in range(100):
+        tasks.step.delay("low")
+    workers.start(*ONE_AT_A_TIME)
+    tasks.step.apply_async(["urgent"], {"retries": 1}, priority=9, countdown=1)
+    brokers.kill_leader()
+    with sync.Admin(brokers.nameserver) as admin:
+        topic = f"{workers.notes.parent.name}-celery"
+
+        def is_due() -> bool:
+            with suppress(ClientError):  # no leader yet
+                return any(q.queue_id == 9 and end for q, end in admin.offsets(topic).items())
+            return False
+
+        wait_until(is_due, what="the end of the countdown")
+    first, retry = workers.run_steps(102, "urgent")
+    assert max(first, retry - first) <= 3
 
 
 def test_times_and_remote_control(workers: Workers, tasks: ModuleType) -> None:

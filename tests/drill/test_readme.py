@@ -73,6 +73,7 @@ def test_python_client(reader: Reader) -> None:
     assert shown["redeliver.py"] == "Parcels b'nonsense' 1 Reject: no order\n"
     assert sum(map(int, re.findall(r"^(\d+) messages", shown["poll.py"], re.MULTILINE))) == 100
     assert len(shown["simple.py"].splitlines()) == 100
+    assert shown["urgent.py"].splitlines() == ["9 b'password reset'", "None b'newsletter'"]
     assert shown["look.py"].splitlines() == ["lag: 0", "lag after the reset: 100"]
     assert shown["ask.py"] == "ANYBODY THERE?\n"
     assert "no blanks in names" in shown["errors.py"]
