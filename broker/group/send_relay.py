@@ -30,8 +30,8 @@ _lengths = struct.Struct(">II").pack
 _OPAQUE = b',"opaque":'
 
 
-class _Header(msgspec.Struct, gc=False):
-    """The header of a send. The leader can read whatever fits these types."""
+class _Header(msgspec.Struct, gc=False, omit_defaults=True):
+    """The header of a send. It is stricter than `frame.decode`, so no node fails to read it."""
 
     code: int
     extFields: dict[str, str]
@@ -39,6 +39,7 @@ class _Header(msgspec.Struct, gc=False):
     version: Int32 = 0
     opaque: Int32 = 0
     flag: int = 0
+    remark: str | None = None
 
 
 _decode, _encode = msgspec.json.Decoder(_Header).decode, msgspec.json.Encoder().encode

@@ -55,6 +55,7 @@ async def test_each_client_gets_its_own_responses(linked: Linked) -> None:
     # These would close the shared connection to the leader, loop, or expect no response.
     left = [plain(z={}), plain(top={"version": 2**31}), plain()[:40], forwarded(plain())]
     left += [plain(top={"flag": 2}), plain(top={"code": 11}), plain(bytes(2 << 20))]
+    left += [plain(top={"remark": 5})]
     for n, data in enumerate(left):
         assert a.offer(numbered(n, "c"), data, numbered(n, "d")) == 1
 
