@@ -193,6 +193,10 @@ _DENIAL_STEPS = {
     " updateAclConfig",
     "AclException: Check signature": "Use the secret key that the server has for this account",
     "AclException": "Use another account, or give this one the permission: mqadmin updateAclConfig",
+    "username cannot": "Pass access_key= and secret_key=, or name a file with them in"
+    " LEDGERMQ_KEY_FILE",
+    "check signature": "Use the password that the broker has for this user as the secret key",
+    "User:": "Check the user and its rules: mqadmin getUser, mqadmin getAcl",
     "only TLS": "See docs/security.md",
     "a certificate of the client": "See docs/security.md",
     "without aclEnable": "See docs/security.md",

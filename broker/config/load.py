@@ -69,9 +69,14 @@ def inert_keys(*, in_group: bool) -> dict[str, str]:
 
 def _with_ignored_keys(config: BrokerConfig, ignored: Mapping[str, Setting]) -> BrokerConfig:
     """Keep the settings without effect, which `-p` and getBrokerConfig show."""
-    inert = {name: "***" if name in SECRET else s.text for name, s in ignored.items()}
+    inert = {name: "***" if _is_secret(s) else s.text for name, s in ignored.items()}
     sources = {name: s.place for name, s in ignored.items()}
     return replace(config, inert=inert, sources={**config.sources, **sources})
+
+
+def _is_secret(ignored: Setting) -> bool:
+    """Whether a value must be hidden; a misspelt key for users has a password in its JSON."""
+    return ignored.name in SECRET or any(word in ignored.text for word in ("password", "secretKey"))
 
 
 def _with_user_home(config: BrokerConfig, env: Mapping[str, str]) -> BrokerConfig:

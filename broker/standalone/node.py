@@ -270,7 +270,9 @@ class StandaloneNode(BrokerNode):
 
     @override
     async def put_user(self, name: str, user: User | None) -> None:
-        # Slaves store their own users. On a full disk the change applies, and is saved later.
+        if self.service.refuses:  # not `ready`: slaves store users too
+            raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this broker stops")
+        # On a full disk the change applies, and is saved later.
         self._apply(UserDelete(name) if user is None else UserPut(user))
         await self._saved(self._tables.users.save())
 

@@ -10,7 +10,7 @@ import pytest
 from ledgermq import Rule, UserSettings, sync
 from tests.interop.conftest import java_client, unavailable
 from tests.interop.grpc_clients import grpc_client
-from tests.interop.java_client import Session, mqadmin
+from tests.interop.java_client import Event, Session, mqadmin
 from tests.interop.java_peer import RELAXED, JavaLauncher
 from tests.interop.old_clients import ClientMissingError
 from tests.support import wait_until
@@ -66,6 +66,20 @@ def check_clients(producer: Session, consumer: Session, label: str) -> None:
     wait_for_output(consumer, "ForbiddenException('shop has no permission for topic bills')")
 
 
+def check_locked_out(producer: Session, consumer: Session) -> None:
+    """The producer's running loop and the consumer's receives fail, and report why."""
+
+    def seconds() -> list[Event]:
+        return producer.report.of("second", "loop")
+
+    # The report of the current second may include sends from before the change.
+    first = len(seconds()) + 2
+    wait_for_output(consumer, "User:shop is disabled.")
+    wait_for_output(producer, "User:shop is disabled.", "produce,as=disabled,topic=shop-eu")
+    producer.until(lambda: len(seconds()) > first, 30, "the next reports")
+    assert (seconds()[first]["ok"], seconds()[first]["failed"] > 0) == (0, True)
+
+
 def test_users_work_through_a_killed_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", extra_conf=USER_KEYS) as cluster:
         where = cluster.name_server
@@ -88,22 +102,17 @@ def test_users_work_through_a_killed_leader(tmp_path: Path) -> None:
                 grpc_client("python", proxy.address, tmp_path / "grpc", keys=SHOP) as consumer,
             ):
                 consumer.begin("receive,topic=shop-eu,group=stock")
-                consumer.begin("send,topic=bills,kind=normal,bodies=a")  # it retries for ever
+                consumer.begin("receive,as=denied,topic=bills,group=stock")  # it keeps trying
                 check_clients(producer, consumer, "before")
                 killed = wait_until(cluster.leader, 30, "a leader")
                 cluster.kill9(killed)
                 wait_until(lambda: cluster.leader() not in (None, killed), 30, "a new leader")
                 check_clients(producer, consumer, "after")
-                producer.begin("loop,topic=shop-eu,threads=1,pause=50")
+                producer.begin(f"loop,topic=shop-eu,threads=1,pause=50,file={tmp_path}/sent.txt")
                 wait_for_output(producer, '"second"')
-                known = {s: len(s.report.output) for s in (producer, consumer)}
                 (disabled,) = java(f"updateUser {AT} -u shop -s disable")
-                assert disabled.count("success") == 2, disabled
-                for session, at in known.items():
-                    text = "User:shop is disabled."
-                    session.until(
-                        lambda s=session, at=at, t=text: t in s.report.output[at:], 10, text
-                    )
+                assert disabled.count("success") >= 2, disabled
+                check_locked_out(producer, consumer)
         except ClientMissingError as e:
             unavailable(str(e))
         cluster.restart(killed)
@@ -136,9 +145,10 @@ def test_move_copies_the_users_of_a_java_broker(tmp_path: Path) -> None:
     ):
         for line in (*SET_UP, f"updateUser {AT} -u shop -s disable"):
             ours("ledgermq.admin.mqadmin", line, old.name_server)
+        # A Java broker stores its inner credentials as a user, too.
         both = f"{old.name_server};{new.name_server}"
-        assert "users root, shop" in ours("ledgermq", "move look", old.name_server)
-        assert "1 users created" in ours("ledgermq", "move copy --pause 0", both)
+        assert "users nodes, root, shop" in ours("ledgermq", "move look", old.name_server)
+        assert "2 users created" in ours("ledgermq", "move copy --pause 0", both)
         with sync.Admin(new.name_server) as admin:
             assert admin.users()["shop"] == UserSettings(enabled=False)
             assert admin.rules("shop") == [

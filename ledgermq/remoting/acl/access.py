@@ -117,7 +117,7 @@ class Access:
         """Warnings for the start of a server that listens there: who could get in."""
         found = [
             f"the account {name} has the secretKey of RocketMQ's sample file, which everybody knows"
-            for name, account in ({**self.rules.accounts, **self.users.inner_accounts}).items()
+            for name, account in {**self.rules.accounts, **self.users.inner_accounts}.items()
             if account.credentials.secret_key in SAMPLE_SECRETS
         ]
         if not self.enabled and not is_loopback(host):

@@ -174,13 +174,7 @@ class AccessGuard:
         if is_of_operators and self._users is not None and not account.is_from_file:
             needs = operator_needs(command, self._users.cluster)
         if needs is None and not account.admin:
-            raise _rejection(
-                f"Need admin permission for request {command.code}, and {name} has none",
-                ""
-                if account.is_from_file
-                else f"User:{name} has no permission for request {command.code} from"
-                f" {without_brackets(host)}, it needs a Super user.",
-            )
+            raise _no_administrator(account, command.code, host)
         if needs and (lacking := account.lacks(needs, host)) and self._has_rules(account):
             raise _no_permission(account, lacking, host)
         if is_logged:
@@ -215,6 +209,17 @@ def _check_forwarded(account: Account, command: RemotingCommand) -> None:
         )
     for field in (CLIENT_FIELD, ACCOUNT_FIELD):
         ext.pop(field, None)
+
+
+def _no_administrator(account: Account, code: int, host: str) -> PeerError:
+    name = account.credentials.access_key
+    if account.is_from_file:
+        return _rejection(f"Need admin permission for request {code}, and {name} has none")
+    return PeerError(
+        ResponseCode.NO_PERMISSION,
+        f"User:{name} has no permission for request {code} from {without_brackets(host)}, it needs"
+        " a Super user.",
+    )
 
 
 def _no_permission(account: Account, need: Need, host: str) -> PeerError:

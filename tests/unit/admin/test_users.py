@@ -7,7 +7,17 @@ from typing import NamedTuple
 
 import pytest
 
-from ledgermq import Admin, AdminError, Rule, UserSettings, WrongType
+from ledgermq import (
+    Admin,
+    AdminError,
+    BrokerRefused,
+    Consumer,
+    Producer,
+    Rule,
+    SimpleConsumer,
+    UserSettings,
+    WrongType,
+)
 from ledgermq.admin.move.command import move
 from ledgermq.admin.mqadmin import cli
 from ledgermq.remoting.codes import RequestCode as Code
@@ -200,3 +210,22 @@ async def test_move_copies_users_and_keeps_later_changes(site: Site, make_broker
     assert "-pw" not in "".join(r.out + r.err for r in (look, first, again))
     java.answers[Code.AUTH_LIST_USER] = lambda _: response(16, "no permission")
     assert (await run_command(move, *copy)).code == 1, "users are never skipped silently"
+
+
+async def test_pub_and_sub_are_enough_for_the_python_clients(site: Site) -> None:
+    where, keys = site.name_server, {"access_key": "shop", "secret_key": "p"}
+    async with Admin(where) as admin:
+        await admin.create_topic("shop-eu", queues=1)
+        await admin.create_user("shop", "p")
+        await admin.set_rules(
+            "shop", [Rule(r, ["Pub", "Sub"]) for r in ("Topic:shop*", "Group:shop*")]
+        )
+    async with Producer("shop", where, **keys) as producer:
+        await producer.send("shop-eu", "one")
+        with pytest.raises(BrokerRefused, match="no permission to access Topic:bills"):
+            await producer.send("bills", "two")
+    async with Consumer("shop-pull", "shop-eu", where, start="earliest", **keys) as consumer:
+        assert (await anext(aiter(consumer))).body == b"one"
+    async with SimpleConsumer("shop-pop", "shop-eu", where, start="earliest", **keys) as popping:
+        (message,) = await popping.receive()
+        await popping.ack(message)

@@ -74,6 +74,7 @@ def test_a_key_is_in_one_table_only() -> None:
     }
 
 
-def test_passwords_of_ignored_keys_are_shown_to_nobody(tmp_path: Path) -> None:
-    text = 'initAuthenticationUser={"username":"admin","password":"hidden1"}\n'
-    assert read_standalone(tmp_path, text).config.items()["initAuthenticationUser"] == "***"
+@pytest.mark.parametrize("key", ["initAuthenticationUser", "initialUser"])
+def test_passwords_in_keys_are_shown_to_nobody(tmp_path: Path, key: str) -> None:
+    text = key + '={"username":"admin","password":"hidden1"}\n'
+    assert read_standalone(tmp_path, text).config.items()[key] == "***"
