@@ -9,6 +9,7 @@ from ledgermq.broker.queues.consume_queue import ConsumeQueue, Unit
 from ledgermq.broker.queues.pulls import (
     PullResult,
     PullStatus,
+    bytes_of,
     bytes_to_read,
     group_for_reading,
     out_of_range,
@@ -24,6 +25,7 @@ from ledgermq.remoting.message.record import peek_record
 from .record_check import RecordCheck
 
 MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+_FOUND = PullStatus.FOUND
 
 
 def is_recent(behind_bytes: int, max_percent: int, memory_bytes: int) -> bool:
@@ -103,11 +105,11 @@ class MessageReader:
 
     def min_offset(self, topic: str, queue_id: int) -> int:
         """Oldest queue offset kept; the offset of the next message when the queue is empty."""
-        return self._queue(topic, queue_id).min_offset
+        return self.queue(topic, queue_id).min_offset
 
     def max_offset(self, topic: str, queue_id: int) -> int:
         """Queue offset of the next message; 0 for an unknown queue."""
-        return self._queue(topic, queue_id).max_offset
+        return self.queue(topic, queue_id).max_offset
 
     def first_in_memory(self, topic: str, queue_id: int) -> bool:
         """Whether the queue's message 0 is in the newest part of the log.
@@ -115,7 +117,7 @@ class MessageReader:
         accessMessageInMemoryMaxRatio sets the size of that part. True for a queue without messages.
         A new group starts such a queue at 0. Source: ConsumerManageProcessor of RocketMQ.
         """
-        queue = self._queue(topic, queue_id)
+        queue = self.queue(topic, queue_id)
         if queue.max_offset == 0:
             return True
         if queue.min_offset > 0:
@@ -131,7 +133,7 @@ class MessageReader:
         # If not even the unit is in memory, the message is old.
         return any(self.is_recent(u.physical_offset) for u in units or ())
 
-    def _queue(self, topic: str, queue_id: int) -> ConsumeQueue:
+    def queue(self, topic: str, queue_id: int) -> ConsumeQueue:
         """The queue, or a shared empty one when the topic has no such queue.
 
         Names come from requests, so an unknown name must not create a queue.
@@ -170,7 +172,7 @@ class MessageReader:
         Returns:
             None: the units are not in memory, see `find_later`.
         """
-        queue = self._queue(topic, queue_id)
+        queue = self.queue(topic, queue_id)
         beyond = out_of_range(queue, offset)
         if beyond is not None:
             return beyond
@@ -181,6 +183,24 @@ class MessageReader:
         if units is None:
             return None
         return select_matches(queue, offset, units, max_count, max_bytes, codes)
+
+    def find_recent(
+        self, queue: ConsumeQueue, offset: int, count: int, max_bytes: int
+    ) -> PullResult | None:
+        """Select exactly `count` messages from `offset` on; faster than `find`.
+
+        None unless all are recent, their units are in memory, and together they fit `max_bytes`.
+        """
+        try:
+            units = queue.read_nowait(offset, count)
+        except StorageError:
+            return None  # `find` reports it
+        if not units or len(units) != count or bytes_of(units) > max_bytes:
+            return None
+        if not self.is_recent(units[0].physical_offset):
+            return None
+        offsets = range(offset, offset + count)
+        return PullResult(_FOUND, units, offsets.stop, queue.min_offset, queue.max_offset, offsets)
 
     async def find_later(
         self,
@@ -193,7 +213,7 @@ class MessageReader:
         codes: Collection[int] | None,
     ) -> PullResult:
         """Do the same as `find`; a thread reads units that are not in memory."""
-        queue = self._queue(topic, queue_id)
+        queue = self.queue(topic, queue_id)
         beyond = out_of_range(queue, offset)
         if beyond is None:
             units = await self._units(queue, offset, units_to_scan(max_count, codes))
@@ -234,7 +254,7 @@ class MessageReader:
         Raises:
             PeerError: a record or the queue is damaged.
         """
-        queue = self._queue(topic, queue_id)
+        queue = self.queue(topic, queue_id)
         source = self._source
         check = source.check(topic, queue_id)
         parts: list[bytes] = []
@@ -293,11 +313,11 @@ class MessageReader:
     async def store_time_at(self, topic: str, queue_id: int, queue_offset: int) -> int | None:
         """Store time of a message, ms since 1970; None: no such message."""
         await asyncio.sleep(0)  # A caller may ask for thousands: let other requests run in between.
-        queue = self._queue(topic, queue_id)
+        queue = self.queue(topic, queue_id)
         units = await self._units(queue, queue_offset, 1)
         if not units:
             return None
-        one = PullResult(PullStatus.FOUND, units, 0, 0, 0, [queue_offset])
+        one = PullResult(_FOUND, units, 0, 0, 0, [queue_offset])
         record = await self.read(topic, queue_id, one)
         return peek_record(record).store_timestamp_ms if record else None
 

@@ -2,7 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum
 from itertools import accumulate
 from operator import itemgetter
@@ -45,7 +45,7 @@ class PullResult:
     next_offset: int
     min_offset: int
     max_offset: int
-    offsets: Sequence[int] = field(default_factory=list)
+    offsets: Sequence[int] = ()
 
 
 def out_of_range(queue: ConsumeQueue, offset: int) -> PullResult | None:

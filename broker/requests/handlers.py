@@ -45,6 +45,7 @@ from . import (
 )
 from .batch_rules import BatchRules
 from .broker import Broker
+from .pull_batcher import PullBatcher
 from .send_batcher import SendBatcher
 
 
@@ -185,6 +186,10 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
     registry.add_batched(Code.SEND_MESSAGE, gate.forward_sends)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
     registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
+    if access.guard is None:
+        batched_pulls = PullBatcher(broker).serve
+        registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
+        registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
     return access.guarded(registry)
 
 

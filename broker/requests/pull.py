@@ -1,10 +1,8 @@
 """Pulls: 11 and 361, with filters and long polling. Every node serves committed messages.
 
-One `Pull` object lives from the request to the response, also while it is held. It needs no task
-unless the queue or the records must be read from disk.
+Most pulls bypass the handler `pull`; see `pull_batcher`.
 """
 
-import struct
 from collections.abc import Awaitable
 from contextlib import suppress
 
@@ -20,34 +18,21 @@ from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import LANGUAGE, ONEWAY_FLAG, VERSION, RemotingCommand
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.forwarding import refuse_oversized
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.message.properties import decode_properties
 from ledgermq.remoting.message.record import peek_record
-from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .broker import Broker
 from .long_polling import HeldPull
-from .pull_rules import check_pull
+from .pull_response import send_response
+from .pull_rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
 
-_COMMIT_BIT, _SUSPEND_BIT = 1, 2
-_MAX_SUSPEND_MS = 60_000
-# The JSON header of a response, with the fields of `PullMessageResponse`.
-_RESPONSE = (
-    f'{{"code":%d,"language":"{LANGUAGE}","version":{VERSION},"opaque":%d,"flag":1,'
-    '"serializeTypeCurrentRPC":"JSON","remark":"%b","extFields":{"suggestWhichBrokerId":"%d",'
-    '"nextBeginOffset":"%d","minOffset":"%d","maxOffset":"%d","topicSysFlag":"%d",'
-    '"groupSysFlag":"%d"}}'
-).encode()
-# Length of the rest of the frame, length of the header.
-_pack_lengths = struct.Struct(">II").pack
-# As plain values, because reading a member of an enumeration is slow.
-_SUCCESS, _FOUND = int(ResponseCode.SUCCESS), PullStatus.FOUND.value.encode()
-_AT_END, _LITE_PULL = PullStatus.OFFSET_OVERFLOW_ONE, int(RequestCode.LITE_PULL_MESSAGE)
+_AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 
 # The rest of a pull, to be run as a task; None if it has responded, or waits without a task.
 Rest = Awaitable[None] | None
@@ -55,59 +40,69 @@ Rest = Awaitable[None] | None
 
 def pull(broker: Broker, connection: Connection, command: RemotingCommand) -> Rest:
     """11, 361: the next messages of a queue, at once or when they arrive."""
-    return Pull(broker, PullMessageRequest.of(command)).start(connection, command)
+    header = PullMessageRequest.of(command)
+    if not topics.find_group(broker.metadata.groups, header.consumer_group) and broker.node.ready:
+        group = topics.new_group(header.consumer_group, broker.config)
+        return _start_with_new_group(broker, connection, command, header, group)
+    return _start(broker, connection, command, header)
+
+
+async def _start_with_new_group(
+    broker: Broker,
+    connection: Connection,
+    command: RemotingCommand,
+    header: PullMessageRequest,
+    group: SubscriptionGroupConfig,
+) -> None:
+    # The pull works even if the group cannot be stored, for example on a full disk.
+    with suppress(PeerError):
+        await broker.node.create_group(group)
+    if rest := _start(broker, connection, command, header):
+        await rest
+
+
+def _start(
+    broker: Broker, connection: Connection, command: RemotingCommand, header: PullMessageRequest
+) -> Rest:
+    checked = check_pull(broker, header, command.code)
+    # Only now: when a held pull resumes, its offset may be outdated.
+    commit_offset(broker, header)
+    return Pull(broker, connection, command, header, checked).run(connection, command)
 
 
 class Pull:
-    """One pull. `start` and `_resume` are handlers for `Connection.serve`."""
+    """An accepted pull until its response. It needs a task only to read from the disk."""
 
     __slots__ = (
-        "_broker", "_codes", "_command", "_connection", "_deadline_ms", "_group", "_has_room",
-        "_header", "_may_wait", "_offset", "_sql", "_topic",
+        "_broker", "_checked", "_command", "_connection", "_deadline_ms", "_has_room", "_header",
+        "_may_wait", "_offset",
     )  # fmt: skip
 
-    def __init__(self, broker: Broker, header: PullMessageRequest) -> None:
+    def __init__(
+        self,
+        broker: Broker,
+        connection: Connection,
+        command: RemotingCommand,
+        header: PullMessageRequest,
+        checked: CheckedPull,
+    ) -> None:
         self._broker = broker
+        self._connection = connection
+        self._command = command
         self._header = header
+        self._checked = checked
         # The queue offset to read from; it moves past messages that the filter has rejected.
         self._offset = header.queue_offset
         # Whether it is held if it finds no message, and until when; 0 before it is held.
-        self._may_wait = bool(header.sys_flag & _SUSPEND_BIT)
+        self._may_wait = bool(header.sys_flag & SUSPEND_BIT)
         self._deadline_ms = 0
         # It has waited for memory for its response, and there is some now.
         self._has_room = False
 
-    def start(self, connection: Connection, command: RemotingCommand) -> Rest:
-        """Serve the pull; first create its consumer group if that is new."""
-        self._connection, self._command = connection, command
-        broker, name = self._broker, self._header.consumer_group
-        if not topics.find_group(broker.metadata.groups, name) and broker.node.ready:
-            return self._create_group(topics.new_group(name, broker.config))
-        return self._check_and_run()
-
-    async def _create_group(self, group: SubscriptionGroupConfig) -> None:
-        # The pull works even if the group cannot be stored, for example on a full disk.
-        with suppress(PeerError):
-            await self._broker.node.create_group(group)
-        if rest := self._check_and_run():
-            await rest
-
-    def _check_and_run(self) -> Rest:
-        broker, header = self._broker, self._header
-        self._topic, self._group, self._codes, self._sql = check_pull(
-            broker, header, is_lite=self._command.code == _LITE_PULL
-        )
-        # Only now: when a held pull resumes, its offset may be outdated.
-        if header.sys_flag & _COMMIT_BIT and header.commit_offset >= 0:
-            broker.commit_offset(
-                header.consumer_group, header.topic, header.queue_id, header.commit_offset
-            )
-        return self._resume(self._connection, self._command)
-
     # --- finding and reading ------------------------------------------------------------------
 
-    def _resume(self, connection: Connection, command: RemotingCommand) -> Rest:
-        """Look for messages, and respond or wait."""
+    def run(self, connection: Connection, command: RemotingCommand) -> Rest:
+        """Look for messages, and respond or wait; a handler for `Connection.serve`."""
         if connection.closed:
             return None
         broker, header = self._broker, self._header
@@ -120,7 +115,7 @@ class Pull:
         count, size = self._scan_limits()
         found = broker.reader.find(
             header.topic, header.queue_id, self._offset,
-            max_count=count, max_bytes=size, codes=self._codes,
+            max_count=count, max_bytes=size, codes=self._checked.codes,
         )  # fmt: skip
         return self._find_in_thread() if found is None else self._read(found)
 
@@ -133,13 +128,13 @@ class Pull:
         count, size = self._scan_limits()
         return await self._broker.reader.find_later(
             header.topic, header.queue_id, self._offset,
-            max_count=count, max_bytes=size, codes=self._codes,
+            max_count=count, max_bytes=size, codes=self._checked.codes,
         )  # fmt: skip
 
     def _scan_limits(self) -> tuple[int, int]:
         """Return the maximum number and size of the records to read."""
-        if self._sql is not None:
-            return sql_limits(self._sql.comparisons)
+        if self._checked.sql is not None:
+            return sql_limits(self._checked.sql.comparisons)
         return self._response_limits(recent=True)
 
     def _response_limits(self, *, recent: bool) -> tuple[int, int]:
@@ -156,7 +151,7 @@ class Pull:
             self._finish_empty(found)
             return None
         reader, header = self._broker.reader, self._header
-        if self._sql is None and not reader.is_recent(found.units[0].physical_offset):
+        if self._checked.sql is None and not reader.is_recent(found.units[0].physical_offset):
             shorten(found, *self._response_limits(recent=False))
         if self._connection.closed or not (self._has_room or self._admit(bytes_of(found.units))):
             return None
@@ -190,7 +185,7 @@ class Pull:
     def _on_room(self) -> None:
         # While the consumer does not read its responses, the pull waits and then asks again.
         self._has_room, self._may_wait = self._connection.serves_now(), False
-        self._connection.serve(self._command, self._resume)
+        self._connection.serve(self._command, self.run)
 
     def _hold(self, found: PullResult) -> bool:
         """Hold the pull until a message arrives; return False if it must respond now."""
@@ -202,19 +197,17 @@ class Pull:
                 return False
             # No longer needed; they would use memory while the pull is held.
             command.body, command.remark = b"", None
-            wait_ms = min(header.suspend_timeout_millis, _MAX_SUSPEND_MS)
-            if not broker.config.long_polling_enable:
-                wait_ms = broker.config.short_polling_time_ms
-            self._deadline_ms = mono_ms() + wait_ms
+            self._deadline_ms = mono_ms() + hold_ms(broker.config, header)
         self._offset, self._has_room = found.next_offset, False
         held = HeldPull(
             self._deadline_ms,
-            self._codes,
-            self._wake,
-            self._is_closed,
+            self._checked.codes,
+            self.wake,
+            self._connection.lost.is_set,
             header.consumer_group,
             (self._connection, command),
         )
+        broker.clients.pulled(header.consumer_group, header.topic, header.queue_id, self._offset)
         return broker.polling.hold(header.topic, header.queue_id, held)
 
     def _cannot_wait_at(self, found: PullResult) -> bool:
@@ -225,21 +218,19 @@ class Pull:
         end = self._broker.reader.max_offset(self._header.topic, self._header.queue_id)
         return not self._deadline_ms or found.next_offset != end
 
-    def _wake(self, time_is_over: bool) -> None:
+    def wake(self, time_is_over: bool) -> None:
+        """Continue after the pull was held; see `HeldPull`."""
         # A message with the right tag may still fail the SQL92 filter.
-        self._may_wait = self._sql is not None and not time_is_over
-        self._connection.serve(self._command, self._resume)
-
-    def _is_closed(self) -> bool:
-        return self._connection.closed
+        self._may_wait = self._checked.sql is not None and not time_is_over
+        self._connection.serve(self._command, self.run)
 
     # --- responding ---------------------------------------------------------------------------
 
     def _finish(self, found: PullResult, body: bytes) -> None:
         """Respond with the records that match the filter."""
-        broker, header, sql = self._broker, self._header, self._sql
+        sql = self._checked.sql
         if sql is not None:
-            recent = broker.reader.is_recent(found.units[0].physical_offset)
+            recent = self._broker.reader.is_recent(found.units[0].physical_offset)
             body = keep_matches(
                 found,
                 body,
@@ -249,21 +240,14 @@ class Pull:
             if not body:
                 self._finish_empty(found)
                 return
-        group, topic = header.consumer_group, header.topic
-        broker.clients.pulled(group, topic, header.queue_id, found.next_offset)
-        broker.stats.on_get(topic, group, len(found.units), len(body))
-        self._respond(_SUCCESS, found, body)
+        self._respond(ResponseCode.SUCCESS, found, body)
 
     def _finish_empty(self, found: PullResult) -> None:
         """Hold the pull, or respond that it has found no message."""
-        broker, header = self._broker, self._header
         if found.status is not _AT_END and self._may_be_ahead(found):
             # With a smaller offset the consumer would read messages again.
             found.next_offset = self._offset
-        group, topic = header.consumer_group, header.topic
-        broker.clients.pulled(group, topic, header.queue_id, found.next_offset)
         if not (self._may_wait and self._hold(found)):
-            broker.stats.on_get(topic, group, 0, 0)
             self._respond(self._code_of_empty(found), found, b"")
 
     def _code_of_empty(self, found: PullResult) -> int:
@@ -280,38 +264,9 @@ class Pull:
         past_end = (PullStatus.NO_MESSAGE_IN_QUEUE, PullStatus.OFFSET_OVERFLOW_BADLY)
         return found.status in past_end and not self._broker.node.leads_surely
 
-    def _next_broker_id(self, found: PullResult) -> int:
-        """The broker to pull from next: a slave for old messages, if `slaveReadEnable` is set."""
-        broker = self._broker
-        config = broker.config
-        if config.in_group:
-            if config.group_address and broker.operations.routes_have_group_address():
-                return 0
-            # Java's consumers commit offsets with a pull only to the leader that they know.
-            return broker.leader_hint.next_id(from_follower=not self._header.sys_flag & _COMMIT_BIT)
-        if not config.slave_read_enable:
-            return 0
-        if found.units and not broker.reader.is_recent(found.units[-1].physical_offset):
-            return self._group.which_broker_when_consume_slowly
-        return self._group.broker_id
-
     def _respond(self, code: int, found: PullResult, body: bytes) -> None:
-        if self._command.flag & ONEWAY_FLAG:
-            return
-        head = _RESPONSE % (
-            code,
-            self._command.opaque,
-            _FOUND if body else found.status.value.encode(),
-            self._next_broker_id(found),
-            found.next_offset,
-            found.min_offset,
-            found.max_offset,
-            self._topic.topic_sys_flag,
-            self._group.group_sys_flag,
-        )
-        head = _pack_lengths(4 + len(head) + len(body), len(head)) + head
-        if len(body) > SMALL_BYTES:  # joining would copy it
-            self._connection.send_bytes(head)
-            self._connection.send_bytes(body)
-        else:
-            self._connection.send_bytes(head + body)
+        if not self._command.is_oneway:
+            send_response(
+                self._broker, self._connection, self._command.opaque, self._header, self._checked,
+                code, found, body,
+            )  # fmt: skip

@@ -1,38 +1,51 @@
-"""Checks whether a consumer group may pull from a queue, and finds the filter of the pull."""
+"""Rules of pulls: who may pull from a queue and with which filter, and how long a pull is held."""
 
 from collections.abc import Collection
+from typing import Final, NamedTuple
 
+from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.retries import own_copies
 from ledgermq.broker.filter.sql import Filter, filter_of
 from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.pull import PullMessageRequest
 
 from .broker import Broker
 
+# Bits of a pull's system flag; see `PullMessageRequest`.
+COMMIT_BIT: Final = 1
+SUSPEND_BIT: Final = 2
 _SUBSCRIPTION_BIT = 4
+_MAX_SUSPEND_MS = 60_000
 
 # The tags codes that a consumer wants; None for all.
 Codes = Collection[int] | None
 
 
-def check_pull(
-    broker: Broker, header: PullMessageRequest, *, is_lite: bool
-) -> tuple[TopicConfig, SubscriptionGroupConfig, Codes, Filter | None]:
-    """Check a pull; return its topic, its consumer group, and its filter by tags or by SQL92.
+class CheckedPull(NamedTuple):
+    """The topic and consumer group of an accepted pull, and its filter by tags or by SQL92."""
 
-    The checks are in upstream's order. Source: PullMessageProcessor of RocketMQ.
+    topic: TopicConfig
+    group: SubscriptionGroupConfig
+    codes: Codes
+    sql: Filter | None
+
+
+def check_pull(broker: Broker, header: PullMessageRequest, code: int) -> CheckedPull:
+    """Check a pull with request code `code`, in upstream's order.
+
+    Source: PullMessageProcessor of RocketMQ.
 
     Raises:
         PeerError: the pull is rejected.
     """
     if not broker.config.broker_permission & topics.PERM_READ:
         raise PeerError(ResponseCode.NO_PERMISSION, "this broker is not readable")
-    if is_lite and not broker.config.lite_pull_message_enable:
+    if not broker.config.lite_pull_message_enable and code == RequestCode.LITE_PULL_MESSAGE:
         raise PeerError(ResponseCode.NO_PERMISSION, "lite pulls: litePullMessageEnable=false")
     topics.refuse_internal(header.topic)
     group = topics.find_group(broker.metadata.groups, header.consumer_group)
@@ -68,7 +81,22 @@ def check_pull(
     codes, sql = _filter(broker, header, may_broadcast=group.consume_broadcast_enable)
     if sql is None and header.topic == topics.retry_topic(header.consumer_group):
         sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups)
-    return topic, group, codes, sql
+    return CheckedPull(topic, group, codes, sql)
+
+
+def commit_offset(broker: Broker, header: PullMessageRequest) -> None:
+    """Commit the consumer offset in a pull, if it has one; a follower forwards it to the leader."""
+    if header.sys_flag & COMMIT_BIT and header.commit_offset >= 0:
+        broker.commit_offset(
+            header.consumer_group, header.topic, header.queue_id, header.commit_offset
+        )
+
+
+def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:
+    """Return how long a pull waits for a message."""
+    if config.long_polling_enable:
+        return min(header.suspend_timeout_millis, _MAX_SUSPEND_MS)
+    return config.short_polling_time_ms
 
 
 def _filter(
