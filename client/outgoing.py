@@ -1,4 +1,4 @@
-"""Turns an application's message into what is sent: checks, properties, compression. Pure."""
+"""Turns an application's message into what is sent: checks, properties, compression. No I/O."""
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

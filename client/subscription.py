@@ -1,4 +1,4 @@
-"""Subscriptions: `*`, tags joined by `||`, or a SQL92 filter. Pure."""
+"""Subscriptions: `*`, tags joined by `||`, or a SQL92 filter. No I/O."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""The table of brokers and topics. Pure: callers pass in the time and the connection's identity.
+"""The table of brokers and topics. No I/O: callers pass in the time and the connection's identity.
 
 A *member* is one broker address. A *group* is the members with one broker name, at most one per
 broker id; the leader has id 0. Queue data belong to the group, not to a member, and are kept while

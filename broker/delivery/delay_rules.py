@@ -98,7 +98,8 @@ class DelayRules:
         Source: HookUtils.handleScheduleMessage of RocketMQ 5.
 
         Raises:
-            PeerError: 13, the delay is not a number or is too long; 1, timer messages are disabled.
+            PeerError: MESSAGE_ILLEGAL, the delay is not a number or is too long; SYSTEM_ERROR,
+                timer messages are disabled.
         """
         if _MARK not in message.properties:
             return message
@@ -284,7 +285,7 @@ def for_java_timer(message: OutgoingRecord) -> OutgoingRecord:
 
 
 def recall_key(properties: Mapping[str, str]) -> str:
-    """Return a message's name in its recall. Source: TimerMessageStore.buildDeleteKey."""
+    """Return the key of a message in its recall. Source: TimerMessageStore.buildDeleteKey."""
     topic, unique = properties.get(PropertyName.REAL_TOPIC), properties.get(PropertyName.UNIQ_KEY)
     return f"{topic}+{unique}"
 
@@ -307,9 +308,10 @@ def unpack_source(number: int, sys_flag: int) -> tuple[str, int, int] | None:
 
 
 def _rolled_ms(out_ms: int, store_ms: int) -> int:
-    """Return when Java's timer processed a message; it copies those due in over 2 days.
+    """Return when Java's timer processed a message that is due at `out_ms`.
 
-    Source: TimerMessageStore.doEnqueue.
+    With a delay of 2 days or more, the timer copies the message earlier. Source:
+    TimerMessageStore.doEnqueue.
     """
     rest_ms = out_ms - store_ms - 2 * _DAY_MS
     if rest_ms < 0:

@@ -134,7 +134,10 @@ class DelayedMessages(LeaderService):
         return True
 
     def _was_due(self, recall: OutgoingRecord) -> bool:
-        """Whether a leader whose clock was ahead may have delivered the recalled message."""
+        """Whether the recalled message may already be delivered.
+
+        This allows for an earlier leader whose clock was ahead.
+        """
         latest_ms = min(self._node.records.store_ms(), self._rules.now_ms() + _MAX_SKEW_MS)
         found = read_recall(recall.properties)
         return found is not None and found[1] <= latest_ms
@@ -200,10 +203,10 @@ class DelayedMessages(LeaderService):
         """Deliver the first messages of a queue if they are due, up to a limit.
 
         With `only_old`, nothing happens unless the first message is before `_removal_pos`. A full
-        disk rejects the others, and that must not prevent the removal.
+        disk rejects copies of newer messages, and that failure must not prevent the file's removal.
 
         Returns:
-            The position in the log of the first message that still waits, or of one before it.
+            A log position at or before the first message that still waits.
         """
         offset = self._next_offset(queue)
         found = await self._queues.read(queue, offset, self._batch_sizes.pop(queue, _MAX_BATCH))

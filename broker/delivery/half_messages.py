@@ -1,4 +1,4 @@
-"""The records of a transaction: its half message, the committed message, and the end marker. Pure.
+"""The records of a transaction: half message, committed message and end marker. No I/O.
 
 A half message is stored in `HALF_TOPIC`. The end marker of its transaction is a message in
 `OP_HALF_TOPIC` whose body is the queue offset of the half message.

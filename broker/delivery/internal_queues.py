@@ -32,7 +32,7 @@ _PAUSE_S: Final = 0.02
 # Limits of one read.
 _MAX_COUNT: Final = 128
 _MAX_BYTES: Final = 1 << 20
-# Copies may fill the disk up to this ratio. The rest is for notes, offsets and snapshots.
+# Copies may fill the disk up to this ratio. The rest is for pop notes, offsets and snapshots.
 _MAX_USED_RATIO: Final = 0.98
 
 # Called once: with None after the commit, else with the error.
@@ -72,10 +72,10 @@ class InternalQueues:
             node: appends the copies; has the stored offsets.
             reader: reads the queues.
             feed: reads the end of the log.
-            end_pos: see the attribute.
-            gauge: see the attribute.
+            end_pos: returns the position after the last visible record.
+            gauge: the disk usage.
             group: the consumer group.
-            topic: one of its topics; the position in the log is stored among its offsets.
+            topic: a topic of the group; the log position is stored as one of this topic's offsets.
         """
         self._node = node
         self._metadata = node.metadata

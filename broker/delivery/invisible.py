@@ -1,4 +1,7 @@
-"""Popped messages that are invisible to their consumer group, and their notes in the log. Pure."""
+"""Popped messages that are invisible to their consumer group. No I/O.
+
+Pop notes record the pops and acks of these messages in the log.
+"""
 
 from collections import Counter
 from collections.abc import Collection
@@ -43,14 +46,14 @@ class Handle(NamedTuple):
 
 
 class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
-    """The note of a pop.
+    """The note that records a pop in the log (Java: a pop checkpoint).
 
     Attributes:
         invisible_ms: how long the messages are invisible.
         offsets: queue offsets of the messages that are not acknowledged, ascending.
         pos: position in the log of the first message.
         following: queue offset of the group's next pop; None: unchanged.
-        lease: set by `lease_note` only.
+        lease: the lease of an ordered pop; set only by `lease_note`.
         failed: whether the redelivery counts as a retry after a failure. Older nodes skip this
             field and count every redelivery.
     """
@@ -74,7 +77,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
 
 
 class Ended(msgspec.Struct, array_like=True, tag="ended"):
-    """The note that messages are acknowledged or redelivered."""
+    """The note that records in the log that messages were acknowledged or redelivered."""
 
     handle: Handle
     offsets: list[int]
@@ -99,7 +102,7 @@ class Invisible:
 
     Attributes:
         note_offset: queue offset of the message that holds their note.
-        note_pos: a position in the log after the messages, and not after their note.
+        note_pos: a log position after the messages, and at or before their note.
         visible_ms: when the messages are redelivered, ms since 1970.
     """
 

@@ -34,15 +34,15 @@ _ACKS_MS: Final = 5000
 
 
 class _JavaPop(msgspec.Struct):
-    """A pop (with `n`), or an acknowledgement (with `ao` or `aol`).
+    """Java's JSON record of a pop (has `n`) or of an acknowledgement (has `ao` or `aol`).
 
     Attributes:
         so: queue offset of the first popped message.
         pt: time of the pop, ms since 1970.
         c, t, q: group, topic and queue id.
         n: number of popped messages.
-        bm: a bit for each that was acknowledged before.
-        d: their offsets from `so`; without it they are consecutive.
+        bm: bit i is set if the i-th popped message is already acknowledged.
+        d: offsets of the popped messages relative to `so`; absent if they are consecutive.
         ao, aol: queue offsets of acknowledged messages.
     """
 
@@ -83,7 +83,7 @@ class JavaPops(LeaderService):
         *,
         watch: Callable[[set[str]], None],
     ) -> None:
-        """`queues`: those of `POP_GROUP`; `watch` gets the topics that `arrived` must see."""
+        """`queues`: the internal queues of `POP_GROUP`; `watch` subscribes `arrived` to topics."""
         super().__init__("messages that Java has popped cannot be redelivered", "Java's pops")
         self._node = node
         self._metadata = node.metadata
@@ -146,7 +146,7 @@ class JavaPops(LeaderService):
         self._popped.acknowledge(acks, lambda _: None)
 
     async def _note_of(self, pop: _JavaPop) -> Popped | None:
-        """Return the note of a pop; None: all is acknowledged, or the messages have expired."""
+        """Convert a Java pop to a pop note; None: all its messages are acknowledged or expired."""
         start = self._reader.min_offset(pop.t, pop.q)
         offsets = [offset for offset in pop.popped() if offset >= start]
         first = await self._queues.read((pop.t, pop.q), offsets[0], 1) if offsets else []

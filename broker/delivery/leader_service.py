@@ -31,7 +31,7 @@ class LeaderService(ABC):
 
         Args:
             failure: the start of the warning about failed rounds.
-            state: see the attribute; errors name it until the recovery is complete.
+            state: what is recovered, such as "open transactions"; errors name it until then.
         """
         self._failure = failure
         self.state = state
@@ -82,7 +82,7 @@ class LeaderService(ABC):
         """Wait until the state is recovered.
 
         Raises:
-            PeerError: 14, timeout.
+            PeerError: SERVICE_NOT_AVAILABLE after a timeout.
         """
         if self._is_ready.is_set():
             return

@@ -33,7 +33,7 @@ class Transaction:
     """An open transaction.
 
     Attributes:
-        key: see `transaction_key`.
+        key: the transaction's id, which is the queue offset of its half message's first copy.
         offset: queue offset of the newest copy of its half message.
         pos: physical offset of that copy.
         store_ms: store time of that copy, ms since 1970.
@@ -114,7 +114,7 @@ class OpenTransactions:
     # --- ending -------------------------------------------------------------------------------
 
     def check_room(self, transaction: Transaction) -> None:
-        """Check that the disk's reserve has room for the transaction's message, if that needs it.
+        """Check the disk's reserve if the disk is full or the half message's file must be removed.
 
         Raises:
             NoRoomError: the reserve is used up.
@@ -218,7 +218,7 @@ class OpenTransactions:
             await self._queues.append([end_marker(o, now_ms) for o in missing], reserve=True)
 
     async def _ended_since(self, time_ms: int) -> set[int]:
-        """Return the queue offsets of the half messages whose end marker is not older than this."""
+        """Return the queue offsets of the half messages with an end marker since `time_ms`."""
         ended: set[int] = set()
         offset = await self._reader.offset_by_time(*END_MARKERS, time_ms, upper=False)
         while markers := await self._queues.read(END_MARKERS, offset):

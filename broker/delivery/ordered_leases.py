@@ -2,7 +2,7 @@
 
 The group gets no further messages of the queue during the lease. The messages stay in their queue,
 and the group's offset advances with the acks. If the lease expires first, the next pop starts at
-the first unacknowledged message. Source: ConsumerOrderInfoManager of RocketMQ. Pure.
+the first unacknowledged message. Source: ConsumerOrderInfoManager of RocketMQ. No I/O.
 """
 
 from collections.abc import Collection, Sequence
@@ -17,8 +17,8 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         pop_ms: time of the pop, ms since 1970.
         end: queue offset after the last message.
         waiting: the messages that are not acknowledged: queue offset -> when it is visible again.
-        times: how often the first of them was delivered before. Deliveries behind a failed message
-            do not count, because the consumer may not have processed them.
+        times: how often the first unacknowledged message was delivered before. Deliveries behind a
+            failed message do not count, because the consumer may not have processed them.
         attempt: the client's id of the request; a request that repeats it gets the messages again.
     """
 

@@ -1,4 +1,7 @@
-"""Writes and reads the notes of pops and acks; one message of `POP_TOPIC` holds many notes."""
+"""Writes and reads pop notes: the log's records of pops and acks (Java: checkpoints and acks).
+
+One message of `POP_TOPIC` holds many notes.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -33,8 +36,8 @@ class _Write(NamedTuple):
 
     Attributes:
         copies: messages to append before them.
-        again: the invisible messages whose older notes these notes replace, if any.
-        on_done: see `OnWritten`.
+        again: the invisible messages whose notes are being rewritten, if any.
+        on_done: called once, with None after the commit, else with the error.
     """
 
     notes: Sequence[Note]
@@ -107,7 +110,7 @@ class PopNotes:
         copies: Sequence[OutgoingRecord] = (),
         again: Sequence[Invisible] = (),
     ) -> None:
-        """Queue notes for the next append; for the arguments see `_Write`."""
+        """Queue notes for the next append; the arguments are the attributes of `_Write`."""
         if self._is_open:
             self.waiting.append(_Write(notes, copies, again, on_done))
             self._has_writes.set()
@@ -191,7 +194,8 @@ class PopNotes:
         """Store the offset of the oldest note that is needed.
 
         Args:
-            before: the oldest needed note before the waiting writes, which may replace it.
+            before: offset of the oldest note that was needed before the waiting writes; that note
+                is kept while any write waits.
         """
         needed = (self._invisible.oldest_note, before if self.waiting else None)
         following = self._reader.max_offset(*_QUEUE)

@@ -1,7 +1,7 @@
 """The offsets of consumer groups that pop.
 
 A pop takes its messages at once, so that the next pop gets others. The group's stored offset
-follows only when the note of the pop is committed.
+follows only when the pop is committed to the log.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,7 +15,7 @@ class PopOffsets:
     """The queue offsets at which the next pops start.
 
     Attributes:
-        unflushed: queues whose offset in the log may be lower than their latest notes state.
+        unflushed: queues whose offset in the log may be behind their last committed pop.
     """
 
     def __init__(self, node: BrokerNode) -> None:
@@ -48,7 +48,7 @@ class PopOffsets:
                 self._pending[queue] = (latest, following)
 
     def recover(self, offsets: Mapping[GroupQueue, int]) -> None:
-        """Store the offsets from the notes; the previous leader may not have stored them."""
+        """Store the offsets that the pops in the log imply; the previous leader may not have."""
         self.unflushed = set(offsets)
         for queue, following in offsets.items():
             self._node.commit_offset(*queue, following)
@@ -60,5 +60,5 @@ class PopOffsets:
         self.unflushed.difference_update(queues)
 
     def drop_pending(self) -> None:
-        """Ignore all uncommitted pops, because their notes were rejected."""
+        """Ignore all uncommitted pops, because they could not be appended to the log."""
         self._pending.clear()

@@ -50,7 +50,7 @@ class PoppedMessages(LeaderService):
 
     Attributes:
         on_lease_end: called when ordered pops of a consumer group may read a queue again.
-        interruptions: how often the service has dropped its pending notes.
+        interruptions: how often the service has dropped uncommitted notes of pops and acks.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class PoppedMessages(LeaderService):
             self._removal_pos = 0
 
     async def _settled(self) -> None:
-        """Wait until the pending notes are committed."""
+        """Wait until the pending notes of pops and acks are committed to the log."""
         if self._notes.is_writing:
             await self._notes.written([])
 
@@ -160,7 +160,7 @@ class PoppedMessages(LeaderService):
         """Wait until the invisible messages are recovered.
 
         Raises:
-            PeerError: 14, timeout; 2, too many requests wait.
+            PeerError: SERVICE_NOT_AVAILABLE after a timeout; SYSTEM_BUSY if too many requests wait.
         """
         if len(self._notes.waiting) >= _MAX_WRITES:
             raise too_many_requests()
@@ -175,7 +175,10 @@ class PoppedMessages(LeaderService):
         return self._invisible.count(queue) >= self._max_per_queue()
 
     def has_unread(self, queue: GroupQueue, read_to: int = 0) -> bool:
-        """Whether the group has unread messages from offset `read_to` on, or some are moving."""
+        """Whether the group has unread messages from offset `read_to` on.
+
+        Messages that are being moved to the group's retry topic count as unread.
+        """
         start = max(self.position(queue) or 0, self._reader.min_offset(*queue[1:]), read_to)
         return self._reader.max_offset(*queue[1:]) > start or queue in self._moving
 
@@ -209,7 +212,7 @@ class PoppedMessages(LeaderService):
 
         Args:
             queue: the queue, as the group reads it.
-            attempt: see `OrderedLease`.
+            attempt: the client's id of the request; a repeated id gets the same messages again.
         """
         return queue in self._moving or self._is_leased(queue, attempt)
 
@@ -301,7 +304,7 @@ class PoppedMessages(LeaderService):
     async def change(
         self, handle: Handle, offset: int, invisible_ms: int, *, failed: bool = True
     ) -> tuple[int, int] | None:
-        """Restart the invisible time of a message; for `failed` see `Popped`.
+        """Restart the invisible time of a message; `failed`: its redelivery counts as a retry.
 
         Returns:
             The pop time (ms since 1970) and the invisible time of the message's new handle. None:
@@ -335,7 +338,7 @@ class PoppedMessages(LeaderService):
 
     @asynccontextmanager
     async def overruled(self, concerns: Callable[[GroupQueue], bool]) -> AsyncIterator[None]:
-        """A context in which an operator sets or deletes the offsets of the queues concerned.
+        """A context in which an operator sets or deletes the offsets that `concerns` selects.
 
         A new leader advances offsets by the latest notes, which would undo the operator's change.
         So all offsets are flushed first, with the log position up to which they include the notes.

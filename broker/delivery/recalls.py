@@ -32,7 +32,7 @@ RecallName = tuple[str, int]
 
 
 def read_recall(properties: bytes) -> tuple[RecallName, int] | None:
-    """Return the name and the due time (ms since 1970) of the message that a recall cancels."""
+    """Return the (key, due second) and due time (ms since 1970) of a recall's target message."""
     recall = decode_properties(properties)
     due = recall.get(TIMER_OUT, "")
     if not due.isdecimal():
@@ -41,7 +41,7 @@ def read_recall(properties: bytes) -> tuple[RecallName, int] | None:
 
 
 def recall_name(properties: bytes) -> RecallName:
-    """Return the name under which a waiting message is recalled."""
+    """Return the (key, due second) by which a recall identifies a waiting message."""
     waiting = decode_properties(properties)
     return recall_key(waiting), whole_number(waiting.get(TIMER_OUT, "")) // _SECOND_MS
 

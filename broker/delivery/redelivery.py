@@ -1,8 +1,8 @@
 """Redelivers popped messages whose invisible time has expired.
 
 Such a message is appended again with its delivery count: to the group's retry topic or, after too
-many deliveries, to its dead-letter topic. If the leader dies between the copy and its note, the
-message is delivered twice. Source: PopReviveService of RocketMQ.
+many deliveries, to its dead-letter topic. If the leader dies after it appends the copy and before
+it records the redelivery, the message is delivered twice. Source: PopReviveService of RocketMQ.
 """
 
 import asyncio
@@ -115,7 +115,7 @@ async def prepare_copy(node: BrokerNode, copy: OutgoingRecord) -> bool:
     """Give a copy its priority level, and create its queue; False: it does not fit a log file.
 
     Sends leave room for what a copy adds. A message that was stored without that room is dropped,
-    because its copy would block the notes of all consumer groups.
+    because its copy would block the pops and acks of all consumer groups.
     """
     if copy.topic not in node.metadata.topics:
         await node.create_topic(topics.new_one_queue_topic(copy.topic))

@@ -68,7 +68,10 @@ class Removals:
         return self._copied_bytes >= share * self._file_bytes
 
     def _note_removal(self) -> None:
-        """Start counting again if files were removed; pause if the whole log is still needed."""
+        """After files were removed, reset the count of copied bytes.
+
+        Pause the copying if it has freed no room for the whole length of the log.
+        """
         begin_pos = self._engine.begin_pos
         if begin_pos == self._begin_pos:
             return

@@ -1,4 +1,4 @@
-"""Builds the copies of popped messages for retry topics, and tells which group owns one. Pure.
+"""Builds the retry copies of popped messages, and finds the group that owns a copy. No I/O.
 
 Clients derive the name of a retry topic themselves, and several groups may derive the same one.
 `%RETRY%a_b_c` is for group `a` when it pops topic `b_c`, for group `a_b` when it pops topic `c`,
@@ -102,7 +102,7 @@ def is_needed_by_others(
 
 
 def _readers(retry: str) -> dict[str, str | None]:
-    """Map each group that derives this name to the topic it pops; None: it sends messages back."""
+    """Map each group that uses this retry topic to the topic it pops; None: it sends back."""
     name = retry.removeprefix(topics.RETRY_PREFIX)
     popping = {name[:at]: name[at + 1 :] for at, char in enumerate(name) if char == "_"}
     return {**popping, name: None}

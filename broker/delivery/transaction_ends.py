@@ -38,8 +38,8 @@ class EndRequest(NamedTuple):
         pos: physical offset of the same copy.
         commit: whether to deliver the message.
         may_end: returns whether the producer may end a transaction of a topic.
-        on_done: gets the result. Error codes: 1, the transaction is unknown or has ended; 16, no
-            permission; others: the producer should retry.
+        on_done: gets the result. Error codes: SYSTEM_ERROR, the transaction is unknown or has
+            ended; NO_PERMISSION; others: the producer should retry.
     """
 
     group: str
@@ -51,7 +51,7 @@ class EndRequest(NamedTuple):
 
 
 class _End(NamedTuple):
-    """A request with its half message; `key`: see `transaction_key`."""
+    """A request with its half message; `key` is the transaction's id."""
 
     request: EndRequest
     key: int
@@ -187,7 +187,10 @@ class TransactionEnds:
     def _decide(
         self, batch: Sequence[_End], unknown: PeerError
     ) -> tuple[list[EndRequest], list[Outcome]]:
-        """Return the valid requests and their outcomes; reject the others. The first one wins."""
+        """Return the valid requests and their outcomes; reject the others.
+
+        Of several requests for one transaction, the first wins.
+        """
         accepted: list[EndRequest] = []
         outcomes: dict[int, Outcome] = {}
         for end in batch:

@@ -4,7 +4,7 @@
 and rollbacks. This service sends transaction checks to the producers of overdue transactions.
 
 If a check does not end a transaction within a round, the half message is stored again with the
-number of checks. So a new leader continues that count, it never has much to read, and retention
+number of checks. So a new leader continues that count and has little to read, and retention
 removes no open half message. Source: TransactionalMessageServiceImpl of RocketMQ.
 """
 
@@ -72,7 +72,7 @@ class TransactionService(LeaderService):
             reader: reads half messages.
             steps: the steps of the wall clock.
             hold: addresses a committed message that has a delay to the queue where it waits.
-            send_check: see `SendCheck`.
+            send_check: sends a transaction check to a producer.
         """
         super().__init__("transactions cannot be checked", "open transactions")
         self._config = config

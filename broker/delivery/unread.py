@@ -2,7 +2,7 @@
 
 The topic's attribute `keep.unread.for` names the group. Before a log file is removed, the messages
 in it that the group has not received move to the group's retry topic: one append has their copies,
-and the note that moves the group's offset past them.
+and the pop note (`pop_notes.py`) that moves the group's offset past them.
 
 A group that pops in order reads the retry topic first, from its last queue down to queue 0. When
 copies must move again, they go to the next higher queue, because in their own queue they would

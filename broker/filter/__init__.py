@@ -1,1 +1,1 @@
-"""SQL92 filters of subscriptions. Pure."""
+"""SQL92 filters of subscriptions. No I/O."""

@@ -1,4 +1,4 @@
-"""The attributes of topics and consumer groups, and how requests change them. Pure."""
+"""The attributes of topics and consumer groups, and how requests change them. No I/O."""
 
 from collections.abc import Callable, Mapping
 from typing import Final

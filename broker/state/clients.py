@@ -1,6 +1,6 @@
 """The connected clients: members, subscriptions and pull positions of each group.
 
-Pure: callers pass `now_ms` of one monotonic clock, and connections are opaque keys. Every node has
+No I/O: callers pass `now_ms` of one monotonic clock, and connections are opaque keys. Each node has
 its own table, because clients send heartbeats to every broker that they know. Source:
 ConsumerManager and ProducerManager of RocketMQ.
 """

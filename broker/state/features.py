@@ -1,4 +1,4 @@
-"""The feature gate: a group uses a feature only when all of its members understand it. Pure.
+"""The feature gate: a group uses a feature only when all of its members understand it. No I/O.
 
 A node of an older release stops at a record that it does not know, or misreads it as a leader. So
 each node announces its features when it connects to another member.

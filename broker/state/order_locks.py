@@ -1,4 +1,4 @@
-"""The locks of orderly consumers: one client at a time holds a queue of a group. Pure."""
+"""The locks of orderly consumers: one client at a time holds a queue of a group. No I/O."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What a node does with requests that only a leader, or a master, may run. Pure."""
+"""What a node does with requests that only a leader, or a master, may run. No I/O."""
 
 from enum import Enum, auto
 from typing import Final

@@ -1,6 +1,6 @@
 """Counters of a broker: totals and rates, for the whole broker and by topic or group.
 
-Pure: the clock is injected. A counter is updated once per batch of messages, not per message.
+No I/O: the clock is injected. A counter is updated once per batch of messages, not per message.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Lets one message of each key be processed at a time. Pure."""
+"""Lets one message of each key be processed at a time. No I/O."""
 
 from collections import deque
 from collections.abc import Callable, Hashable

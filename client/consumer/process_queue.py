@@ -1,4 +1,4 @@
-"""The pulled but unacknowledged messages of one queue. Pure."""
+"""The pulled but unacknowledged messages of one queue. No I/O."""
 
 from collections import OrderedDict
 from collections.abc import Iterable

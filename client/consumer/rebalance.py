@@ -1,4 +1,4 @@
-"""Assigns the queues of a topic to the members of a consumer group. Pure.
+"""Assigns the queues of a topic to the members of a consumer group. No I/O.
 
 Each member computes its own share; the shares fit together because all members sort the same names.
 """

@@ -1,4 +1,4 @@
-"""Classifies the outcome of a request: success, or how to retry. Pure."""
+"""Classifies the outcome of a request: success, or how to retry. No I/O."""
 
 import re
 from enum import Enum

@@ -1,4 +1,4 @@
-"""The route of a topic (its brokers, their addresses, its queues) and the queue selection. Pure."""
+"""The route of a topic (brokers, addresses, queues) and the queue selection. No I/O."""
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping

@@ -27,7 +27,10 @@ _PAUSE_S: Final = 0.5
 
 
 class BoundQueue:
-    """Copies matching messages into one queue; its first worker starts at the latest offset."""
+    """Copies the messages of exchanges into one queue, if they match that queue's bindings.
+
+    Messages that were sent before the queue's first worker started are skipped.
+    """
 
     def __init__(self, link: Link, queue: str) -> None:
         self._link = link

@@ -57,7 +57,10 @@ async def until_done(work: Callable[[], Awaitable[T]]) -> T:
 
 
 async def _rejection(request: Awaitable[None]) -> AdminError | None:
-    """Return the error of a request if its code may mean an unknown attribute; raise others."""
+    """Await a request; return its error if that may mean "unknown attribute", None on success.
+
+    Other errors are raised.
+    """
     try:
         await request
     except AdminError as e:
@@ -162,9 +165,10 @@ class Catalog:
                 log.warning("%s: brokers will delete tasks that wait for days: %s", name, error)
 
     async def _set_levels(self, topic: str, levels: int) -> None:
-        """Give a topic its priority levels, unless tasks wait: their queues would become levels.
+        """Give a topic one queue per priority level.
 
-        Consumers keep all their queues, because a task may arrive in one at this moment.
+        This fails while tasks wait, because their queue ids would be read as priorities. The number
+        of read queues never shrinks, because a task may be arriving in any queue.
         """
         outdated = await until_done(lambda: self._with_other_levels(topic, levels))
         if outdated and (count := sum((await self._waiting(topic)).values())):
@@ -185,7 +189,7 @@ class Catalog:
             await self._session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
     async def _with_other_levels(self, topic: str, levels: int) -> dict[str, TopicConfig]:
-        """Return the topic's settings by leader, where it does not have these priority levels."""
+        """Return leader address -> topic settings, where the topic lacks these priority levels."""
         code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
         found = {
             leader: TopicConfig.decode((await self._session.call_broker(leader, code, header)).body)

@@ -63,7 +63,7 @@ class Channel(DeclaringChannel):
 
     @override
     def prepare_message(self, body: Any, *args: Any, **kwargs: Any) -> Payload:
-        """Keep only AMQP's properties, as its transport does: others may not fit into JSON."""
+        """Keep only AMQP's properties, like Kombu's AMQP transport: others may not fit in JSON."""
         message: Payload = super().prepare_message(body, *args, **kwargs)
         properties = message["properties"]
         message["properties"] = {name: properties[name] for name in _PROPERTIES & properties.keys()}

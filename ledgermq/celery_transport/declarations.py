@@ -45,14 +45,17 @@ class DeclaringChannel(virtual.Channel):
 
     @property
     def _link(self) -> Link:
-        """The link of this process, also in a fork."""
+        """The link of this process; a forked child gets a new one."""
         if not self._last_link.is_own:
             self._last_link = self._transport.link
             self._after_fork()
         return self._last_link
 
     def _after_fork(self) -> None:
-        """Keep the consumers, such as that of `rpc://`, for the inboxes that the fork declares."""
+        """In a forked child, register this channel's consumers with the child's new link.
+
+        An example is the consumer of `rpc://` results.
+        """
         for queue in self._active_queues:
             self._listen(queue)
 
@@ -77,7 +80,7 @@ class DeclaringChannel(virtual.Channel):
 
     @override
     def queue_declare(self, queue: str | None = None, passive: bool = False, **kwargs: Any) -> Any:
-        """Only a passive declaration asks for the length, which costs requests."""
+        """Declare a queue. Its length is returned only if `passive`: counting costs requests."""
         queue = queue or f"amq.gen-{uuid()}"
         if not passive:
             self._new_queue(queue, **kwargs)
@@ -172,7 +175,7 @@ class DeclaringChannel(virtual.Channel):
 
     @override
     def after_reply_message_received(self, queue: str) -> None:
-        """Skip the topic lookup for an inbox that was already deleted with its consumer."""
+        """Delete a reply queue, unless it was deleted with its consumer; that saves a lookup."""
         if queue in self._link.inboxes or queue in self._link.declared.topics:
             self.queue_delete(queue)
 

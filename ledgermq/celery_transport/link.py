@@ -57,7 +57,7 @@ class _TaskQueue(Protocol):
 
 
 class Declared:
-    """What a process has declared. A fork inherits it, because Kombu does not declare it again.
+    """What a process has declared. A forked child inherits it: Kombu does not declare it again.
 
     Attributes:
         state: the exchanges and bindings, as Kombu stores them.
@@ -122,7 +122,7 @@ class Link:
 
     @property
     def is_own(self) -> bool:
-        """False in a fork: loop and sockets are its parent's, not even to be closed."""
+        """False in a forked child, which must not use or close its parent's loop and sockets."""
         return self._pid == os.getpid()
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]], timeout_s: float | None = None) -> T:
@@ -218,7 +218,7 @@ class Link:
             self.declared.forget(queue)
 
     async def bus(self) -> MessageQueue:
-        """Return the queue for all messages to queues without a topic."""
+        """Return the queue of the bus, the topic that carries the messages of all inboxes."""
         if self._bus is None:
             async with self._opening:
                 topic = await self.catalog.common(BUS)
@@ -263,12 +263,12 @@ class Link:
 class Links:
     """The links of this process.
 
-    Forks are recognised by their process id, because uWSGI runs none of Python's fork hooks.
+    Forked children are recognised by their process id, because uWSGI runs no Python fork hooks.
     """
 
     def __init__(self) -> None:
         self._known: dict[Target, Link] = {}
-        # By process id: a fork may inherit a lock that is held.
+        # By process id: a forked child may inherit a lock that is held.
         self._locks: dict[int, threading.Lock] = {}
         atexit.register(self.close)
 

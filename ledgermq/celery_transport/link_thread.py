@@ -68,8 +68,8 @@ def new_event() -> threading.Event | _GeventEvent:
 class _ThreadPerJob(ThreadPoolExecutor):
     """Resolves hostnames for the loop.
 
-    Python joins the threads of a pool at exit. That never returns in a fork that was made without
-    Python's hooks, as uWSGI does by default.
+    Python joins the threads of a pool at exit. That never returns in a child that was forked
+    without Python's hooks, as uWSGI does by default.
     """
 
     @override

@@ -21,8 +21,8 @@ _GENERATED: Final = re.compile(rf"(.*\.)?{_UUID}|amq\.gen-.*|.*\.pidbox")
 def topic_of(queue: str, virtual_host: str = "") -> str:
     """The topic of a queue, which is also the name of its consumer group.
 
-    A name that has to change gets a hash. Queues of different virtual hosts can have the same
-    result; `catalog.py` keeps them apart.
+    A name that is too long or has invalid characters is adjusted and gets a hash suffix. Queues of
+    different virtual hosts can have the same result; `catalog.py` keeps them apart.
     """
     name = f"{virtual_host}-{queue}" if virtual_host else queue
     plain = re.sub(r"[^a-zA-Z0-9_-]", "_", name)[:_MAX_CHARS]
@@ -30,7 +30,10 @@ def topic_of(queue: str, virtual_host: str = "") -> str:
 
 
 def second_topic_of(queue: str, virtual_host: str) -> str:
-    """The topic of a queue if another virtual host owns `topic_of`, which never contains a "%"."""
+    """The topic of a queue whose usual topic belongs to another virtual host.
+
+    The "%" keeps this name distinct from all results of `topic_of`.
+    """
     return f"{topic_of(queue, virtual_host)}%{_hash(virtual_host)}"
 
 

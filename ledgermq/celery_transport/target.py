@@ -28,7 +28,7 @@ class Options:
         send_timeout_s: limits each attempt to connect, declare or publish; None: `SEND_S` for each
             of its requests.
         max_redeliveries: limit for a task whose workers are killed; None if it is not set.
-        min_redeliveries: the lower bound of that limit if the user has not set it.
+        min_redeliveries: the lowest redelivery limit to accept if `max_redeliveries` is not set.
     """
 
     invisible_s: float = 30.0
@@ -111,7 +111,7 @@ class Target:
         )
 
     def client_options(self) -> dict[str, Any]:
-        """Return the arguments for clients; those with the same ones share connections."""
+        """Return the arguments for clients; clients with equal arguments share connections."""
         return {
             "nameserver": self.name_servers,
             "tls": self._tls_context(),

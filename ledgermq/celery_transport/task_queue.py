@@ -55,7 +55,7 @@ class TaskQueue:
         room: Callable[["TaskQueue"], int],
         on_arrival: Callable[[], None],
     ) -> None:
-        """Do nothing before `consume` or `get_one`.
+        """Create the queue; it receives nothing until `consume` or `get_one`.
 
         Args:
             link: has the clients.
@@ -158,7 +158,7 @@ class TaskQueue:
                     await self._has_room.wait()
 
     def _is_quick(self) -> bool:
-        """Whether the program has tasks, and will soon have settled some."""
+        """Whether tasks are held, and the oldest was received less than `_QUICK_S` ago."""
         oldest = self._held.oldest()
         return oldest is not None and mono_ms() - oldest.received_ms < _QUICK_S * 1000
 

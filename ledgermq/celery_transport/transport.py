@@ -69,7 +69,7 @@ class Transport(virtual.Transport):
 
     @property
     def link(self) -> Link:
-        """The clients of this process; a fork keeps using the connections of Celery's pool."""
+        """The link of this process. A forked child inherits the transport but gets a new link."""
         if self._link is None or not self._link.is_own:
             self._has_arrived = new_event()
             self._link = links.get(self._target)
@@ -90,7 +90,7 @@ class Transport(virtual.Transport):
         hub, self._hub = self._hub, None
         ends, self._ends = self._ends, None
         if ends is not None:
-            if self._hub_pid == os.getpid():  # a fork has the same epoll object
+            if self._hub_pid == os.getpid():  # a forked child shares its parent's epoll object
                 hub.remove(ends[0])
             for end in ends:
                 end.close()

@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class Pair(NamedTuple):
-    """A pure function or class, and the twin that replaces it."""
+    """A Python function or class, and the Cython version ("twin") that replaces it."""
 
     pure: object
     twin: object
@@ -55,7 +55,7 @@ IS_COMPILED = not wants_pure() and _is_built()
 
 
 def twin_in(module: str, **needs: object) -> Callable[[T], T]:
-    """Return a decorator that replaces a pure function or class by its twin, if `IS_COMPILED`.
+    """Return a decorator that replaces a Python function or class by its twin, if `IS_COMPILED`.
 
     Args:
         module: the compiled module in this package that has the twin, under the same name.

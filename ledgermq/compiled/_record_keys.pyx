@@ -78,7 +78,7 @@ cdef class _Keys:
         return 0
 
     cdef int leave(self, bytes data, place) except -1:
-        """Let the pure function read a record that is damaged or has non-ASCII keys."""
+        """Let the Python version read a record that is damaged or has non-ASCII keys."""
         found = pure_read_keys(data, (place,))
         cdef bytes packed = found.keys
         self.unreadable += found.unreadable

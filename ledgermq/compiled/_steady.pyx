@@ -258,10 +258,11 @@ cdef class SteadyLeader:
             self._evaluate_commit(NULL)
 
     cdef int _evaluate_commit(self, Follower *acker) except -1:
-        """Commit what a quorum has on disk; the followers that lack it are spare from now on.
+        """Commit what a quorum has on disk, and mark the followers that lack it as spare.
 
-        So is `acker` if it has only just overtaken this member's own fsync: otherwise two followers
-        would stay in use wherever the leader's fsync, which starts after the pushes, ends last.
+        A spare follower is not needed for the quorum. `acker` also becomes spare if its ack came
+        just before this member's own fsync: otherwise two followers would stay in use wherever the
+        leader's fsync, which starts after the pushes, ends last.
         """
         cdef bint was_needed = acker != NULL and not acker.is_spare
         cdef int64_t before = self.commit, index

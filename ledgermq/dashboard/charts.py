@@ -1,4 +1,4 @@
-"""Turns points into the paths of an SVG. Pure."""
+"""Turns points into the paths of an SVG. No I/O."""
 
 from collections.abc import Collection, Sequence
 from datetime import datetime

@@ -1,4 +1,4 @@
-"""What a broker has been over time, and who led its group. Pure: callers pass the time."""
+"""What a broker has been over time, and who led its group. No I/O: callers pass the time."""
 
 from collections import deque
 from collections.abc import Iterable, Mapping

@@ -43,13 +43,16 @@ class Accounts:
     """Applies the rules of `Access` to gRPC calls."""
 
     def __init__(self, access: Access, users: UserCache | None = None) -> None:
-        """`users` fills the users of `access`; None: there are none."""
+        """`users`: the cache that supplies `access` with the brokers' users, if they are read."""
         self._access = access
         self._users = users
         self._open: dict[asyncio.Task[Any], _OpenCall] = {}
 
     def is_ready_for(self, headers: Mapping[str, str]) -> bool:
-        """Whether `identify` can decide now; otherwise `load` must read the caller's user first."""
+        """Whether `identify` can decide now; otherwise `load` must read the caller's user first.
+
+        Marks a cached user as recently used.
+        """
         if self._users is None:
             return True
         name, _ = _authorization(headers)
@@ -121,7 +124,7 @@ class Accounts:
         """Interrupt the current task if a change of the caller's user forbids the call.
 
         Raises:
-            Rejection: that has happened.
+            Rejection: a change of the user has forbidden the call.
         """
         task = asyncio.current_task()
         if self._users is None or task is None:

@@ -1,4 +1,4 @@
-"""The settings that mqproxy decides for its clients. Pure."""
+"""The settings that mqproxy decides for its clients. No I/O."""
 
 from typing import Final
 
@@ -38,7 +38,7 @@ def producer_settings(requested: pb.Settings, config: ProxyConfig) -> pb.Setting
 def consumer_settings(
     requested: pb.Settings, config: ProxyConfig, group: SubscriptionGroupConfig, language: str
 ) -> pb.Settings:
-    """Return a consumer's settings with those of mqproxy and of its consumer group."""
+    """Return a consumer's settings, completed with the settings of mqproxy and of its group."""
     result = _copy(requested)
     subscription, policy = result.subscription, result.backoff_policy
     subscription.fifo = group.consume_message_orderly

@@ -2,7 +2,7 @@
 
 Brokers identify a member of a group by its connection, so each client has its own connections for
 heartbeats and for the brokers' requests. A consumer also uses them for its requests. The producers
-of one account share connections for theirs, which lets a leader process their sends in batches.
+of one account send their requests on shared connections, so a leader can batch their sends.
 """
 
 import asyncio
@@ -174,7 +174,7 @@ class Client:
         task.add_done_callback(self._jobs.discard)
 
     def follow(self, route: TopicRoute) -> None:
-        """Refresh a producer's route if it differs from one that the shared connections have got.
+        """Refresh the producer's cached route if it differs from the shared connections' `route`.
 
         The new route causes a heartbeat to a new leader, which can then check transactions.
         """
@@ -257,7 +257,7 @@ class Clients:
         """Get or create a producer, and return the connections for a request of this size.
 
         Raises:
-            Rejection: see `get`.
+            Rejection: there are too many clients.
         """
         client = self.get(identity, "", keys)
         if request_bytes > _MAX_SHARED_BYTES:

@@ -1,4 +1,4 @@
-"""Converts between the messages of gRPC clients and those of the remoting protocol. Pure."""
+"""Converts between the messages of gRPC clients and those of the remoting protocol. No I/O."""
 
 import re
 import zlib

@@ -61,7 +61,8 @@ class Metadata:
         """Return the route of a topic, even if only its first message would create it.
 
         Raises:
-            TopicNotFound, NameServerUnreachable: see each.
+            TopicNotFound: the topic has no route.
+            NameServerUnreachable: no name server responded.
         """
         await self._upstream.open(timeout_ms)
         routes = self._upstream.instance.routes
@@ -75,7 +76,7 @@ class Metadata:
 
         Raises:
             TopicNotFound: it was deleted.
-            ClientError: see `route`, and `LeaderCalls.ask`.
+            ClientError: the request to a name server or to the leader failed.
         """
         return await self._cached(("topic", topic), lambda: self._types(topic, timeout_ms))
 
@@ -110,7 +111,7 @@ class Metadata:
             timeout_ms: for the response.
 
         Raises:
-            ClientError: see `LeaderCalls.ask`.
+            ClientError: the request to the leader failed.
         """
         # Each broker has a topic with the name of its cluster.
         place = topic or self._cluster

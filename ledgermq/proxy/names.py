@@ -1,4 +1,4 @@
-"""The topic and consumer group names that gRPC clients may use. Pure."""
+"""The topic and consumer group names that gRPC clients may use. No I/O."""
 
 from functools import lru_cache
 from typing import Final

@@ -1,4 +1,4 @@
-"""Parses the requests of gRPC clients, and limits their size. Pure."""
+"""Parses the requests of gRPC clients, and limits their size. No I/O."""
 
 from collections.abc import Sized
 from typing import Final, TypeVar

@@ -1,4 +1,4 @@
-"""The status codes of responses to gRPC clients, and the code for each error. Pure."""
+"""The status codes of responses to gRPC clients, and the code for each error. No I/O."""
 
 from enum import IntEnum
 from typing import Final

@@ -56,7 +56,7 @@ class Upstream:
         self.is_open = True
 
     def ready_route(self, topic: str) -> TopicRoute | None:
-        """Return the route of a topic if a request can use it without `open` and `route`."""
+        """Return a topic's cached route; None if it is missing or provisional, or before `open`."""
         route = self.instance.routes.cached(topic) if self.instance.watches_brokers else None
         return None if route is None or route.provisional else route
 

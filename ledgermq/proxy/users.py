@@ -45,11 +45,11 @@ class UserCache:
         on_change: Callable[[str], None],
         in_use: Callable[[], Iterable[str]],
     ) -> None:
-        """Start empty.
+        """Create an empty cache.
 
         Args:
-            session: signs as a Super user.
-            cluster: whose brokers are asked; if it has none, all brokers are.
+            session: sends the requests, signed as a Super user.
+            cluster: the cluster whose brokers are asked; if it has no broker, all brokers are.
             on_change: is called with the name of a known user that was changed or deleted.
             in_use: returns the names that have open calls.
         """
@@ -159,7 +159,7 @@ class UserCache:
         """Return the user from the first broker group that has it; a new group may have none yet.
 
         Raises:
-            LedgerMQError: no broker responds, or they do not show the password.
+            LedgerMQError: no broker responds, or the response lacks the password.
         """
         error: LedgerMQError | None = AdminError("no broker is known", "Check namesrvAddr")
         for addresses in self._groups:

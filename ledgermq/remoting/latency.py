@@ -1,4 +1,4 @@
-"""Latency histograms for metrics. Pure: the clock is injected."""
+"""Latency histograms for metrics. No I/O: the clock is injected."""
 
 from bisect import bisect_left
 from collections import deque

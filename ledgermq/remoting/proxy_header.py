@@ -1,4 +1,4 @@
-"""Parses the PROXY protocol header with which a load balancer names its client. Pure.
+"""Parses the PROXY protocol header with which a load balancer names its client. No I/O.
 
 Source: "The PROXY protocol, versions 1 & 2" of HAProxy, sections 2.1 and 2.2.
 """

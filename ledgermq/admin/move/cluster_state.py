@@ -49,7 +49,7 @@ class _TimerCount(Body):
 
 
 class _Timers(Body):
-    """Response to 61."""
+    """Response to request 61, the timer's metrics."""
 
     timing_count: dict[str, _TimerCount] = {}
 
@@ -83,7 +83,7 @@ def _require_responses(problems: Mapping[str, LedgerMQError]) -> None:
 
 
 async def brokers_of_side(session: Session, *, own: bool) -> list[Broker]:
-    """Return the brokers of one side with everything but the members of groups.
+    """Return ledgermq's brokers if `own`, else Java's, with details but without consumers.
 
     Raises:
         AdminError: that side has no broker; see also `leading_brokers`.
@@ -113,7 +113,7 @@ async def _cluster_infos(session: Session) -> dict[str, ClusterInfo]:
 
 
 async def leading_brokers(session: Session) -> list[Broker]:
-    """Return all leaders and masters, with their runtime statistics (28) only.
+    """Return all leaders and masters, with their runtime statistics (request 28) only.
 
     Raises:
         AdminError: a broker has no leader or master, or does not respond.
@@ -143,13 +143,13 @@ async def leading_brokers(session: Session) -> list[Broker]:
 
 
 async def runtime_stats(session: Session, address: str) -> dict[str, str]:
-    """Return the runtime information of a broker (28)."""
+    """Return the runtime information of a broker (request 28)."""
     response = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO)
     return KVTable.decode(response.body).table
 
 
 async def with_config(session: Session, broker: Broker) -> Broker:
-    """Add a broker's configuration (26)."""
+    """Add a broker's configuration (request 26)."""
     response = await session.call_broker(broker.address, RequestCode.GET_BROKER_CONFIG)
     return replace(broker, config=properties(response.body, broker.address))
 
@@ -160,7 +160,7 @@ async def _topic_table(session: Session, address: str) -> TopicTable:
 
 
 async def with_details(session: Session, broker: Broker) -> Broker:
-    """Add a broker's configuration (26), topics (21, 305), groups (201) and backlog (317)."""
+    """Add a broker's configuration, topics, consumer groups and backlog."""
     address = broker.address
     response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
     system = {*TopicList.decode(response.body).topic_list, broker.cluster, broker.name}
@@ -194,7 +194,7 @@ async def _user_names(session: Session, broker: Broker) -> tuple[str, ...]:
 
 
 async def unread(session: Session, address: str, topic: str | None = None) -> dict[str, int]:
-    """Return the backlog of each consumer group at a broker (21, 208, 317).
+    """Return the backlog of each consumer group at a broker (requests 21, 208, 317).
 
     The backlog includes the group's retries. With `topic`, only that topic is counted.
     """
@@ -220,14 +220,14 @@ async def unread(session: Session, address: str, topic: str | None = None) -> di
 async def _progress(
     session: Session, address: str, group: str
 ) -> dict[MessageQueue, OffsetWrapper]:
-    """The offsets of a group in all its read queues (208)."""
+    """The offsets of a group in all its read queues (request 208)."""
     header = ConsumeStatsRequest(consumer_group=group)
     response = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
     return ConsumeStats.decode(response.body).offset_table
 
 
 async def remaining(session: Session, broker: Broker) -> Remaining:
-    """Return what a broker must still deliver (21, 26, 28, 30, 31, 45, 61, 202, 208, 317)."""
+    """Return what a broker must still deliver."""
     address = broker.address
     known = await runtime_stats(session, address)
     stored = known.get("msgPutTotalTodayNow", "")
@@ -255,7 +255,7 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
 
 
 async def _timers(session: Session, broker: Broker) -> int:
-    """The number of timer messages and unacknowledged pops of RocketMQ 5 (61)."""
+    """The number of timer messages and unacknowledged pops of RocketMQ 5 (request 61)."""
     if not broker.is_on("timerWheelEnable"):
         return 0
     response = await session.call_broker(broker.address, _TIMER_METRICS)
@@ -267,7 +267,7 @@ async def _timers(session: Session, broker: Broker) -> int:
 
 
 async def _ends(session: Session, address: str, topic: str) -> dict[int, tuple[int, int]]:
-    """The first and the next offset of each queue (202); nothing if there is no such topic."""
+    """The first and the next offset of each queue; nothing if there is no such topic."""
     header, accept = TopicRequest(topic=topic), {ResponseCode.TOPIC_NOT_EXIST}
     code = RequestCode.GET_TOPIC_STATS_INFO
     response = await session.call_broker(address, code, header, accept=accept)
@@ -276,9 +276,10 @@ async def _ends(session: Session, address: str, topic: str) -> dict[int, tuple[i
 
 
 async def _half_ends(session: Session, address: str) -> tuple[int, int]:
-    """The first and the next offset of half messages (31, 30).
+    """The first and the next offset of half messages (requests 31, 30).
 
-    Request 202 cannot be used: Java creates their topic only with its first check of transactions.
+    Request 202 cannot be used: Java creates the topic of half messages only with its first
+    transaction check.
     """
     header = QueueOffsetRequest(topic=_HALF_TOPIC, queue_id=0)
     first, end = [
@@ -289,7 +290,7 @@ async def _half_ends(session: Session, address: str) -> tuple[int, int]:
 
 
 async def order_values(session: Session) -> dict[str, str]:
-    """Return the queues of ordered topics at the name server that responds first (219)."""
+    """Return the queues of ordered topics at the name server that responds first (request 219)."""
     header = KVNamespaceRequest(namespace=ORDER_NAMESPACE)
     responses, problems = await session.ask_name_servers(
         RequestCode.GET_KVLIST_BY_NAMESPACE, header

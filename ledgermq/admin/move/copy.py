@@ -56,7 +56,7 @@ T = TypeVar("T")
 async def copy(
     common: CommonOptions, names: Sequence[str], back: bool, pause_s: int, timeout_s: int
 ) -> None:
-    """Create users, groups (200) and topics (17), wait, then open the topics (17, 100)."""
+    """Create users, groups and read-only topics, wait, then make the topics writable."""
     async with common.session(timeout_s * 1000) as session:
         old = await read_cluster(session, own=back)
         targets = await brokers_of_side(session, own=not back)
@@ -124,7 +124,7 @@ async def _create(session: Session, target: Broker, found: Plan) -> None:
 async def put_topic(
     session: Session, address: str, topic: TopicConfig, *, is_new: bool = False
 ) -> None:
-    """Create or update a topic (17); an existing topic keeps its attributes."""
+    """Create or update a topic (request 17); its attributes are sent only with `is_new`."""
     changes = [f"+{name.lstrip('+')}={value}" for name, value in topic.attributes.items()]
     header = CreateTopicRequest(
         topic=topic.topic_name,

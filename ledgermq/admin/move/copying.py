@@ -29,7 +29,7 @@ class Plan:
         users: names of the users that were created.
         held: names of ordered topics that stay read-only.
         different: names of topics, groups and users that exist with other settings.
-        rejected: names of those that the broker rejected, with the reason.
+        rejected: names of the topics, groups and users that the broker rejected, with the reason.
     """
 
     groups: list[SubscriptionGroupConfig] = field(default_factory=list)

@@ -42,7 +42,7 @@ ROUND_S = 5.0
 async def drain(
     common: CommonOptions, broker_name: str, watch: bool, undo: bool, anyway: bool, timeout_s: int
 ) -> None:
-    """Remove the write permission (205) in each round: a restarted name server has lost that."""
+    """Remove the broker's write permission in every round: a restarted name server restores it."""
     name = broker_name.strip()
     header = BrokerNameRequest(broker_name=name)
     async with common.session(timeout_s * 1000) as session:

@@ -13,7 +13,7 @@ _OWN_VERSION = "ledgermq"
 
 
 class TopicTable(TopicConfigSerializeWrapper):
-    """Response to 21, with the static topics of RocketMQ 5, which ledgermq does not have."""
+    """Response to GET_ALL_TOPIC_CONFIG, with RocketMQ 5's static topics, which ledgermq lacks."""
 
     topic_queue_mapping_detail_map: dict[str, object] | None = None
 
@@ -43,13 +43,13 @@ class Broker:
         name: its brokerName.
         cluster: its cluster.
         address: host:port.
-        config: its configuration (26).
-        stats: its runtime information (28).
-        topics: its topics, without system, retry and dead-letter topics (21).
+        config: its configuration (request 26).
+        stats: its runtime information (request 28).
+        topics: its topics, without system, retry and dead-letter topics (request 21).
         static_topics: names of the topics whose queues are numbered across brokers.
-        groups: its consumer groups, without system groups (201).
-        unread: consumer group -> its backlog in messages (317).
-        users: the names of its users (3005).
+        groups: its consumer groups, without system groups (request 201).
+        unread: consumer group -> its backlog in messages (request 317).
+        users: the names of its users (request 3005).
         followers: the addresses of its followers or slaves.
     """
 
@@ -85,10 +85,10 @@ class Cluster:
     """The cluster behind one list of name servers.
 
     Attributes:
-        name_servers: the configuration of each (319), by address.
+        name_servers: the configuration of each (request 319), by address.
         brokers: the leaders and masters of one side, Java's or ledgermq's.
-        members: consumer group -> its connected consumers, if it has any (203, 307).
-        order_values: the queues of ordered topics (219).
+        members: consumer group -> its connected consumers, if it has any (requests 203, 307).
+        order_values: the queues of ordered topics (request 219).
     """
 
     name_servers: Mapping[str, Mapping[str, str]]

@@ -77,7 +77,7 @@ def _missing_attributes(group: SubscriptionGroupConfig) -> set[str]:
 
 
 def topics(cluster: Cluster) -> Iterator[Finding]:
-    """Topics that ledgermq can create, and those that it cannot."""
+    """Yield findings on which topics ledgermq can and cannot create."""
     lacking: dict[str, set[str]] = {}
     names: set[str] = set()
     for broker in cluster.brokers:
@@ -104,7 +104,7 @@ def topics(cluster: Cluster) -> Iterator[Finding]:
 
 
 def group_attributes(cluster: Cluster) -> Iterator[Finding]:
-    """Consumer groups that ledgermq rejects, such as those of lite topics."""
+    """Yield findings for consumer groups that ledgermq rejects, such as groups of lite topics."""
     found = [
         g for broker in cluster.brokers for g in broker.groups.values() if _missing_attributes(g)
     ]
@@ -119,7 +119,7 @@ def group_attributes(cluster: Cluster) -> Iterator[Finding]:
 
 
 def rocksdb(cluster: Cluster) -> Iterator[Finding]:
-    """Undelivered messages that `drain` cannot count."""
+    """Yield findings for undelivered messages that `drain` cannot count."""
     for kind in IN_ROCKSDB:
         if found := [broker.name for broker in cluster.brokers if broker.is_on(*kind.keys)]:
             yield Finding(
@@ -131,7 +131,7 @@ def rocksdb(cluster: Cluster) -> Iterator[Finding]:
 
 
 def users(cluster: Cluster) -> Iterator[Finding]:
-    """The users of RocketMQ 5.3 and later."""
+    """Yield findings for the users of RocketMQ 5.3 and later."""
     if names := [name for broker in cluster.brokers for name in broker.users]:
         yield Finding(
             Verdict.CARE,
@@ -144,7 +144,7 @@ def users(cluster: Cluster) -> Iterator[Finding]:
 
 
 def features(cluster: Cluster) -> Iterator[Finding]:
-    """Features of brokers that ledgermq lacks, or has in another way."""
+    """Yield findings for broker features in use that ledgermq lacks or implements differently."""
     by_check: tuple[tuple[Callable[[Broker], bool], Finding], ...] = (
         (
             lambda b: b.is_on("enableLmq", "enableMultiDispatch"),
@@ -214,7 +214,7 @@ def _has_rocksdb_store(broker: Broker) -> bool:
 
 
 def settings(cluster: Cluster) -> Iterator[Finding]:
-    """Changed keys that the new brokers need too, because clients would notice the difference."""
+    """Yield findings for non-default settings that clients would miss on the new brokers."""
     for broker in cluster.brokers:
         changed = [
             f"{key}={value}"
@@ -231,7 +231,7 @@ def settings(cluster: Cluster) -> Iterator[Finding]:
 
 
 def order(cluster: Cluster) -> Iterator[Finding]:
-    """Topics that rely on the order of messages with the same key."""
+    """Yield findings for topics that rely on the order of messages with the same key."""
     if names := cluster.ordered_topics():
         yield Finding(
             Verdict.CARE,
@@ -249,7 +249,7 @@ def order(cluster: Cluster) -> Iterator[Finding]:
 
 
 def consumers(cluster: Cluster) -> Iterator[Finding]:
-    """Groups that can lose messages, or that would keep an old broker from stopping."""
+    """Yield findings for groups that can lose messages, or keep an old broker from stopping."""
     if found := [name for name, members in cluster.members.items() if members.broadcasting]:
         yield Finding(
             Verdict.CARE,
@@ -273,7 +273,7 @@ def consumers(cluster: Cluster) -> Iterator[Finding]:
 
 
 def undetectable(_cluster: Cluster) -> Iterator[Finding]:
-    """Features that cannot be detected through requests."""
+    """Yield findings for features that no request can detect."""
     yield Finding(
         Verdict.CARE,
         "what the servers do not report",

@@ -19,8 +19,8 @@ class Remaining:
         delayed: delayed messages and retries that are not due.
         transactions: open transactions.
         timers: timer messages of RocketMQ 5.
-        undelivered: the kinds of pending messages that a ledgermq broker reports in place of the
-            last three counts.
+        undelivered: the kinds of pending messages that a ledgermq broker reports in place of
+            `delayed`, `transactions` and `timers`.
         uncounted: kinds of messages that the broker may hold, but that cannot be counted.
     """
 

@@ -38,7 +38,7 @@ from .uncounted import LIGHT_QUEUES, POPS, uncounted, uncounted_error
 @click.option("--back", is_flag=True, help="From the brokers of ledgermq to those of Java.")
 @TIMEOUT
 async def switch(common: CommonOptions, topic: str, back: bool, timeout_s: int) -> None:
-    """Make the old topic read-only (17), wait until it is consumed, then open the new topic."""
+    """Make the old topic read-only, wait until it is consumed, then make the new one writable."""
     name = topic.strip()
     async with common.session(timeout_s * 1000) as session:
         old, new = [await _with_topic(session, name, own=own) for own in (back, not back)]
@@ -66,7 +66,7 @@ def _check_countable(broker: Broker, name: str) -> None:
 
 
 async def _with_topic(session: Session, name: str, *, own: bool) -> list[Broker]:
-    """The brokers of one side that have the topic."""
+    """Return the brokers that have the topic: ledgermq's if `own`, else Java's."""
     brokers = await brokers_of_side(session, own=own)
     found = [broker for broker in brokers if name in broker.topics]
     if not found:

@@ -8,7 +8,7 @@ from .facts import Broker
 
 
 class Uncounted(NamedTuple):
-    """Messages that cannot be counted while one of the keys is true, and how to turn that off."""
+    """A kind of message that cannot be counted while one of the broker's `keys` is true."""
 
     what: str
     keys: tuple[str, ...]
@@ -16,7 +16,7 @@ class Uncounted(NamedTuple):
 
     @property
     def subject(self) -> str:
-        """The messages and their keys."""
+        """The kind of message, and the configuration keys that make it uncountable."""
         return f"{self.what} ({', '.join(self.keys)})"
 
 

@@ -1,6 +1,6 @@
 """Draws a chaos run: acknowledgements, leaders and faults over time.
 
-The result is an SVG, for a file or an HTML page. Pure: no I/O.
+The result is an SVG, for a file or an HTML page. No I/O.
 """
 
 import html

@@ -25,7 +25,7 @@ _STACK_TRACE_S: Final = 2.0
 
 
 def check_transaction(client: Client, _connection: Connection, command: RemotingCommand) -> None:
-    """39: pass a transaction check to the producer."""
+    """Pass a broker's transaction check (request 39) to the producer."""
     header = CheckTransactionStateRequest.of(command)
     message = decode_record(command.body)
     check = pb.TelemetryCommand()
@@ -46,7 +46,7 @@ def check_transaction(client: Client, _connection: Connection, command: Remoting
 async def running_info(
     client: Client, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """307: report a consumer's status. It owns no queues, because it pops messages."""
+    """Report a consumer's status (request 307). It owns no queues, because it pops messages."""
     header = ConsumerRunningInfoRequest.of(command)
     info = ConsumerRunningInfo(
         properties={

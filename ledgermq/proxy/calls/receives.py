@@ -307,6 +307,6 @@ async def forward_to_dead_letters(
 def _settling(
     client: Client, request: SettleRequest, handle: str
 ) -> AbstractAsyncContextManager[Receipt]:
-    """Stop renewing a message, and yield its latest receipt: the client knows only the first."""
+    """Stop renewing a message, and yield its latest receipt; the client has only the original."""
     receipt = Receipt.parse(request.group.name, request.topic.name, handle)
     return client.renewals.settling(receipt.text(), receipt)

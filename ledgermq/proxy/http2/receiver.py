@@ -68,7 +68,7 @@ class Receiver:
         """Let the client send the rest of an unfinished message.
 
         Returns:
-            Whether that must wait for `grant`.
+            Whether the client must wait for `grant` before it sends the rest.
         """
         reader = stream.reader
         if reader is None:  # not a gRPC request: its data is discarded

@@ -36,7 +36,7 @@ def check_trailers(fields: Sequence[Field], *, ends_stream: bool) -> None:
 
 
 def content_length(headers: Mapping[str, str]) -> int | None:
-    """Return the length that a client has announced for its messages, if it has."""
+    """Return the request's content-length, if it has one."""
     text = headers.get("content-length")
     if text is None:
         return None

@@ -48,7 +48,7 @@ class GrpcServer:
         Args:
             serve: the handler of calls.
             host: the address to listen on.
-            tls: for connections that begin with it; made with `protocols=("h2",)`.
+            tls: for connections that start with a TLS handshake; made with `protocols=("h2",)`.
             balancers: the hosts whose PROXY headers are trusted.
             limits: the limits of each connection.
             shared: the limits of all connections together, on partly received messages and on
