@@ -130,7 +130,7 @@ class SteadyReplication:
             core: of this member.
             peers: its connections.
             timers: its timers.
-            counts_written: written entries count before they are synced.
+            counts_written: written entries count before their fsync.
             mono_ms: the clock.
             is_changing: whether the group's members are being changed.
             append: writes entries of the leader, if they continue the log.

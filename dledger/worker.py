@@ -1,7 +1,7 @@
-"""One thread for the syncs of a log.
+"""One thread for the fsyncs of a log.
 
-With `SYNC_FLUSH` a lone message needs a sync on every node. The futures and locks of a
-`ThreadPoolExecutor` cost more processor time than that sync.
+With `SYNC_FLUSH` a lone message needs an fsync on every node. The futures and locks of a
+`ThreadPoolExecutor` cost more CPU time than that fsync.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from functools import partial
 from queue import SimpleQueue
 from threading import Event, Thread
 
-# Gets the error of a call, None if it has succeeded.
+# Receives the error of a call, or None on success.
 OnEnd = Callable[[Exception | None], None]
 
 

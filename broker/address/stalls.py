@@ -1,4 +1,4 @@
-"""Decides whether a consumer waits for a pull that a dead node will never answer. No I/O.
+"""Decides whether a consumer waits for a pull that it sent to a dead node. No I/O.
 
 A consumer reports when it last tried to pull each of its queues (request 307). That time also
 advances while the consumer is paused, throttled or retrying. So a pull is lost if the time does not

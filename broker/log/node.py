@@ -27,21 +27,21 @@ from .record_builder import RecordBuilder
 
 
 def busy() -> PeerError:
-    """The error while too many senders wait."""
+    """Return the error for a send while too many sends are pending."""
     return PeerError(
         ResponseCode.SYSTEM_BUSY, "[PC_SYNCHRONIZED]broker busy, start flow control for a while"
     )
 
 
 class BrokerNode(ABC):
-    """Everything that changes what a broker stores, whatever kind its log is.
+    """All operations that change what a broker stores, for both kinds of log.
 
     The awaitable methods return once the change is committed and applied on this node. They raise
-    `PeerError` when this node does not lead, or no longer does; the change may still happen then.
+    `PeerError` if this node is not the leader or loses leadership; the change may still commit.
 
     Attributes:
         metadata: topics, groups and committed offsets.
-        service: what this node does with requests that only a leader or a master may run.
+        service: how this node handles requests that only a leader or a master may run.
         records: checks which messages fit the log, and builds their records.
         pending: appends that wait for their response.
         send_latency: see `BrokerStats`; the code that acknowledges a send observes it.
@@ -58,10 +58,10 @@ class BrokerNode(ABC):
         *,
         appender: Appender | None = None,
     ) -> None:
-        """Not ready yet.
+        """Create a node that is not `ready` yet.
 
         Args:
-            config: of this broker.
+            config: the broker's configuration.
             metadata: topics and committed offsets.
             stats: counters.
             records: checks which messages fit the log.
@@ -83,7 +83,7 @@ class BrokerNode(ABC):
 
     @property
     def ready(self) -> bool:
-        """Whether this node takes messages: a ready leader, or a running broker without a group.
+        """Whether this node accepts messages: a ready leader, or a running standalone broker.
 
         A leader is ready when its no-op is committed and dispatched.
         """
@@ -91,7 +91,7 @@ class BrokerNode(ABC):
 
     @property
     def takes_appends(self) -> bool:
-        """Whether this node is `ready` and not handing leadership over."""
+        """Whether this node is `ready` and no leadership transfer is in progress."""
         return self.ready
 
     def require(self, feature: Feature) -> None:  # noqa: B027 - only a group has other members
@@ -103,21 +103,21 @@ class BrokerNode(ABC):
 
     @property
     def leads_surely(self) -> bool:
-        """Whether this node's queue ends are those of the group.
+        """Whether this node's queue end offsets are certainly those of the broker group.
 
-        It is `ready`, its lease excludes another leader, and it has dispatched all that is
-        committed, so no follower shows more.
+        The node is `ready`, its lease excludes another leader, and it has dispatched all committed
+        entries, so no follower has more visible messages.
         """
         return self.ready
 
     @property
     def leader_address(self) -> str | None:
-        """Address for clients of the leader, if it is another node."""
+        """The leader's address for clients, if the leader is another node."""
         return None
 
     @property
     def pending_count(self) -> int:
-        """Appends that wait for their response."""
+        """The number of appends that wait for their response."""
         return self.pending.pending_count
 
     @abstractmethod
@@ -127,10 +127,10 @@ class BrokerNode(ABC):
     # --- appending ----------------------------------------------------------------------------
 
     def append(self, message: OutgoingRecord, on_done: OnDone) -> None:
-        """Append; `on_done` is called exactly once: when it can be read, or with an error."""
-        refusal = self._refuse(message.topic) or self.records.misfit(message)
-        if refusal is not None:
-            on_done(refusal)
+        """Append a message; call `on_done` once, when the message is readable or with an error."""
+        error = self._refuse(message.topic) or self.records.misfit(message)
+        if error is not None:
+            on_done(error)
             return
         self._appender.place(message, on_done)
         self._stats.on_put(message.topic, 1, self.records.size(message))
@@ -143,14 +143,14 @@ class BrokerNode(ABC):
             on_done: see `append`.
 
         Returns:
-            The future position of each; empty after an error.
+            The future position of each message; empty after an error.
         """
-        refusal = self._refuse(messages[0].topic) or next(
+        error = self._refuse(messages[0].topic) or next(
             filter(None, map(self.refuse_topic, {m.topic for m in messages})), None
         )
-        refusal = refusal or self._first_misfit(messages)
-        if refusal is not None:
-            on_done(refusal)
+        error = error or self._first_misfit(messages)
+        if error is not None:
+            on_done(error)
             return []
         results = self._appender.place_all(messages, on_done)
         sizes: dict[str, list[int]] = {}
@@ -161,9 +161,9 @@ class BrokerNode(ABC):
         return results
 
     def room(self) -> tuple[int, int] | None:
-        """Return how many senders, and bytes of records, may wait in addition; None: none may.
+        """Return how many more sends, and bytes of records, may be pending; None: none may.
 
-        It limits the batch for `append_encoded`.
+        These numbers limit the batch for `append_encoded`.
         """
         if self._refuse_all() is not None:
             return None
@@ -188,14 +188,14 @@ class BrokerNode(ABC):
         return next(filter(None, map(self.records.misfit, messages)), None)
 
     def _refuse(self, topic: str) -> PeerError | None:
-        """Return the error for one more sender to `topic`; None if it is admitted.
+        """Return the error for one more send to `topic`; None if the send is admitted.
 
-        The size of its messages does not count: one that is larger than `max_pending_send_bytes`
-        could never be appended otherwise.
+        The size of the send does not count: otherwise a message that is larger than
+        `max_pending_send_bytes` could never be appended.
         """
-        refusal = self._refuse_all()
-        if refusal is not None:
-            return refusal
+        error = self._refuse_all()
+        if error is not None:
+            return error
         config = self._config
         if self.pending.is_full(config.send_queue_capacity, config.max_pending_send_bytes):
             return busy()
@@ -209,10 +209,10 @@ class BrokerNode(ABC):
 
     @abstractmethod
     def _refuse_all(self) -> PeerError | None:
-        """The error for every message while this node takes none; else None."""
+        """The error for all sends while this node accepts no messages; else None."""
 
     def _end_deletion(self, topic: str) -> None:
-        """Count one deletion of the topic less; after the last one it takes messages again."""
+        """Record that one deletion has ended; after the last, the topic accepts messages again."""
         self._deleting[topic] -= 1
         if self._deleting[topic] <= 0:
             del self._deleting[topic]
@@ -229,11 +229,11 @@ class BrokerNode(ABC):
 
     @abstractmethod
     async def delete_topic(self, name: str) -> None:
-        """Delete the topic, which takes no more messages, and every group's offsets in it."""
+        """Delete the topic and every group's offsets in it; sends to it are rejected meanwhile."""
 
     @abstractmethod
     async def put_user(self, name: str, user: User | None) -> None:
-        """Create or replace a user; None deletes it. A disk that refuses sends still takes this."""
+        """Create or replace a user; None deletes it. Works even if a full disk rejects sends."""
 
     @abstractmethod
     async def put_group(self, config: SubscriptionGroupConfig) -> None:
@@ -270,12 +270,12 @@ class BrokerNode(ABC):
         await future
 
     def query_offset(self, group: str, topic: str, queue_id: int) -> int | None:
-        """The queue offset that the group reads next, logged or not yet; None: unknown."""
+        """The queue offset that the group reads next, even if only buffered; None: unknown."""
         buffered = self._offsets.get(group, topic, queue_id)
         return buffered if buffered is not None else self.metadata.offset(group, topic, queue_id)
 
     def offset_table(self) -> ConsumerOffsetTable:
-        """The offsets of all groups, logged or not yet."""
+        """The offsets of all consumer groups, including buffered ones."""
         table = self.metadata.offset_table()
         moved = to_table({(group, topic, q): offset for group, topic, q, offset in self._offsets})
         for name, queues in moved.items():

@@ -29,7 +29,7 @@ Destination = tuple[str, int, bytes, str]
 
 
 class BatchRules:
-    """Everything that a `SendEncoder`, pure or compiled, needs from the broker.
+    """Everything that a `SendEncoder`, in Python or Cython, needs from the broker.
 
     Attributes:
         answers: encodes responses, and has the property that the broker adds to each message.

@@ -1,4 +1,4 @@
-"""What the request handlers of a broker use."""
+"""The broker's components and shared state, as its request handlers see them."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -38,17 +38,17 @@ _CHECK_AGAIN_S = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class Operations:
-    """What requests of operators ask of the running process.
+    """The operations of the running process that admin requests use.
 
     Attributes:
-        store_info: returns the figures of the log.
-        node_state: returns those of this node in its group, or of a master's slaves.
-        problems: returns what a group lacks, by the name of the figure that says it.
+        store_info: returns the statistics of the log.
+        node_state: returns the statistics of this node in its group, or of a master's slaves.
+        problems: returns the problems of a broker group, by the name of the statistic.
         replication: returns the slaves of a master, or the master of a slave; None in a group.
         nodes: returns the ids of the group's members; none for a master.
-        transfer: begins to hand leadership over to a member.
-        advance: does the next step of a change of members, see `MemberChanges`; None for a master.
-        reaches_name_server: returns whether a name server answers this node.
+        transfer: starts a leadership transfer to a member.
+        advance: runs the next step of a membership change, see `MemberChanges`; None for a master.
+        reaches_name_server: returns whether a name server responds to this node.
         config_changed: is called after a change of the configuration.
         routes_have_group_address: returns whether clients reach the leader at the group address.
     """
@@ -66,7 +66,7 @@ class Operations:
 
 
 class Broker:
-    """The parts of one broker, and what its request handlers remember.
+    """The components of one broker, and the state that its request handlers share.
 
     Attributes:
         commit_offset: stores a consumer offset, on any node.
@@ -79,7 +79,7 @@ class Broker:
         recent: recognises sends that repeat an earlier one.
         leader_hint: suggests to consumers from which node to pull next.
         last_reset: the last reset of offsets.
-        running_queries: the queries by key that are not answered yet.
+        running_queries: the queries by key that are in progress.
     """
 
     def __init__(
@@ -126,7 +126,7 @@ class Broker:
     # --- events -------------------------------------------------------------------------------
 
     def lead(self, ready: bool) -> None:
-        """Release what only a leader holds, when this node no longer takes messages."""
+        """Release the state that only a leader holds, once this node stops accepting messages."""
         if not ready:
             self.waiting_pops.wake_all()
             self.waiting_notifications.wake_all()

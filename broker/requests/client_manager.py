@@ -33,7 +33,7 @@ class ClientManager:
 
     Attributes:
         changed_groups: the consumer groups whose members are notified next.
-        turn: limits how many are notified together.
+        turn: limits the time spent on notifications in one loop iteration.
     """
 
     clients: ClientTable[Connection]

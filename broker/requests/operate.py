@@ -71,7 +71,7 @@ async def reaches_name_server(
     """77004: the leader, which reaches no name server, asks whether this node reaches one."""
     if await broker.operations.reaches_name_server():
         return response(ResponseCode.SUCCESS)
-    raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server answers this node")
+    raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds to this node")
 
 
 def _invalid(reason: str) -> PeerError:

@@ -1,4 +1,4 @@
-"""Rules of pulls: who may pull from a queue and with which filter, and how long a pull is held."""
+"""Rules of pulls: permissions, filters, and how long a pull is held."""
 
 from collections.abc import Collection
 from typing import Final, NamedTuple

@@ -1,4 +1,4 @@
-"""Requests with a list of topics or groups: 18 and 225."""
+"""Requests that create or update several topics (request 18) or groups (request 225)."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
@@ -24,7 +24,7 @@ async def put_several(
         items: the name of each topic or group, and a function that returns its checked settings or
             raises a `PeerError`.
         put: stores settings.
-        turn: of the connection.
+        turn: the connection's time limit for one loop iteration.
 
     Returns:
         An error that names the settings that were rejected, if there are any.

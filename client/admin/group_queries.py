@@ -17,9 +17,9 @@ async def groups_of(session: Session, topic: str) -> list[str]:
 
 
 async def group_settings(session: Session, group: str) -> SubscriptionGroupConfig | None:
-    """Return the group's settings (352); None if no broker answers.
+    """Return the group's settings (request 352); None if no broker responds.
 
-    A broker without the group answers with the defaults, so prefer other settings.
+    A broker without the group responds with the defaults, so prefer other settings.
     """
     code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=group)
     answers = await session.ask_leaders(code, header)

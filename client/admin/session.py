@@ -354,7 +354,7 @@ class Session:
             return answer if answer.code in accept else require_success(answer)
         except Unreachable as e:
             raise AdminError(
-                f"the broker {address} does not answer: {e}",
+                f"the broker {address} does not respond: {e}",
                 f"See which brokers run: mqadmin clusterList -n {self.name_server}",
             ) from e
         except PeerError as e:

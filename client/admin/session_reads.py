@@ -153,7 +153,7 @@ async def _pull(
         answer = await session.ask_broker(queue.addr, RequestCode.PULL_MESSAGE, header)
     except Unreachable as e:
         raise AdminError(
-            f"the broker {queue.addr} does not answer: {e}",
+            f"the broker {queue.addr} does not respond: {e}",
             f"See which brokers run: mqadmin clusterList -n {session.name_server}",
         ) from e
     if answer.code not in _PULL_CODES:

@@ -16,7 +16,7 @@ Tls = ssl.SSLContext | bool | None
 
 
 def encryption(tls: Tls | ClientTls) -> ClientTls | None:
-    """Return the TLS of a client; None: its connections are plain.
+    """Return the TLS context of a client; None: its connections are not encrypted.
 
     Raises:
         InvalidArgument: a file with certificates, or the settings in the environment, are wrong.

@@ -53,7 +53,7 @@ class SharedConnections:
         registry: the handlers for requests from brokers.
         groups: returns the groups that the client is in; None: it shares no connections.
         on_lost: called with the address of each connection that has closed.
-        on_silent: called with the address of a broker that any of the clients has given up.
+        on_silent: called with the address of a broker that one of the clients found unresponsive.
         keys: sign the requests.
         tls: encrypts the connections.
     """

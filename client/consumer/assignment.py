@@ -41,7 +41,7 @@ _LIMIT_BYTES_PER_MESSAGE = 64 << 10
 _NEEDS_HEARTBEAT = frozenset(
     {ResponseCode.SUBSCRIPTION_NOT_EXIST, ResponseCode.SUBSCRIPTION_NOT_LATEST}
 )
-# Refusals that a retry cannot fix; they are raised to the application.
+# Errors that a retry cannot fix; they are raised to the application.
 _PERMANENT_REFUSALS = frozenset(
     {ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
 )

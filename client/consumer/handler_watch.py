@@ -25,7 +25,7 @@ class _Seen(NamedTuple):
 
     Attributes:
         since_s: when it was seen first.
-        held_up_since_s: since when its queue waits for it; the last look if it does not.
+        held_up_since_s: since when its queue waits for it; otherwise the time of the last check.
     """
 
     received: Received
@@ -55,7 +55,7 @@ class HandlerWatch:
         self._seen: dict[int, _Seen] = {}
 
     async def run(self) -> None:
-        """Look at all messages in progress until cancelled."""
+        """Check all messages in progress periodically, until cancelled."""
         tick_s = _TICK_S if self._timeout_s is None else min(_TICK_S, self._timeout_s / 4)
         now_s = monotonic()
         while True:

@@ -186,7 +186,7 @@ class Consumer:
         """Join the group; `async with` calls this.
 
         Raises:
-            NameServerUnreachable: none answered. Missing topics are consumed once they exist.
+            NameServerUnreachable: none responded. Missing topics are consumed once they exist.
             BrokerRefused: the filter `sql` is invalid.
         """
         await self._member.start(self._timeout_ms)

@@ -20,7 +20,7 @@ from .queue_calls import QueueCalls
 
 DEFAULT_TIMEOUT_S = 3.0
 PULL_BATCH = 32
-# Brokers have this group for tools that look at messages.
+# Brokers have this group for tools that inspect messages.
 _NO_GROUP = "TOOLS_CONSUMER"
 
 
@@ -118,7 +118,7 @@ class Reader(QueueReads):
 
     Args:
         nameserver, tls, access_key, secret_key: see `Producer`.
-        timeout: seconds for the start; also the default for questions about offsets.
+        timeout: seconds for the start; also the default for offset requests.
     """
 
     def __init__(
@@ -138,7 +138,7 @@ class Reader(QueueReads):
         """Connect; `async with` calls this.
 
         Raises:
-            NameServerUnreachable: none answered.
+            NameServerUnreachable: none responded.
         """
         await self._instance.start(timeout_ms=self._default_timeout_ms)
         return self

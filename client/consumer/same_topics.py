@@ -20,9 +20,9 @@ _TIMEOUT_MS = 3000
 class SameTopics:
     """Compares this member's subscriptions with those that a broker has of the group.
 
-    A broker has one table for the group: that of the last heartbeat. Each member computes its share
-    of the queues from the number of all members, so if some do not read a topic, nobody reads their
-    share of it.
+    A broker has one table for the group, from the last heartbeat. Each member computes its share of
+    the queues from the number of all members. So if a member does not read a topic, its share of
+    that topic is never consumed.
     """
 
     def __init__(self, instance: Instance, group: str, mine: Mapping[str, Subscription]) -> None:
@@ -47,7 +47,7 @@ class SameTopics:
         if others and others not in (self._mine, self._warned):
             self._warned = others
             log.warning(
-                "group %s: this member reads %s, another one %s, so some messages reach nobody."
+                "group %s: this member reads %s, another one %s, so some messages reach no member."
                 " Give each program its own group, or all members the same topics and tags",
                 self._group,
                 self._mine,

@@ -107,7 +107,7 @@ class SimpleConsumer:
         """Connect; `async with` calls this.
 
         Raises:
-            NameServerUnreachable: none answered. Missing topics are consumed once they exist.
+            NameServerUnreachable: none responded. Missing topics are consumed once they exist.
         """
         if self._instance.running:
             return self  # or messages that came since the first call could be skipped
@@ -134,7 +134,7 @@ class SimpleConsumer:
         """Return up to `max` messages; wait up to `timeout` seconds for the first one.
 
         While no leader responds, the call may take the consumer's own timeout longer. If the caller
-        is cancelled, messages that still come are given back.
+        is cancelled, messages that arrive later are released.
 
         Args:
             max: 1 to 32.
@@ -239,9 +239,9 @@ class SimpleConsumer:
         return {queue for route in routes if route for queue in route.read_queues}
 
     async def _begin(self) -> None:
-        """Let the group begin at `start` in the queues where it has no offset yet."""
+        """Set the group's offset to `start` in the queues where it has no offset yet."""
         for queue in self._queues() - self._begun:
-            # Brokers begin at the earliest message by themselves.
+            # Brokers start at the earliest message by default.
             if self._start != "earliest":
                 committed = await self._calls.committed(queue, self._timeout_ms)
                 if committed is None:
@@ -285,13 +285,13 @@ class SimpleConsumer:
         connection: Connection,
         reply: RemotingCommand,
     ) -> None:
-        """Give back what comes after the caller was cancelled or this consumer was closed."""
+        """Release messages that arrive after a cancellation, or after this consumer was closed."""
         if reply.code != ResponseCode.SUCCESS:
             return
         try:
             found = self._decode(queue, subscription, reply)
         except BrokerRefused as e:  # they come again when their invisible time is over
-            log.debug("%s: nothing is given back: %s", self._instance.transport.name, e)
+            log.debug("%s: cannot release late messages: %s", self._instance.transport.name, e)
             return
         for message in found:
             header = _handle(message).hide_request(self.group, message.topic, 0, failed=False)

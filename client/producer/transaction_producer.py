@@ -173,8 +173,8 @@ class TransactionProducer(Producer):
             name = self._instance.transport.name
             if isinstance(e, BrokerRefused) and "has ended already" in e.remark:
                 log.info(
-                    "%s: transaction %s had ended before: by a try whose answer was lost, or by an"
-                    " answer of `check`",
+                    "%s: transaction %s had ended before: by an attempt whose response was lost, or"
+                    " by a result of `check`",
                     name,
                     header.msg_id,
                 )
@@ -186,7 +186,7 @@ class TransactionProducer(Producer):
                 e,
             )
 
-    # --- questions of the broker --------------------------------------------------------------
+    # --- transaction checks -------------------------------------------------------------------
 
     def _asked(self, connection: Connection, command: RemotingCommand) -> None:
         """39: the broker asks for the outcome of a transaction."""

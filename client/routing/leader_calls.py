@@ -16,7 +16,7 @@ from .failure import Step, classify_outcome
 from .instance import Instance
 from .route_table import MASTER_ID, TopicRoute
 
-# Requests that a slave answers too.
+# Requests that a slave also serves.
 _OFFSET_CODES = frozenset(
     {
         RequestCode.QUERY_CONSUMER_OFFSET,
@@ -26,7 +26,7 @@ _OFFSET_CODES = frozenset(
         RequestCode.SEARCH_OFFSET_BY_TIMESTAMP,
     }
 )
-# A group that loses its leader has the next one sooner.
+# Upper bound for an election.
 _ELECTION_MS = 2500
 
 

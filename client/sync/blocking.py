@@ -51,7 +51,7 @@ class BlockingClient(Generic[C_co]):
         """Connect to a name server; `with` calls this.
 
         Raises:
-            NameServerUnreachable: none answered.
+            NameServerUnreachable: none responded.
         """
         if self._thread is None:
             self._thread = LoopThread(self._name)

@@ -23,7 +23,7 @@ class LoopThread:
         self._name = name
         self._pid = os.getpid()
         self._loop = new_event_loop()
-        # Each call reaches the loop before the loop is told to stop, or it would wait for ever.
+        # Each call must reach the loop before the stop request, or it would wait forever.
         # An RLock, because a signal handler may close the client.
         self._lock = threading.RLock()
         self._is_stopped = False

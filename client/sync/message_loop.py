@@ -200,7 +200,7 @@ class MessageLoop:
             asleep.acquire()
             try:
                 ready.add_waiter(asleep.release)
-                # Look again, because a message that has arrived meanwhile did not wake this thread.
+                # Poll again, because a message that has arrived meanwhile did not wake this thread.
                 if (received := self._take()) is None:
                     asleep.acquire(timeout=_MAX_SLEEP_S)
                     received = self._take()

@@ -15,11 +15,11 @@ from .segments import Segments
 
 
 class LogReader:
-    """The entries between the begin and the end of a log.
+    """The entries between the start and the end of a log.
 
     Attributes:
-        begin: where the log begins.
-        end_index: last entry; begin.index - 1 when empty. Invariant: contiguous from the begin.
+        begin: where the log starts.
+        end_index: last entry; begin.index - 1 when empty. Invariant: contiguous from `begin`.
         end_pos: byte after it; the next entry starts here or at the start of the next segment.
     """
 
@@ -104,7 +104,7 @@ class LogReader:
         """Return (start in bytes, index of the first entry) of each segment that has an entry.
 
         Raises:
-            DamagedError: a segment does not begin with an entry of this log.
+            DamagedError: a segment does not start with an entry of this log.
         """
         starts = [b for b in self.data.bases if self.begin.pos <= b < self.end_pos]
         return [(start, self._first_index_in(start)) for start in starts]
@@ -165,7 +165,7 @@ class LogReader:
                 header = self.header_of(index - 1)
             except StorageError:
                 begin = self.begin
-                if index != begin.index:  # else the begin moved there while this thread was reading
+                if index != begin.index:  # else `begin` moved there while this thread was reading
                     raise
             else:
                 return header.pos + header.size, header.chain_crc
@@ -174,7 +174,7 @@ class LogReader:
     # --- errors -------------------------------------------------------------------------------
 
     def _not_held(self, index: int) -> StorageError:
-        """The log does not reach from its begin to `index`."""
+        """The log does not reach from its start to `index`."""
         return StorageError(
             f"{self.data.folder}: entry {index} is not in the log, which holds"
             f" {self.begin.index}..{self.end_index}"

@@ -38,7 +38,7 @@ _TLS_NAMES: Final = {
     "tlsKeyPassword": "tls.server.keyPassword",
     "tlsTestModeEnable": "tls.test.mode.enable",
 }
-# JSON may begin with comments. With "#" it is invalid, but must not pass for a properties file.
+# JSON may start with comments. With "#" it is invalid, but must not pass for a properties file.
 _JSON_START: Final = re.compile(r"(?:\s|(?://|#).*+)*+(?:\{|/\*)")
 
 
@@ -209,7 +209,7 @@ def read_config(
     reading = ConfigReader(ProxyConfig, path, overrides, env, parse).read(INERT)
     config = reading.config
     if config.tls["tls.server.mode"] == "disabled" and not config.tls.is_set("tls.server.mode"):
-        # Most clients use TLS unless told otherwise, and check no certificate. Brokers do not.
+        # Most clients use TLS by default, and check no certificate. Brokers do not.
         enabled = config.tls["tls.enable"] or "false"
         config.tls.add(
             {"tls.server.mode": ("permissive", DEFAULT), "tls.enable": (enabled, DEFAULT)}
@@ -237,7 +237,7 @@ def _parse_json(text: str, source: str) -> list[Property]:
     except fastjson.FastJsonError as e:
         at = re.search(r"at character (\d+)", e.remark)
         line = _line(text, int(at[1]) if at else 0)
-        raise CallerError(f"{source}:{line}: the file begins like JSON, but is {e.remark}") from e
+        raise CallerError(f"{source}:{line}: the file starts like JSON, but is {e.remark}") from e
     if not isinstance(values, dict) or not fastjson.size_within(values, fastjson.MAX_VALUES):
         raise CallerError(f"{source}: write one JSON object with the keys and their values")
     known = {_folded(name): name for name in (*ProxyConfig.known_keys(), *_TLS_NAMES, *INERT)}

@@ -32,7 +32,7 @@ class ClientGate(Gate):
         """Prepare the gate.
 
         Args:
-            tls: for connections that begin with a handshake.
+            tls: for connections that start with a TLS handshake.
             balancers: the hosts whose PROXY headers are trusted.
             serve: makes a protocol, given the client's address; "" means the socket's peer.
             needs_address: close a connection whose header gives no verified address. A broker

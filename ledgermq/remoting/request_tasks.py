@@ -79,7 +79,7 @@ class RequestTasks:
     ) -> None:
         self._tasks.discard(task)
         if asyncio.iscoroutine(result):
-            result.close()  # the task may have been cancelled before it began
+            result.close()  # the task may have been cancelled before it started
         if command.is_oneway:
             self._count_oneways(-1)
 

@@ -1,10 +1,10 @@
-"""Splits a byte stream into frames that begin with their length. No I/O."""
+"""Splits a byte stream into frames that start with their length. No I/O."""
 
 from ledgermq.compiled import twin_in
 
 from .errors import FrameError
 
-# A TLS connection begins with these two bytes.
+# A TLS connection starts with these two bytes.
 _TLS_HANDSHAKE = 0x1603
 # The first four bytes of a PROXY protocol header, version 1 and 2.
 _PROXY_HEADERS = (int.from_bytes(b"PROX"), int.from_bytes(b"\r\n\r\n"))
@@ -17,7 +17,7 @@ class FrameSplitter:
         max_frame_bytes: a longer frame is refused; may be changed between two calls.
         received_bytes: of the partially received frame, including its length field.
 
-    Invariant: the buffer holds the beginning of one frame, never more than `max_frame_bytes`
+    Invariant: the buffer holds the start of one frame, never more than `max_frame_bytes`
     plus one received chunk.
     """
 
@@ -74,11 +74,11 @@ class FrameSplitter:
             return size
         if size >> 16 == _TLS_HANDSHAKE:
             raise FrameError(
-                "it begins a TLS handshake, and this port serves none. See tls.server.mode"
+                "it starts a TLS handshake, and this port serves none. See tls.server.mode"
             )
         if size in _PROXY_HEADERS:
             raise FrameError(
-                "it begins a PROXY header, which only brokers and mqproxy accept, and only from"
+                "it starts a PROXY header, which only brokers and mqproxy accept, and only from"
                 " proxyProtocolTrustedAddresses"
             )
         raise FrameError(
@@ -88,7 +88,7 @@ class FrameSplitter:
 
 @twin_in("_frames")
 def split_frames(data: bytes, at: int, max_frame_bytes: int, frames: list[bytes]) -> int:
-    """Add the frames from byte `at` on; return where the first partial or too long one begins."""
+    """Add the frames from byte `at` on; return where the first partial or oversized one is."""
     end = len(data)
     while end - at >= 4:
         size = int.from_bytes(data[at : at + 4])

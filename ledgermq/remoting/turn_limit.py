@@ -21,25 +21,25 @@ async def do_all(change: Callable[[T], Awaitable[object]], items: Sequence[T]) -
 
 
 class TurnLimit:
-    """Limits the time spent on a backlog in one iteration ("turn") of the event loop.
+    """Limits the time spent on a backlog in one iteration of the event loop.
 
     Deferred work gets as much time in each iteration as new work, so neither starves the other.
     """
 
     def __init__(self) -> None:
         self._begin_ms: int | None = None
-        # Start of the last turn that was timed. Timing costs a callback at the turn's end, so it
-        # pauses for a quarter of the limit from then on; a long turn may last that much longer.
+        # Start of the last timed iteration. Timing costs a callback at the iteration's end, so it
+        # then pauses for a quarter of the limit; a long iteration may last that much longer.
         self._timed_ms = 0
-        # Work deferred to a later turn: single requests, and parts of backlogs.
+        # Work deferred to a later iteration: single requests, and parts of backlogs.
         self._single: deque[Callable[[], None]] = deque()
         self._backlog: deque[Callable[[], None]] = deque()
         self._is_planned = False
-        # Held while a long response is built: a turn has time for one part of one response.
+        # Held while a long response is built: an iteration has time for one part of one response.
         self._building = asyncio.Lock()
 
     def is_over(self) -> bool:
-        """Whether the rest must wait for the next turn, after other tasks."""
+        """Whether this iteration's time is used up, so that other tasks must run first."""
         now_ms = mono_ms()
         if self._begin_ms is None:
             if now_ms - self._timed_ms < _TURN_MS // 4:
@@ -54,7 +54,7 @@ class TurnLimit:
         self._begin_ms = None
 
     async def pause(self) -> None:
-        """Let other tasks run if this turn is over."""
+        """Let other tasks run if this iteration's time is used up."""
         if self.is_over():
             await asyncio.sleep(0)
 
@@ -68,7 +68,7 @@ class TurnLimit:
         return b"".join(made)
 
     def put_off(self, work: Callable[[], None], *, is_single: bool = False) -> None:
-        """Run `work`, which should be short, in a later turn.
+        """Run `work`, which should be short, in a later loop iteration.
 
         Single requests alternate with parts of backlogs: a client that waits for one response need
         not wait for thousands of others.

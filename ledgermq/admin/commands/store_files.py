@@ -64,7 +64,7 @@ backup_store = _command(
     backup.back_up,
     "{store} is in {backup}, and every message there is whole.",
     help_text="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
-    " on the broker's machine, as its user. The backup has all that the broker had when it began.",
+    " on the broker's machine, as its user. The backup has the broker's data as of its start.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
     """,

@@ -25,7 +25,7 @@ def request_headers(fields: Sequence[Field]) -> Mapping[str, str]:
     pseudo = PSEUDO if ":authority" in headers else _REQUIRED
     is_first = len(headers) >= len(pseudo) and pseudo.issuperset(islice(headers, len(pseudo)))
     if not is_first or headers[":path"][:1] != "/" or ":status" in headers:
-        raise _malformed("does not begin a request with :method, :scheme and :path")
+        raise _malformed("does not start a request with :method, :scheme and :path")
     return headers
 
 

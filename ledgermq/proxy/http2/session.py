@@ -247,7 +247,7 @@ class Session:
             if self._block.is_open and kind != frames.CONTINUATION:
                 raise wrong("sends other frames between those of its headers")
             if not (self._has_settings or kind == frames.SETTINGS):
-                raise wrong("does not begin with its settings")
+                raise wrong("does not start with its settings")
             take = self._frame_handlers.get(kind)
             if not take:
                 self._allowance.take(self._now_ms, "unknown frames")

@@ -114,7 +114,7 @@ class Access:
         return self.configured(name) or self.users.find(name)
 
     def warnings(self, host: str, port: int) -> list[str]:
-        """Warnings for the start of a server that listens there: who could get in."""
+        """Return the startup warnings about unprotected access to a server's address."""
         found = [
             f"the account {name} has the secretKey of RocketMQ's sample file, which everybody knows"
             for name, account in {**self.rules.accounts, **self.users.inner_accounts}.items()

@@ -145,7 +145,7 @@ class MetricsServer:
     async def _answer(self, request: str) -> list[bytes]:
         method, path, *_ = [*request.split("\r\n", 1)[0].split(" "), "", ""]
         if path.partition("?")[0] != "/metrics":
-            return _response("404 Not Found", b"The figures are at /metrics\n")
+            return _response("404 Not Found", b"The metrics are at /metrics\n")
         if method != "GET":
             return _response("405 Method Not Allowed", b"Use GET\n")
         try:
@@ -168,8 +168,8 @@ class MetricsServer:
 def open_to_all(port: int) -> str:
     """Return a warning for a server with accounts: its metrics need no account."""
     return (
-        f"aclEnable=true does not protect port {port} (metricsPromExporterPort): whoever reaches it"
-        " can read figures, with the names of topics and groups. Let only Prometheus reach it"
+        f"aclEnable=true does not protect port {port} (metricsPromExporterPort): any host that"
+        " reaches it can read metrics, with topic and group names. Let only Prometheus reach it"
     )
 
 

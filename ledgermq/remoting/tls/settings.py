@@ -135,7 +135,7 @@ class TlsSettings:
         return path_of(self[key]) if self[key] else None
 
     def place(self, key: str) -> str:
-        """Return "place: key", the beginning of an error about its value."""
+        """Return "place: key", the start of an error about its value."""
         place = self.places.get(key)
         return f"{place}: {key}" if place else key
 

@@ -73,12 +73,12 @@ def test_reads_upstreams_json_like_a_file_of_lines(tmp_path, java):
         pytest.param("enableACL = true", "ledgermq does not obey this key", id="a restriction"),
         pytest.param('{\n "grpcServerPort": 8081.5}', ":2: grpcServerPort is '8081.5'", id="5"),
         pytest.param('{\n\n "maxMessageSize": [1]}', ":3: maxMessageSize is '\\[1]'", id="list"),
-        pytest.param('{\n "a": 1\n "b": 2}', ":3: the file begins like JSON, but", id="comma"),
-        pytest.param('# no comment of JSON\n{"a": 1}', ":1: the file begins like JSON", id="hash"),
+        pytest.param('{\n "a": 1\n "b": 2}', ":3: the file starts like JSON, but", id="comma"),
+        pytest.param('# no comment of JSON\n{"a": 1}', ":1: the file starts like JSON", id="hash"),
         pytest.param("/* a list */ []", ": write one JSON object", id="array"),
         pytest.param('{"a": {"$ref": "$"}}', ": write one JSON object", id="cycle"),
         pytest.param("proxyProtocolTrustedAddresses=lb", ":1: .* is not a list such as", id="lb"),
-        pytest.param('{"a": ' + "[" * 99_999, ":1: the file begins like JSON, but", id="deep"),
+        pytest.param('{"a": ' + "[" * 99_999, ":1: the file starts like JSON, but", id="deep"),
     ],
 )
 def test_error_names_file_and_line(tmp_path, text, problem):

@@ -329,7 +329,7 @@ async def test_a_handshake_at_a_port_without_tls_is_logged(
     async with serving({}) as address:
         await ask(address, ENCRYPTED)
     assert (
-        "it begins a TLS handshake, and this port serves none. See tls.server.mode" in caplog.text
+        "it starts a TLS handshake, and this port serves none. See tls.server.mode" in caplog.text
     )
 
 

@@ -209,7 +209,7 @@ def test_rule(sent, answer):
     [
         (b"GET / HTTP/1.1\r\n\r\n", "does not speak HTTP/2"),
         (b"\0\0\0\x10{}", "does not speak HTTP/2"),
-        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + request(1), "does not begin with its settings"),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + request(1), "does not start with its settings"),
     ],
 )
 def test_3_4_a_connection_begins_with_the_preface_and_settings(hello, fault):
