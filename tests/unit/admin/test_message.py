@@ -476,4 +476,4 @@ async def test_consume_names_a_broker_that_does_not_answer(name_server, broker):
     result = await mqadmin("consumeMessage", "-n", name_server, "-t", "T")
 
     assert result.code == 1
-    assert f"the broker {broker.address} does not answer" in result.err
+    assert f"the broker {broker.address} does not respond" in result.err

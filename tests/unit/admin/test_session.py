@@ -180,7 +180,7 @@ async def test_call_broker_returns_a_reply_or_raises(name_server, broker):
         broker.answers = {}
         with pytest.raises(AdminError, match=f"the broker {broker.address} refused: CODE: 3"):
             await session.call_broker(broker.address, Code.GET_KV_CONFIG, header)
-        with pytest.raises(AdminError, match=f"the broker 127.0.0.1:{dead} does not answer"):
+        with pytest.raises(AdminError, match=f"the broker 127.0.0.1:{dead} does not respond"):
             await session.call_broker(f"127.0.0.1:{dead}", Code.GET_KV_CONFIG, header)
 
 

@@ -209,7 +209,7 @@ async def test_topic_status_shows_the_queues_of_living_masters(name_server, brok
     result = await mqadmin("topicStatus", "-n", name_server, "-t", "T", "--json")
 
     assert {row["brokerName"] for row in result.json} == {"a"}
-    assert f"queues are missing: the broker {dead.address} does not answer" in result.err
+    assert f"queues are missing: the broker {dead.address} does not respond" in result.err
 
 
 async def test_topic_status_shows_local_time_and_ms(name_server, broker):
@@ -250,7 +250,7 @@ async def test_topic_status_names_a_dead_broker(name_server, broker):
     result = await mqadmin("topicStatus", "-n", name_server, "-t", "T")
 
     assert result.code == 1
-    assert f"the broker 127.0.0.1:{port} does not answer" in result.err
+    assert f"the broker 127.0.0.1:{port} does not respond" in result.err
     assert f"mqadmin clusterList -n {name_server}" in result.err
 
 
