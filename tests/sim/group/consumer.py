@@ -74,7 +74,10 @@ class Consumer:
         # The handle of a message has the first offset that the pop has read in its queue.
         starts: dict[tuple[str, int], int] = {}
         requests, has_failed = [], False
-        for message in decode_records(reply.body):
+        messages = decode_records(reply.body)
+        if self._subscription.by_priority:
+            self._deliveries.check_levels(messages)
+        for message in messages:
             start = starts.setdefault((message.topic, message.queue_id), message.queue_offset)
             sent = self._deliveries.received(self._subscription, message.body)
             self._group.marks[Mark.POPPED_AGAIN] += message.topic != self._subscription.topic

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ledgermq.remoting.message import PropertyName, decode_record, peek_record
+from ledgermq.remoting.message import MessageExt, PropertyName, decode_record, peek_record
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
 
@@ -29,6 +29,7 @@ class Sent:
         owed: the broker has acknowledged it, and no recall or rollback may have cancelled it.
         cancelled: why no consumer may receive it; "" if one may.
         consumed: a consumer has sent its acknowledgement.
+        level: its priority level, in a topic with priorities.
     """
 
     to: Subscription
@@ -37,6 +38,7 @@ class Sent:
     owed: bool = False
     cancelled: str = ""
     consumed: bool = False
+    level: int = 0
 
     def __str__(self) -> str:
         return f"message {self.body[:12]!r} of {self.to.topic[:12]}"
@@ -76,6 +78,15 @@ class Deliveries:
             if earlier.index >= self._truth.metadata.log_begin or sent.to.kept:
                 is_skipped = self._is_missing(other)
                 require(not is_skipped, "pops_keep_order", f"{sent} overtakes {other}")
+
+    def check_levels(self, popped: list[MessageExt]) -> None:
+        """Check that the messages of one pop have kept their levels, and the highest are first."""
+        for message in popped:
+            sent = self._sent[message.body]
+            where = f"{sent} has level {sent.level}, and is in {message.topic}/{message.queue_id}"
+            require(message.queue_id == sent.level, "levels_are_kept", where)
+        levels = [message.queue_id for message in popped]
+        require(levels == sorted(levels, reverse=True), "urgent_goes_first", f"a pop has {levels}")
 
     def removes(self, leader: "Member", index: int) -> None:
         """Check a leader's decision to remove the log before `index`."""

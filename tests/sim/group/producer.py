@@ -27,6 +27,7 @@ from ledgermq.remoting.message import (
     join_properties,
     parse_offset_msg_id,
 )
+from ledgermq.remoting.message.priority import PRIORITY
 from tests.sim.world import MS
 
 from .client import Client
@@ -162,6 +163,11 @@ class Producer:
     ) -> SendMessageResponse | None:
         """Send one message or a batch; return None unless the broker acknowledges it."""
         texts = {name: str(value) for name, value in properties.items()}
+        if messages[0].to.by_priority:
+            priority = self._rng.randrange(QUEUES + 1)
+            texts[PRIORITY] = str(priority)
+            for sent in messages:
+                sent.level = min(priority, QUEUES - 1)
         each = [
             join_properties({"UNIQ_KEY": sent.body.partition(b":")[0].decode(), **texts})
             for sent in messages

@@ -11,6 +11,7 @@ class Subscription(NamedTuple):
         kept: the topic has `keep.unread.for` with this group.
         in_order: the group pops in order.
         absent: the group pops nothing until the faults are over.
+        by_priority: the topic has the type PRIORITY.
     """
 
     group: str
@@ -18,12 +19,14 @@ class Subscription(NamedTuple):
     kept: bool = False
     in_order: bool = False
     absent: bool = False
+    by_priority: bool = False
 
     @property
     def attributes(self) -> str:
         """The topic's attributes, as a request sets them."""
         kept = [f"+keep.unread.for={self.group}"] if self.kept else []
-        return ",".join(kept + (["+message.type=FIFO"] if self.in_order else []))
+        kind = "FIFO" if self.in_order else "PRIORITY" if self.by_priority else ""
+        return ",".join(kept + ([f"+message.type={kind}"] if kind else []))
 
 
 # Fills most of the disk in some runs.
@@ -43,4 +46,5 @@ SUBSCRIPTIONS = (
     Subscription("billing_eu", "orders"),
     Subscription("ledger", "postings", in_order=True),
     Subscription("audit", "journal", kept=True, in_order=True, absent=True),
+    Subscription("dispatch", "jobs", kept=True, by_priority=True),
 )

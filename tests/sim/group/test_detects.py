@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.broker.delivery import redelivery
 from ledgermq.broker.delivery.delayed import DelayedMessages
 from ledgermq.broker.delivery.popped import PoppedMessages
 from ledgermq.broker.delivery.recalls import Recalls
@@ -203,6 +204,13 @@ CLIENT_CASES = [
     pytest.param(
         pop, "own_copies", lambda *_: None, {"groups_get_their_own"},
         id="groups read all of a shared retry topic",
+    ),
+    pytest.param(
+        redelivery, "retry_level", lambda *_: (0, 1), {"levels_are_kept"},
+        id="retries lose their priority",
+    ),
+    pytest.param(
+        pop, "priority_factor", lambda *_: 0, {"urgent_goes_first"}, id="pops ignore priorities"
     ),
     pytest.param(
         UnreadMessages, "_is_ordered", lambda *_: False, {"pops_keep_order"},
