@@ -311,7 +311,8 @@ def two_workers_share(queue: str, workers: Workers, *, early: int = 1) -> Any:
 
 def first_priority(_: Workers) -> Any:
     """Return the priority of the message that is delivered first."""
-    with connect() as connection, connection.SimpleQueue(Queue("jobs", max_priority=9)) as jobs:
+    queue = Queue("jobs", Exchange("jobs"), "jobs", max_priority=9)
+    with connect() as connection, connection.SimpleQueue(queue) as jobs:
         for priority in (3, 9, 0, 6):
             jobs.put(priority, priority=priority)
         return wait_until(lambda: jobs.channel.basic_get("jobs")).payload
