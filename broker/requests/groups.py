@@ -66,6 +66,11 @@ async def put_group(
     return response(ResponseCode.SUCCESS)
 
 
+def sets_priority_factor(command: RemotingCommand) -> bool:
+    """Whether a request 200 sets the attribute `priority.factor`."""
+    return f'"+{PRIORITY_FACTOR}"'.encode() in command.body
+
+
 async def put_groups(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:

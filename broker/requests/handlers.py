@@ -64,12 +64,14 @@ class Row(NamedTuple):
     Attributes:
         feature: the request is part of it. A follower then checks the feature gate too, because an
             older leader would respond only that it does not know the request.
+        uses_feature: selects the requests that need the feature, if not all do.
     """
 
     code: Code
     handle: Callable[[Broker, Connection, RemotingCommand], HandlerResult]
     where: Where
     feature: Feature | None = None
+    uses_feature: Callable[[RemotingCommand], bool] = lambda _command: True
 
 
 ANY, LEADER, SLAVE = Where.ANY, Where.LEADER, Where.SLAVE
@@ -124,7 +126,13 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.QUERY_CONSUME_QUEUE, queue_info.query_queue, LEADER),
     Row(Code.QUERY_MESSAGE, query.query_message, ANY),
     # Topics
-    Row(Code.UPDATE_AND_CREATE_TOPIC, topics.put_topic, LEADER),
+    Row(
+        Code.UPDATE_AND_CREATE_TOPIC,
+        topics.put_topic,
+        LEADER,
+        Feature.PRIORITIES,
+        topics.sets_priorities,
+    ),
     Row(Code.UPDATE_AND_CREATE_TOPIC_LIST, topics.put_topics, LEADER),
     Row(Code.DELETE_TOPIC_IN_BROKER, topics.delete_topic, LEADER),
     Row(Code.GET_TOPIC_CONFIG, topics.topic_config, SLAVE),
@@ -132,7 +140,13 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.GET_ALL_TOPIC_CONFIG, topics.all_topics, ANY),
     Row(Code.GET_SYSTEM_TOPIC_LIST_FROM_BROKER, topics.system_topics, ANY),
     # Groups. A client may ask for the settings of one that was created a moment ago.
-    Row(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, groups.put_group, LEADER),
+    Row(
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
+        groups.put_group,
+        LEADER,
+        Feature.PRIORITIES,
+        groups.sets_priority_factor,
+    ),
     Row(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, groups.put_groups, LEADER),
     Row(Code.DELETE_SUBSCRIPTIONGROUP, groups.delete_group, LEADER),
     Row(Code.GET_SUBSCRIPTIONGROUP_CONFIG, groups.group_config, SLAVE),
@@ -176,11 +190,11 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
     config, access = broker.config, broker.access
     registry = ProcessorRegistry()
     everywhere = {ANY, SLAVE} if config.is_slave else {ANY}
-    for code, handle, where, feature in REQUESTS:
-        handler: Handler = partial(handle, broker)
-        if where not in everywhere:
-            handler = gate.wrap(code, handler)
-        registry.add(code, handler if feature is None else _requiring(feature, broker, handler))
+    for row in REQUESTS:
+        handler: Handler = partial(row.handle, broker)
+        if row.where not in everywhere:
+            handler = gate.wrap(row.code, handler)
+        registry.add(row.code, _requiring_feature(row, broker, handler))
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)
     registry.add_batched(Code.SEND_MESSAGE, gate.forward_sends)
@@ -200,9 +214,13 @@ def _batched_sends(broker: Broker, gate: Gate) -> FastPath:
     return SendBatcher(node, config, rules, broker.recent, gate).serve
 
 
-def _requiring(feature: Feature, broker: Broker, handler: Handler) -> Handler:
+def _requiring_feature(row: Row, broker: Broker, handler: Handler) -> Handler:
+    feature = row.feature
+    if feature is None:
+        return handler
+
     def checked(connection: Connection, command: RemotingCommand) -> HandlerResult:
-        if not feature.is_in_use(broker.metadata):
+        if row.uses_feature(command) and not feature.is_in_use(broker.metadata):
             broker.node.require(feature)
         return handler(connection, command)
 

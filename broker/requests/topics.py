@@ -10,6 +10,7 @@ from ledgermq.broker.state import topics as rules
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
+    MESSAGE_TYPE,
     TopicConfig,
     TopicConfigList,
     TopicConfigSerializeWrapper,
@@ -44,6 +45,11 @@ async def put_topic(
     )
     await broker.node.put_topic(_checked(broker, topic, header.attributes or ""))
     return response(ResponseCode.SUCCESS)
+
+
+def sets_priorities(command: RemotingCommand) -> bool:
+    """Whether a request 17 gives its topic the type PRIORITY."""
+    return f"+{MESSAGE_TYPE}=PRIORITY" in (command.field("attributes") or "").split(",")
 
 
 async def put_topics(
