@@ -46,7 +46,7 @@ _RETRY_S = 1.0
 _UNREGISTER_TIMEOUT_MS = 1000
 _ASK_TIMEOUT_MS = 1000
 _ASK_AGAIN_S = 0.02
-# A question about it is the least work for a name server.
+# A request for this key is the cheapest probe of a name server.
 _NO_SUCH_KEY = KVConfigRequest(namespace="NONE", key="NONE")
 # In the configuration of a name server that adds the followers to the routes of producers.
 _WITH_ALIASES = b"writeAliasEnable=true"
@@ -146,7 +146,7 @@ class Registrar:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         self._failing.discard(server)
-        # Also without an answer to the last registration, which may have arrived.
+        # Also without a response to the last registration, which may have arrived.
         broker_id = self._registered.pop(server, self._broker_id())
         if broker_id is not None:
             await self._unregister(server, broker_id)
@@ -276,7 +276,7 @@ class Registrar:
             await asyncio.sleep(_ASK_AGAIN_S)
 
     async def lacks_write_aliases(self) -> bool:
-        """Whether a name server answers that gives clients no write aliases, such as Java's."""
+        """Whether a name server without write aliases, such as Java's, responds."""
         answers = await asyncio.gather(*map(self._settings_of, self._changed))
         return any(lines is not None and _WITH_ALIASES not in lines for lines in answers)
 
@@ -295,18 +295,18 @@ class Registrar:
         return {a for known in answers if known for number, a in known.items() if number}
 
     async def reaches_name_server(self) -> bool:
-        """Whether a name server answers this node now, whatever it says."""
+        """Whether a name server responds to this node now, even with an error."""
         question = request(RequestCode.GET_KV_CONFIG, _NO_SUCH_KEY.to_ext())
         codes = await asyncio.gather(*(self._answer_of(s, question) for s in self._changed))
         return any(code is not None for code in codes)
 
     async def lets_reach_name_server(self, node: str) -> bool:
-        """Whether a name server answers the group's node with this address now."""
+        """Whether a name server responds to the group's node with this address now."""
         question = request(RequestCode.REACHES_NAME_SERVER)
         return await self._answer_of(node, question) == ResponseCode.SUCCESS
 
     async def _answer_of(self, server: str, question: RemotingCommand) -> int | None:
-        """The code with which a server answers, or None."""
+        """The code with which a server responds, or None."""
         try:
             return (await self._client.request(server, question, _ASK_TIMEOUT_MS)).code
         except LedgerMQError:

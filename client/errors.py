@@ -35,7 +35,7 @@ class NameServerUnreachable(ClientError):
             sys.exit("start a name server, or set NAMESRV_ADDR")
 
     Attributes:
-        is_refused: a server has answered and refused, so that a later try will not help.
+        is_refused: a server has rejected the request, so a retry will not help.
     """
 
     def __init__(self, reasons: str, source: str, *, is_refused: bool = False) -> None:
@@ -185,7 +185,7 @@ _REFUSAL_STEPS = {
     26: "Create the group: mqadmin updateSubGroup; or correct its name",
     29: "Check the name of the topic, the queue id and the other arguments",
 }
-# The same for refusals (16) whose remark begins in this way.
+# The same for NO_PERMISSION errors whose remark starts with this text.
 _DENIAL_STEPS = {
     "AclException: No accessKey": "Pass access_key= and secret_key=, or name a file with them in"
     " LEDGERMQ_KEY_FILE",

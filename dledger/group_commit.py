@@ -15,7 +15,7 @@ class GroupCommit:
     Invariant: at most one sync runs; its end is reported on the event loop.
 
     Attributes:
-        latency: duration of each successful sync, in seconds.
+        latency: duration of each successful fsync, in seconds.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class GroupCommit:
         self._closed = False
 
     def _begin(self, on_end: OnEnd) -> None:
-        """Start a sync; `on_end` must reset `_is_syncing`."""
+        """Start an fsync; `on_end` must reset `_is_syncing`."""
         self._worker.run(self._timed_sync, on_end)
         self._is_syncing = True
 

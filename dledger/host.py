@@ -47,7 +47,7 @@ class Host:
         boot_id: identifies the machine's present boot; after a change, power may have failed.
         disk: the disk that holds the store.
         threads: returns an executor for a number of threads and a name.
-        worker: returns the thread for a log's syncs, with a name.
+        worker: returns the thread for a log's fsyncs, with a name.
         mono_s: monotonic clock in seconds, finer than `mono_ms`; only for latency metrics.
     """
 

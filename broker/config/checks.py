@@ -351,7 +351,7 @@ def _open_ports(config: BrokerConfig, place: Place) -> list[str]:
         harm = "copy all messages"
     if not (config.is_slave or is_loopback(host) or _peers_prove_themselves(config)):
         warnings.append(
-            f"{where}: {switch}=true does not protect port {port} ({key}): whoever"
+            f"{where}: {switch}=true does not protect port {port} ({key}): any host that"
             f" reaches it can {harm}. Set peerSecretFile on all brokers named {config.broker_name}"
             " (docs/security.md), or let only them reach the port"
         )

@@ -39,7 +39,7 @@ _CHUNK_BYTES = 1 << 20
 # A follower dispatches the entries that are committed within this time together: only reads at
 # this node wait for it.
 _FOLLOWER_DELAY_S = 0.02
-# It dispatches this many bytes at once, while they are still in the processor's cache.
+# It dispatches this many bytes at once, while they are still in the CPU's cache.
 _FOLLOWER_BYTES = 256 << 10
 # Changes of topics, groups and offsets in one turn: each may take a millisecond.
 _CHUNK_CHANGES = 100
@@ -102,7 +102,7 @@ class Dispatcher(Dispatched):
         )
         self.serving = False
         self._target = -1
-        # Whether `_run` is called in the next turn of the event loop.
+        # Whether `_run` is called in the next loop iteration.
         self._running = False
         # Whether the timer of `delay` is set.
         self._is_delayed = False
@@ -189,7 +189,7 @@ class Dispatcher(Dispatched):
     # --- following the commits ----------------------------------------------------------------
 
     def committed(self, index: int) -> None:
-        """Entries up to `index` are committed; dispatch them in the next turn."""
+        """Entries up to `index` are committed; dispatch them in the next loop iteration."""
         self._target = max(self._target, index)
         if self.serving and self._progress.index >= self._target:
             return
@@ -212,7 +212,7 @@ class Dispatcher(Dispatched):
         self.dispatch_now(self._target)
 
     def dispatch_now(self, index: int) -> None:
-        """Entries up to `index` are committed; dispatch them without waiting for the next turn."""
+        """Entries up to `index` are committed; dispatch them in this loop iteration."""
         self._target = max(self._target, index)
         if self._running or self._callbacks is None:
             return

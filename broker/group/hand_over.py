@@ -32,8 +32,8 @@ _ALONE_S = 0.3
 _ROUTES_S = 2.0
 # Longest time for which a producer uses an old route, and some for its requests.
 _OLD_ROUTES_S = 35.0
-# Nothing reports that time has passed, that a client's machine has acknowledged an answer, or that
-# another node has disconnected: a wait looks this often.
+# No event reports that time has passed, that a client's host has acknowledged a response, or that
+# another node has disconnected. So a wait polls at this interval.
 _LOOK_S = 0.02
 
 

@@ -10,7 +10,7 @@ log = logging.getLogger(__name__)
 
 AWAY_MS = 10_000
 _MOVED = (
-    "{0} runs, as it connects to this node, but nothing answers at that address. Open the port, or"
+    "{0} runs, as it connects to this node, but nothing responds at that address. Open the port, or"
     " name the new address: mqadmin replacePeer -b {1} -i {2} -p {2}-HOST:PORT"
 )
 

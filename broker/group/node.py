@@ -133,7 +133,7 @@ class Node(BrokerNode):
     @property
     @override
     def leads_surely(self) -> bool:
-        # Followers may apply a committed entry before this leader does, in its next turn.
+        # Followers may apply a committed entry before this leader does, in its next loop iteration.
         is_current = self.ready and self.dispatcher.applied >= self.log.core.commit
         return is_current and self.log.has_lease()
 

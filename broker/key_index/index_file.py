@@ -257,7 +257,7 @@ class IndexFile:
     # --- writing ------------------------------------------------------------------------------
 
     def make(self, previous: Header | None = None) -> None:
-        """Create the file, sparse and empty, and sync its name.
+        """Create the file, sparse and empty, and fsync its directory.
 
         Until the first write, its header ends where the `previous` file ends. After a kill, a Java
         broker indexes the log from the end of the newest file, and would add older records twice.

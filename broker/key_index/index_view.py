@@ -28,7 +28,7 @@ _FLUSH_MANY_S = 30.0
 _QUERY_WAIT_S = 2.0
 _FINISH_S = 10.0
 _RETRY_S = 5.0
-# Records whose keys are read before others get a turn of the event loop.
+# Maximum number of records whose keys are read in one loop iteration.
 _SLICE_RECORDS = 128
 # After each chunk that was not in memory the task sleeps for this many times its duration.
 _REST_RATIO = 2.0
@@ -247,7 +247,7 @@ class IndexView:
         Then a file was removed. The first chunk of each gap suffices, as most records have keys.
         """
         for path, after, before in self.index.gaps(self._feed.begin_pos):
-            # A standalone log can be read only from the begin of a record.
+            # A standalone log can be read only from the start of a record.
             (data, found), _ = await self._feed.records(max(after, self._feed.begin_pos), before)
             places = [place for place in found if place[0] > after]
             starts = range(0, len(places), _SLICE_RECORDS)

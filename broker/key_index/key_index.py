@@ -28,8 +28,8 @@ log = logging.getLogger(__name__)
 # With this many entries in memory, 20 bytes each, a flush must precede the next `put`. It is due at
 # two thirds: the last third takes the entries that arrive until it has ended.
 _MAX_WAITING = 3 << 17
-# Bytes of keys that `put` collects before they are linked into their chains, and the most that are
-# linked in one turn of the event loop.
+# Bytes of keys that `put` collects before they are linked into their chains; also the maximum that
+# is linked in one loop iteration.
 _LINK_BYTES = 256 * PACKED_KEY.size
 _MAX_LINK_BYTES = 64 * _LINK_BYTES
 _MAX_NAME_MS = 253_402_214_400_000  # the end of year 9999

@@ -72,7 +72,7 @@ class RecordSource(Protocol):
         """
 
     async def read_record(self, physical_offset: int) -> bytes | None:
-        """The visible record that begins at exactly this offset, header to properties, or None."""
+        """The visible record that starts at exactly this offset, header to properties, or None."""
 
 
 class Dispatched(Protocol):

@@ -48,10 +48,10 @@ def query_offset(
 def update_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """15: store a consumer offset. Java clients send it one-way, others wait for the answer.
+    """15: store a consumer offset. Java clients send it one-way, others wait for the response.
 
-    Operators' tools send it, too, for a group without members. They get the answer when no change
-    of leader can undo the change. Members lose little: they commit again soon.
+    Admin tools send it, too, for a group without members. They get the response once no failover
+    can undo the change. Members lose little: they commit again soon.
     """
     header = UpdateConsumerOffsetRequest.of(command)
     topics.refuse_internal(header.topic)

@@ -24,9 +24,9 @@ async def query_message(
 ) -> RemotingCommand:
     """12: the records with a key, oldest first.
 
-    Java's client asks every broker name of a route and shows all answers, and the write aliases
-    name a group several times. So the leader answers for the group, and only one of the same
-    queries that a client sends at once. Followers answer while there is no leader.
+    Java's client asks every broker name of a route and shows all results, and the write aliases
+    name a group several times. So the leader serves the query for the group, and only one of the
+    equal queries that a client sends at once. Followers serve it while there is no leader.
     """
     header = QueryMessageRequest.of(command)
     topics.refuse_internal(header.topic)
@@ -50,7 +50,7 @@ async def query_message(
 
 
 def _answers(broker: Broker, connection: Connection, command: RemotingCommand) -> bool:
-    """Whether this node answers a query for its group.
+    """Whether this node serves a query for its group.
 
     A route with a group address also names the leader's own address, and Java asks both. Only a
     shared socket has a port that tells the two apart.

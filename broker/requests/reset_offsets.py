@@ -36,7 +36,7 @@ from .broker import Broker
 from .group_creation import find_or_create
 
 _STATUS_TIMEOUT_MS = 5000
-# Offsets that are written in one turn.
+# Offsets that are written in one loop iteration.
 _STORED_AT_ONCE = 1000
 
 
@@ -53,7 +53,7 @@ async def reset(
         return response(ResponseCode.SUCCESS, body=last.body)
     topics.refuse_internal(header.topic)
     topic = topics.check_queue(broker.metadata.topics, header.topic, max(header.queue_id, 0))
-    # After a refusal, Java's mqadmin moves an offline group by itself, once for each write alias.
+    # After an error, Java's mqadmin moves an offline group by itself, once for each write alias.
     is_known = topics.find_group(broker.metadata.groups, header.group) is not None
     if not (_members(broker, header.group) or is_known or header.queue_id >= 0):
         raise PeerError(

@@ -254,7 +254,7 @@ class StandaloneAppends(Appender, RecordLog):
                 waiter.answer()
         if late:
             log.warning(
-                "the disk is slow: %d appends were not synced within syncFlushTimeout", late
+                "the disk is slow: %d appends were not flushed within syncFlushTimeout", late
             )
         self._arm()
 

@@ -145,9 +145,9 @@ class Checkpoint:
             raise translated_error(e, self.path) from e
 
     def advance(self, flushed_pos: int) -> None:
-        """Raise the flushed position of a saved mark, without a sync. May run in a thread.
+        """Raise the flushed position of a saved mark, without an fsync. May run in a thread.
 
-        The log must be synced up to there before. A kill keeps the new position, so the next start
+        The log must be flushed up to there first. A kill keeps the new position, so the next start
         knows which records must be there; a loss of power may bring back an older one.
         """
         with self._lock, suppress(OSError):  # the older mark is right, too

@@ -40,7 +40,7 @@ class CommitLog:
     ) -> None:
         """A log whose last record ends at `end_pos`; only zeros follow.
 
-        `on_synced` is called after each sync, in its thread, with the end of what was synced.
+        `on_synced` is called after each fsync, in its thread, with the flushed position.
         """
         self.segments = segments
         self._on_synced = on_synced
@@ -164,7 +164,7 @@ class CommitLog:
         Raises:
             StorageError: written records may be lost; stop the node.
         """
-        end_pos = self.end_pos  # what is written meanwhile belongs to the next sync
+        end_pos = self.end_pos  # what is written meanwhile belongs to the next fsync
         self.segments.sync()
         self._on_synced(end_pos)
 
@@ -239,7 +239,7 @@ def first_store_ms(segments: Segments, base: int) -> int | None:
 
 
 def damage(segments: Segments, pos: int, what: str, *, is_short: bool = False) -> DamagedError:
-    """The error for synced bytes that are missing or damaged at `pos`.
+    """The error for flushed bytes that are missing or damaged at `pos`.
 
     `is_short`: the log ends too early, and may be whole up to there.
     """

@@ -136,7 +136,7 @@ class Copies:
 
 
 class CopiedAppends(Appender):
-    """Answers a sender when its messages are stored and copied."""
+    """Acknowledges a send when its messages are stored and copied."""
 
     def __init__(self, appends: StandaloneAppends, copies: Copies) -> None:
         """Append to `appends`, and wait for `copies`."""

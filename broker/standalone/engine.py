@@ -125,7 +125,7 @@ class Master(Engine, TopicFiles):
         if problem := unreadable_parts(root):
             if self._checkpoint.mark is None:
                 raise CallerError(problem)
-            # ledgermq wrote this store last, so a refusal would only lock out its own messages.
+            # ledgermq wrote this store last, so rejecting it would only lock out its own messages.
             log.warning("%s", problem)
         self.metadata = Metadata()
         self.stats = BrokerStats(host.mono_ms, host.wall_ms())

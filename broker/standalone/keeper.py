@@ -1,4 +1,4 @@
-"""Syncs the queues of a standalone broker, and saves their progress in the checkpoint."""
+"""Flushes the queues of a standalone broker, and saves their progress in the checkpoint."""
 
 import asyncio
 import logging

@@ -351,7 +351,7 @@ class StandaloneNode(BrokerNode):
         await self._try(self._tables.save_offsets)
 
     async def _apply_synced(self, op: OffsetsPut | GroupDelete) -> None:
-        """Change offsets in memory after a sync of the log.
+        """Change offsets in memory after an fsync of the log.
 
         After a loss of power a group must not be ahead of the log, nor must the progress of delayed
         messages be ahead of their delivered copies.

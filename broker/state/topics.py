@@ -36,7 +36,7 @@ HALF_TOPIC: Final = "RMQ_SYS_TRANS_HALF_TOPIC"
 OP_HALF_TOPIC: Final = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
 # Stores which popped messages are invisible to their group, see `delivery/popped.py`.
 POP_TOPIC: Final = "RMQ_SYS_LEDGERMQ_POP"
-# Begins the names of the topics in which RocketMQ 5 has its pops and acknowledgements.
+# The prefix of the topics in which RocketMQ 5 stores its pops and acknowledgements.
 REVIVE_PREFIX: Final = "rmq_sys_REVIVE_LOG_"
 CHECK_MAX_TIME_TOPIC: Final = "TRANS_CHECK_MAX_TIME_TOPIC"
 SELF_TEST_TOPIC: Final = "SELF_TEST_TOPIC"

@@ -44,7 +44,7 @@ DEFAULT_DEAD_LETTERS = 100
 MAX_DEAD_LETTERS = 1000
 _READ, _WRITE = 4, 2
 _ROUTE_POLL_S = 0.05
-# Bytes. A longer answer, with hundreds of queues, is read in a thread.
+# Bytes. A longer response, with hundreds of queues, is read in a thread.
 _LONG_ANSWER = 65_536
 # Every broker creates these groups itself; no program consumes with them.
 _PREDEFINED_GROUPS = frozenset(

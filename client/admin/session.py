@@ -129,7 +129,7 @@ class Session:
     async def _ask_all(
         self, code: int, header: Header | None, body: bytes
     ) -> RemotingCommand | str:
-        """Return the reply of the first name server that answers, or why none does."""
+        """Return the response of the first name server that responds, or why none does."""
         problems = []
         asked = ask_in_turn(
             self._name_servers, lambda a: self._request(a, _command(code, header, body))

@@ -177,7 +177,7 @@ class Member:
     async def start(self, timeout_ms: int) -> None:
         """Join the group and get a share of its queues; a second call does nothing.
 
-        Without an answer of the brokers the member gets its share later.
+        If no broker responds, the member gets its share later.
 
         Raises:
             NameServerUnreachable: none answered. Missing topics are consumed once they exist.

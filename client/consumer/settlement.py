@@ -85,7 +85,7 @@ class Settlement:
         if not received.process_queue.is_open(received.offset):
             if error is not None:
                 log.warning(
-                    "%s failed, which changes nothing, because it was acknowledged or given back"
+                    "%s failed, which changes nothing, because it was acknowledged or released"
                     " before, or its queue has moved to another member",
                     describe(received),
                     exc_info=error,

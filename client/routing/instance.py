@@ -120,7 +120,7 @@ class Instance:
         self._heartbeat_wake = asyncio.Event()
         self._heartbeat_sent: set[str] = set()
         self._heartbeat_retries: dict[str, asyncio.TimerHandle] = {}
-        # The brokers that may know this client, even if they have not answered its heartbeat.
+        # The brokers that may know this client, even if they have not responded to its heartbeat.
         self._known_at: set[str] = set()
 
     def _groups(self) -> list[Group]:
@@ -143,7 +143,7 @@ class Instance:
         A second call does nothing.
 
         Raises:
-            NameServerUnreachable: none answered in time. A missing topic is not an error here.
+            NameServerUnreachable: none responded in time. A missing topic is not an error here.
         """
         if self.running:
             return

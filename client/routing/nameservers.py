@@ -84,7 +84,7 @@ class NameServers:
     """Asks the name server that answered last; if it fails or is silent, the others in turn.
 
     Attributes:
-        known: the addresses in use; none before the first answer of an endpoint.
+        known: the addresses in use; none before the first response of an endpoint.
         source: where they are from, for errors.
 
     Args:

@@ -83,7 +83,7 @@ class Routes:
 
         Raises:
             TopicNotFound: also if no broker leads within the timeout, and none can have topics.
-            NameServerUnreachable: none answered within the timeout.
+            NameServerUnreachable: none responded within the timeout.
         """
         route = self._routes.get(topic)
         if route is not None and (create or not route.provisional):
@@ -336,4 +336,4 @@ class _LeaderPoll:
     """
 
     waiting: int = 0
-    status: str = "no answer from a name server yet"
+    status: str = "no response from a name server yet"

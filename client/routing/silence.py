@@ -90,7 +90,7 @@ class SilenceWatch:
         only = self._masters_only
         routes = [r for r in self._routes.all() if address in r.addresses(masters_only=only)]
         if silent_ms >= SILENT_MS or not routes:
-            self._transport.give_up(address, connection, f"no answer for {silent_ms} ms")
+            self._transport.give_up(address, connection, f"no response for {silent_ms} ms")
             return
         self._routes.suspect(address)
         self._routes.refresh_in_background(routes[0].topic)

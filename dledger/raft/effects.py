@@ -115,8 +115,8 @@ class TransferEnded:
 class SendSnapshot:
     """Leader: send the newest snapshot to `peer`, which needs entries that were removed.
 
-    Send it in `InstallSnapshot` messages on the data connection, with the log's present begin as
-    base. A second effect in a session replaces the first, because the log's begin has moved.
+    Send it in `InstallSnapshot` messages on the data connection, with the log's current start as
+    base. A second effect in a session replaces the first, because the log's start has moved.
     """
 
     peer: NodeId

@@ -184,7 +184,7 @@ def encode_message(message: Message, payload: bytes = b"") -> bytes:
 
 
 def head_start(fields: int, *values: str | int) -> bytes:
-    """Return the begin of a head with this number of fields, up to the given values."""
+    """Return the start of a head with this number of fields, up to the given values."""
     packed: bytes = _pack(values)
     return bytes([_SHORT_ARRAY | fields]) + packed[1:]
 

@@ -116,8 +116,8 @@ def _start(deployment: str) -> None:
 def _taken_proxy_port(settings: Settings) -> str:
     """Return why no mqproxy can be started, "" if one can.
 
-    Its port is a popular one, and most clusters work without mqproxy. Only if somebody has chosen
-    the port, a start fails when it is taken, as with other ports.
+    Its port is a popular one, and most clusters work without mqproxy. So a port in use fails the
+    start only if the user has chosen that port.
     """
     if os.environ.get("PROXY_PORT"):
         return ""
@@ -345,7 +345,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if "JAVA_OPT" in os.environ:
         from ledgermq.remoting.process.daemon import set_variables  # noqa: PLC0415 (slow, rarely needed)
 
-        # For the servers that this starts, and for the questions to them.
+        # For the servers that this starts, and for the requests to them.
         set_variables(os.environ)
     try:
         code = cli.main(arguments, own_name(), standalone_mode=False)

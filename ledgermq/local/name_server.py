@@ -61,7 +61,7 @@ class Server:
                 raise
 
     def speaks_http2(self) -> bool:
-        """Return True if the server answers the beginning of a connection of HTTP/2."""
+        """Return True if the server responds to the HTTP/2 connection preface."""
         with suppress(OSError), closing(self._connect()) as opened:
             opened.sendall(_HTTP2_GREETING)
             return bool(opened.recv(1))

@@ -55,7 +55,7 @@ def checked_address(text: str, example: str) -> tuple[str, int]:
     """Return host and port as `split_address` does.
 
     Raises:
-        ValueError: either is missing. The text begins after the name of the setting, and ends with
+        ValueError: either is missing. The text starts after the name of the setting, and ends with
             `example` as what to write.
     """
     address = split_address(text)

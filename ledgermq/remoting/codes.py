@@ -116,7 +116,7 @@ class RequestCode(IntEnum):
     TRANSFER_LEADERSHIP = 77_002
     # Not in upstream: an operator changes the members of a group.
     CHANGE_MEMBERS = 77_003
-    # Not in upstream: a leader that no name server answers asks whether one answers a follower.
+    # Not in upstream: a leader that reaches no name server asks whether a follower reaches one.
     REACHES_NAME_SERVER = 77_004
     # Not in upstream: nodes with a group address ask each other for their consumers and held pulls.
     GET_KNOWN_CONSUMERS = 77_005

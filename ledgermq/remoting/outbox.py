@@ -9,8 +9,8 @@ log = logging.getLogger(__name__)
 # reads. A longer frame is written by itself, because joining it with others would copy it.
 _MAX_QUEUED_BYTES = 64 << 10
 
-# Those that have sent frames in this turn of their event loop. Each turn ends for all of them in
-# one callback: one for each connection would cost more than the frames.
+# The outboxes that have sent frames in this iteration of their event loop. One callback flushes all
+# of them: a callback for each connection would cost more than the frames.
 _in_turn: "dict[asyncio.AbstractEventLoop, list[Outbox]]" = {}
 
 
@@ -92,7 +92,7 @@ class Outbox:
             self.transport.write(b"".join(frames) if len(frames) > 1 else frames[0])
 
     def end_turn(self) -> None:
-        """Write the frames that are queued; the next one begins another turn."""
+        """Write the frames that are queued; the next frame starts another batch."""
         self._joins_frames = self._frames_in_turn > 1
         self._frames_in_turn = 0
         if self._frames:

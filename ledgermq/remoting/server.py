@@ -25,7 +25,7 @@ _IDLE_CHECK_S = 30.0
 class RemotingServer:
     """Listens on one or more ports of a host; 0.0.0.0 means all addresses, including IPv6.
 
-    Connections from the hosts in `balancers` may begin with a PROXY header, which names the client.
+    Connections from the hosts in `balancers` may start with a PROXY header, which names the client.
 
     Attributes:
         connections: the open connections.

@@ -39,11 +39,11 @@ class Holder(Protocol):
 
     @property
     def missing_bytes(self) -> int:
-        """What the other side has still to send of a request."""
+        """The number of bytes of a request that the peer has not sent yet."""
 
     @property
     def backlog_bytes(self) -> int:
-        """What the other side has still to read of answers."""
+        """The number of bytes of responses that the peer has not read yet."""
 
     def abort(self, reason: str) -> None:
         """Disconnect at once."""

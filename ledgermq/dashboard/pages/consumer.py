@@ -81,7 +81,7 @@ def _search(ask: Ask, group: str, is_long: bool) -> Iterable[Search]:
 
 
 async def _infos(ask: Ask, group: str, ids: Sequence[str]) -> dict[str, ConsumerRunningInfo]:
-    """Return what members report of themselves, without those that do not answer."""
+    """Return the status reports of the members that respond."""
     answers = await asyncio.gather(
         *(running_info(ask.session, group, client_id) for client_id in ids), return_exceptions=True
     )

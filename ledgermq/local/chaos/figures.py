@@ -1,4 +1,4 @@
-"""Figures of chaos runs: outages, leader changes and catch-up rates. No I/O."""
+"""Statistics of chaos runs: outages, leader changes and catch-up rates. No I/O."""
 
 import math
 from bisect import bisect_right

@@ -127,7 +127,7 @@ class RuleFiles:
         rules = Rules(accounts, WhiteAddresses(white))
         if not (accounts or white):
             raise CallerError(
-                f"{self.folder / FILE}: no account and no white address: nobody could connect."
+                f"{self.folder / FILE}: no account and no white address: no client could connect."
                 " Write them as docs/security.md shows"
             )
         return rules

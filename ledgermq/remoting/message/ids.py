@@ -98,7 +98,7 @@ class UniqueIdMaker:
         self._last_ms = self._month_ms = self._month_end_ms = 0
 
     def _salted(self, now_ms: int) -> str:
-        """The begin of the ids. Java has the hash of a class loader in the place of the salt."""
+        """The prefix of the ids. Java has the hash of a class loader in the place of the salt."""
         self._salt = crc32(b"%d %d %s" % (self._pid, now_ms, self._ip), self._salt)
         return f"{self._ip.hex().upper()}{self._pid & 0xFFFF:04X}{self._salt:08X}"
 

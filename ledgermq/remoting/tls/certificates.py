@@ -24,7 +24,7 @@ _VALIDITY: Final = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d+Z(?:\x17\x0d|\x18\x0f)(
 _WARNING_DAYS: Final = 21
 _BEGIN_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
 # Object identifiers of the ciphers that OpenSSL 3 has moved to its provider "legacy": those of
-# PKCS 5 and 12 that name a hash, too, then DES-CBC and RC2-CBC. They are at the begin of a key.
+# PKCS 5 and 12 that name a hash, too, then DES-CBC and RC2-CBC. They are at the start of a key.
 _OLD_CIPHER: Final = re.compile(
     rb"\x2a\x86\x48\x86\xf7\x0d(?:\x01(?:\x05[\x01\x03\x04\x06\x0a\x0b]|\x0c\x01[\x01\x02\x05\x06])"
     rb"|\x03\x02)|\x2b\x0e\x03\x02\x07"
@@ -160,7 +160,7 @@ def load_authorities(context: ssl.SSLContext, settings: TlsSettings, side: Side)
             problem = f"{path} is damaged. Copy it there again"
         else:
             problem = (
-                f"{path} holds no certificate in PEM format, which begins with"
+                f"{path} holds no certificate in PEM format, which starts with"
                 " -----BEGIN CERTIFICATE-----. Name the file of the authority"
             )
         raise CallerError(f"{settings.place(key)}: {problem}") from e

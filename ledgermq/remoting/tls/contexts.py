@@ -101,7 +101,7 @@ class ServerTls:
 
     Attributes:
         context: returns the context for a new connection.
-        expects_plain: connections without TLS are no surprise: nobody has asked for it.
+        expects_plain: connections without TLS are expected, because TLS was not asked for.
     """
 
     def __init__(

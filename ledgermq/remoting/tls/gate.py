@@ -82,7 +82,7 @@ class Gate(ABC):
     async def _connect(
         self, opened: socket.socket, host: str, first: int, tls: ServerTls | None, serve: Factory
     ) -> None:
-        """Hand a connection to a new protocol, after the handshake if it begins with one."""
+        """Hand a connection to a new protocol, after the handshake if it starts with one."""
         loop = asyncio.get_running_loop()
         try:
             if tls and first == HANDSHAKE:

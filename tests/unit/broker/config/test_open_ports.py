@@ -43,5 +43,7 @@ def test_ports_that_accounts_do_not_protect(tmp_path: Path, text: str, ports: li
 def test_the_port_of_a_groups_nodes(tmp_path: Path) -> None:
     peers = "dLegerPeers=n0-10.0.0.1:40911;n1-10.0.0.2:40911;n2-10.0.0.3:40911\nnamesrvAddr=a:1\n"
     _, [warning] = load(tmp_path, f"aclEnable=true\n{peers}")
-    assert "port 40911 (dLegerPeers): whoever reaches it can read and change the log" in warning
+    assert (
+        "port 40911 (dLegerPeers): any host that reaches it can read and change the log" in warning
+    )
     assert load(tmp_path, "aclEnable=true\nnamesrvAddr=a:1\n")[1] == [], "all on this machine"
