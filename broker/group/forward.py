@@ -39,8 +39,9 @@ from ledgermq.remoting.pending_calls import Outcome
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.tls.contexts import ClientTls
 
+from .forwarded_sends import Origin
 from .offset_relay import OffsetRelay
-from .send_relay import SEND_CODES, Origin, SendRelay
+from .send_relay import SendRelay
 
 log = logging.getLogger(__name__)
 
@@ -86,6 +87,9 @@ _LEASE_CODES = frozenset(
         RequestCode.AUTH_UPDATE_ACL,
         RequestCode.AUTH_DELETE_ACL,
     }
+)
+_SEND_CODES = frozenset(
+    {RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE}
 )
 
 
@@ -218,13 +222,13 @@ class Gate:
 
     def _room(self) -> int:
         """Return how many more requests may be in flight to the leader."""
-        if self._in_flight_bytes + self._relay.size >= _MAX_HELD_BYTES:
+        if self._in_flight_bytes + self._relay.sends.size >= _MAX_HELD_BYTES:
             return 0
-        return _MAX_HELD - self._in_flight - len(self._relay)
+        return _MAX_HELD - self._in_flight - len(self._relay.sends)
 
     @property
     def _has_in_flight(self) -> bool:
-        return self._in_flight + len(self._relay) > 0
+        return self._in_flight + len(self._relay.sends) > 0
 
     def _link(self) -> Connection | None:
         """The open connection to the leader; None while it is being opened."""
@@ -307,7 +311,7 @@ class Gate:
 
         encoded = frame.EncodedRequest(copy.opaque, copy.code, frame.encode(copy))
         link.call_encoded(encoded, left_ms + _WORK_MS, on_reply, reads_fields=True)
-        if command.code in SEND_CODES:
+        if command.code in _SEND_CODES:
             self._add_sender(held.connection)
 
     def _finish(self, held: _Held, outcome: Outcome) -> None:
@@ -346,7 +350,7 @@ class Gate:
 
         Only sends: the next leader detects duplicates of those.
         """
-        is_send = held.command.code in SEND_CODES
+        is_send = held.command.code in _SEND_CODES
         return is_send and not self._node.service.refuses and mono_ms() < held.deadline_ms
 
     def _hold_ms(self, command: RemotingCommand) -> int:
@@ -390,7 +394,7 @@ class Gate:
             self._keep([h for h in self._held if h.deadline_ms > now_ms])
             for held in late:
                 # After this code, Java clients of all versions send to another broker name.
-                is_send = held.command.code in SEND_CODES
+                is_send = held.command.code in _SEND_CODES
                 _refuse(held, ResponseCode.SYSTEM_ERROR if is_send else None)
         self.release()
 
@@ -450,7 +454,7 @@ class Gate:
             # The Go client takes an error for an empty list, and drops its queues.
             held.connection.serve(held.command, held.handler)
             return
-        is_send = held.command.code in SEND_CODES and held.command.field(HOP_FIELD) is None
+        is_send = held.command.code in _SEND_CODES and held.command.field(HOP_FIELD) is None
         if is_send and held.command.version <= _LAST_WITHOUT_GO_AWAY:
             self._unanswered.add(held.connection)
             return

@@ -197,7 +197,6 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
         registry.add(row.code, _requiring_feature(row, broker, handler))
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)
-    registry.add_batched(Code.SEND_MESSAGE, gate.forward_sends)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
     registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
     if access.guard is None:

@@ -18,6 +18,11 @@ cdef struct Send:
     int64_t born_ms
     Value topic
     Value client
+    # Where the first of the `extFields` starts, and the text of the opaque if there is one.
+    const uint8_t *fields
+    Value opaque_text
+    # Whether it has any of the fields that a forwarding node adds.
+    bint is_forwarded
     bint is_batch
     Value unique
     uint32_t properties_bytes
@@ -33,3 +38,24 @@ cdef bint find_unique(const uint8_t *p, uint32_t size, Value *unique) noexcept n
 
 # Whether the property WAIT is absent or "true".
 cdef bint asks_to_wait(const uint8_t *p, uint32_t size) noexcept nogil
+
+
+cdef inline uint8_t *put_decimal(uint8_t *q, int64_t value) noexcept nogil:
+    """Write a number as text; return the end of the text."""
+    cdef uint8_t digits[20]
+    cdef int n = 0
+    if value < 0:
+        q[0] = c'-'
+        q += 1
+        value = -value
+    while True:
+        digits[n] = <uint8_t>(c'0' + value % 10)
+        value //= 10
+        n += 1
+        if not value:
+            break
+    while n:
+        n -= 1
+        q[0] = digits[n]
+        q += 1
+    return q

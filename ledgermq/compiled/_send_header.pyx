@@ -216,6 +216,7 @@ cdef const uint8_t *_fields(const uint8_t *p, const uint8_t *end, Send *send) no
         if p == NULL:
             return NULL
         name = text[0] if size == 1 else 0
+        send.is_forwarded |= size >= 3 and memcmp(text, b"lmq", 3) == 0
         seen |= 1u << (name - c'a') if c'a' <= name <= c'n' else 0
         if name == c'i':
             p = _properties(p, end, send)
@@ -285,8 +286,8 @@ cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept n
     cdef int64_t number
     cdef bint has_code = False, has_fields = False, is_batch = False
     send.opaque = send.reconsume_times = 0
-    send.properties_bytes = send.client.size = 0
-    send.is_batch = False
+    send.properties_bytes = send.client.size = send.opaque_text.size = 0
+    send.is_batch = send.is_forwarded = False
     while end > p and ((end - 1)[0] == c'\n' or (end - 1)[0] == c' '):
         end -= 1
     if p >= end or p[0] != c'{' or _has_control(p, end - p):
@@ -298,6 +299,7 @@ cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept n
         if size == 9 and memcmp(text, b"extFields", 9) == 0:
             if has_fields:
                 return False
+            send.fields = p + 1
             p, has_fields = _fields(p, end, send), True
         elif size == 4 and memcmp(text, b"code", 4) == 0:
             p, has_code = _digits(p, end, &number), True
@@ -311,11 +313,12 @@ cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept n
         elif (size == 6 and memcmp(text, b"opaque", 6) == 0) or (
             size == 7 and memcmp(text, b"version", 7) == 0
         ):
-            p = _digits(p, end, &number)
+            text, p = p, _digits(p, end, &number)
             if p == NULL or not -MAX_INT32 <= number <= MAX_INT32:
                 return False
             if size == 6:
                 send.opaque = <int32_t>number
+                send.opaque_text = Value(text, <uint32_t>(p - text))
         elif size == 8 and memcmp(text, b"language", 8) == 0 and p < end and p[0] != c'"':
             p = _digits(p, end, &number)
         else:

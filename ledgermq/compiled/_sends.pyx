@@ -10,7 +10,9 @@ from ._bytes cimport int32_t, int64_t, load16, load32, store16, store32, store64
 from ._checksum cimport crc32
 from ._entry cimport INDEX_UNIT_BYTES, store_entry_header, store_index_unit
 from ._record cimport Value
-from ._send_header cimport MAX_PROPERTIES_BYTES, Send, asks_to_wait, find_unique, read_send
+from ._send_header cimport (
+    MAX_PROPERTIES_BYTES, Send, asks_to_wait, find_unique, put_decimal, read_send,
+)
 
 cdef enum:
     MAX_HEADER_BYTES = 64 << 10
@@ -498,7 +500,7 @@ cdef class SendEncoder:
         cdef uint8_t *start
         cdef uint8_t *q
         start = _extend(out, room + len(key) + len(handle))
-        q = _decimal(_put(start + 8, <bytes>texts[BEFORE_CODE]), code)
+        q = put_decimal(_put(start + 8, <bytes>texts[BEFORE_CODE]), code)
         q = _put(q, <bytes>texts[BEFORE_IDS])
         _put(id, self._store_host)
         for m in range(place.count):
@@ -509,13 +511,13 @@ cdef class SendEncoder:
             for n in range(host + 8):
                 q[0], q[1] = HEX[id[n] >> 4], HEX[id[n] & 15]
                 q += 2
-        q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_ID]), place.queue_id)
-        q = _decimal(_put(q, <bytes>texts[BEFORE_QUEUE_OFFSET]), place.queue_offset)
+        q = put_decimal(_put(q, <bytes>texts[BEFORE_QUEUE_ID]), place.queue_id)
+        q = put_decimal(_put(q, <bytes>texts[BEFORE_QUEUE_OFFSET]), place.queue_offset)
         if key:
             q = _put_ascii(_put(q, <bytes>texts[BEFORE_UNIQUE]), key)
         if handle:
             q = _put_ascii(_put(q, <bytes>texts[BEFORE_HANDLE]), handle)
-        q = _decimal(_put(q, <bytes>texts[BEFORE_OPAQUE]), place.opaque)
+        q = put_decimal(_put(q, <bytes>texts[BEFORE_OPAQUE]), place.opaque)
         q = _put(q, <bytes>texts[AFTER_OPAQUE])
         out.size = begin + (q - start)
         store32(store32(start, <uint32_t>(q - start - 4)), <uint32_t>(q - start - 8))
@@ -544,23 +546,3 @@ cdef inline uint8_t *_put_ascii(uint8_t *q, str text) except NULL:
         raise ValueError(f"{text!r} is not ASCII")
     memcpy(q, data, size)
     return q + size
-
-
-cdef inline uint8_t *_decimal(uint8_t *q, int64_t value) noexcept:
-    cdef uint8_t digits[20]
-    cdef int n = 0
-    if value < 0:
-        q[0] = c'-'
-        q += 1
-        value = -value
-    while True:
-        digits[n] = <uint8_t>(c'0' + value % 10)
-        value //= 10
-        n += 1
-        if not value:
-            break
-    while n:
-        n -= 1
-        q[0] = digits[n]
-        q += 1
-    return q

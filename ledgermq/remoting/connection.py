@@ -473,8 +473,7 @@ class Connection(asyncio.Protocol):
 
     def forget_calls(self, opaques: Iterable[int]) -> None:
         """Drop the callbacks of requests whose replies the fast path has served."""
-        for opaque in opaques:
-            self._calls.forget(opaque)
+        self._calls.forget_all(opaques)
 
     @property
     def has_calls(self) -> bool:

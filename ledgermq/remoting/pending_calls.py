@@ -1,7 +1,7 @@
 """Requests of one connection that wait for replies, matched by opaque."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from .clock import mono_ms
 from .command import RemotingCommand
@@ -49,6 +49,11 @@ class PendingCalls:
     def forget(self, opaque: int) -> None:
         """Remove the callback of a request, if it is still there."""
         self._pending.pop(opaque, None)
+
+    def forget_all(self, opaques: Iterable[int]) -> None:
+        """`forget` each of them."""
+        for opaque in opaques:
+            self._pending.pop(opaque, None)
 
     def __bool__(self) -> bool:
         """Whether a request waits for its reply."""

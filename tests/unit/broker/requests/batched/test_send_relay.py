@@ -1,18 +1,25 @@
 """A follower forwards the sends of one read together."""
 
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple, cast
 
 import pytest
+from hypothesis import example, given
 
+from ledgermq.broker.group import send_relay
+from ledgermq.broker.group.forwarded_sends import ForwardedSends, Origin
+from ledgermq.compiled import PAIRS
+from ledgermq.remoting import frame
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message.batch import BatchItem
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
+from tests.support.fuzz import fuzzing, mutated
 
 from .clients import Served
-from .frames import batch, forwarded, plain
+from .frames import SENDS, batch, forwarded, plain, v2, whole
 
 
 class Linked(NamedTuple):
@@ -22,8 +29,18 @@ class Linked(NamedTuple):
     follower: Served
 
 
-@pytest.fixture
-async def linked(tmp_path: Path) -> AsyncIterator[Linked]:
+PURE = next((pair.pure for pair in PAIRS if pair.twin is ForwardedSends), ForwardedSends)
+BUILDS = [
+    pytest.param(PURE, id="pure"),
+    pytest.param(ForwardedSends, id="compiled", marks=pytest.mark.compiled),
+]
+
+
+@pytest.fixture(params=BUILDS)
+async def linked(
+    tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Linked]:
+    monkeypatch.setattr(send_relay, "ForwardedSends", request.param)
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T", 2)
         follower = (await group.followers())[0]
@@ -75,3 +92,32 @@ async def test_the_next_leader_stores_unacknowledged_sends_once(linked: Linked) 
     ]
     assert [m.body for m in await pull_all(group, "T", 1)] == [b"%d" % n for n in range(5)]
     assert not follower.app.gate.busy
+
+
+@pytest.mark.parametrize("examples", [20, pytest.param(600, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("build", BUILDS)
+def test_only_the_opaque_and_the_added_fields_change(build: Any, examples: int) -> None:
+    origin, added = Origin(cast(Any, "client"), 0), {"lmqHop": "1", "lmqClient": "[::1]:5"}
+    sends, taken = build(), []
+
+    @fuzzing(examples)
+    @given(SENDS | mutated(SENDS))
+    @example(plain(top={"opaque": -(2**31) + 1}))
+    @example(whole(json.dumps({"code": 310, "opaque": 1234567890, "extFields": v2()}).encode()))
+    def each(data: bytes) -> None:
+        written, opaques = sends.add(origin, [data], added)
+        if opaques:
+            taken.append(data)
+            old, [new] = frame.decode(data), frame.CommandDecoder().feed(written)
+            assert (new.code, new.flag, new.version) == (old.code, 0, old.version)
+            assert ([new.opaque], new.ext, new.body) == (opaques, old.ext | added, old.body)
+            ok = whole(b'{"code":0,"extFields":{},"opaque":%d,"flag":1}' % new.opaque, b"")
+            for other in (ok + b"body", ok.replace(b":0,", b":1,"), ok[:-9], ok[:9]):
+                assert sends.complete([other], 0) == ({}, [])
+            responses, completed = sends.complete([b"", ok, ok], 1)
+            [response] = frame.CommandDecoder().feed(b"".join(responses["client"]))
+            assert (response.code, response.opaque, completed) == (0, old.opaque, opaques)
+        assert (len(sends), sends.size) == (0, 0)
+
+    each()
+    assert len(taken) >= 2
