@@ -411,7 +411,7 @@ class Gate:
         if not self._held:
             return
         if self._may_run(needs_lease=False) or self._link() is not None:
-            held = list(self._held)
+            held = [one for one in self._held if not _is_abandoned(one)]
             self._keep(())
             for one in held:
                 if self._may_run(needs_lease=one.command.code in _LEASE_CODES):
@@ -524,6 +524,17 @@ class Gate:
 def _forwarding_fields(client: str, left_ms: int) -> dict[str, str]:
     """Return the fields that a forwarded request gets. The leader expects them in this order."""
     return {HOP_FIELD: "1", CLIENT_FIELD: client, HOLD_FIELD: str(left_ms)}
+
+
+def _is_abandoned(held: _Held) -> bool:
+    """Whether a follower forwarded this send, and has lost the connection since.
+
+    The follower or its client then repeats the send at another leader. Storing it here later would
+    only create a duplicate, which may even arrive after the message was recalled.
+    """
+    command = held.command
+    is_forwarded_send = command.code in _SEND_CODES and command.field(HOP_FIELD) is not None
+    return held.connection.closed and is_forwarded_send and not command.is_oneway
 
 
 def _lost_leader(outcome: Outcome) -> bool:

@@ -10,6 +10,7 @@ from hypothesis import example, given
 
 from ledgermq.broker.group import send_relay
 from ledgermq.broker.group.forwarded_sends import ForwardedSends, Origin
+from ledgermq.broker.state.service import Event
 from ledgermq.compiled import PAIRS
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import ResponseCode
@@ -18,7 +19,7 @@ from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
 from tests.support.fuzz import fuzzing, mutated
 
-from .clients import Served
+from .clients import Served, running
 from .frames import SENDS, batch, forwarded, plain, v2, whole
 
 
@@ -121,3 +122,16 @@ def test_only_the_opaque_and_the_added_fields_change(build: Any, examples: int) 
 
     each()
     assert len(taken) >= 2
+
+
+async def test_a_held_send_is_dropped_if_its_follower_has_disconnected(tmp_path: Path) -> None:
+    async with running("group", tmp_path) as served:
+        lost, connected = served.client(), served.client()
+        served.app.node.service.on(Event.HANDS_OVER)
+        lost.write(forwarded(numbered(0)), forwarded(plain(e="1", top={"flag": 2})))
+        connected.write(forwarded(numbered(1)))
+        lost.connection_lost(None)
+        served.app.node.service.on(Event.KEEPS)
+        served.app.gate.release()
+        # Only the one-way send is stored before it.
+        assert [(r.code, r.ext["queueOffset"]) for r in await connected.responses()] == [(0, "1")]
