@@ -93,22 +93,27 @@ class BlockingLink:
         unsent = memoryview(request.data)
         while not self._aborted_because:
             try:
-                while unsent:
+                if unsent:
                     unsent = unsent[self._socket.send(unsent) :]
-                data = self._socket.recv(_CHUNK_BYTES)
+                if not unsent and (response := self._receive(request.opaque)) is not None:
+                    return response
             except TimeoutError as e:
                 if e.errno is not None:  # from the kernel, not from `_CHECK_S`
                     raise
-            else:
-                if not data:
-                    raise ConnectionResetError("closed by the other side")
-                self.used_ms = mono_ms()
-                for command in self._decoder.feed(data):
-                    if command.opaque == request.opaque and command.is_response:
-                        return command
             if mono_ms() >= deadline_ms:
                 return None
         raise ConnectionAbortedError
+
+    def _receive(self, opaque: int) -> RemotingCommand | None:
+        """Read once; return the response with this opaque if it is complete."""
+        data = self._socket.recv(_CHUNK_BYTES)
+        if not data:
+            raise ConnectionResetError("closed by the other side")
+        self.used_ms = mono_ms()
+        for command in self._decoder.feed(data):
+            if command.opaque == opaque and command.is_response:
+                return command
+        return None
 
     def close(self) -> None:
         """Close the socket, also if a forked process has a copy of it."""

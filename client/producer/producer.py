@@ -123,8 +123,9 @@ class Producer:
         )
         self._sender = Sender(self._instance)
         self._links = self._instance.transport.links
-        # Hooks run in the event loop, and a send on a link does not count towards `in_flight`.
-        self._links.is_enabled &= not self._hooks and in_flight >= MAX_IN_FLIGHT
+        # Hooks and serializers need not be thread-safe, so they run only in the event loop.
+        self._links.is_enabled &= not self._hooks and serializer is None
+        self._links.is_enabled &= in_flight >= MAX_IN_FLIGHT  # it does not count sends on a link
         self._ids = id_maker("127.0.0.1")
 
     @property

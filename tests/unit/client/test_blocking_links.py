@@ -6,6 +6,7 @@ import signal
 import socket
 import ssl
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -74,6 +75,20 @@ def test_hooks_and_a_low_limit_keep_sends_in_the_event_loop(remote, options):
     with sync.Producer("pg", remote.nameserver, **options) as producer:
         warm_up(producer)
         assert not sent_on_link(remote.cluster.broker)
+
+
+def test_a_serializer_runs_in_one_thread(remote):
+    """One that reuses a buffer would otherwise mix up the bodies of two threads."""
+    idents = set()
+
+    def serialize(body):
+        idents.add(threading.get_ident())
+        return str(body)
+
+    with sync.Producer("pg", remote.nameserver, serializer=serialize) as producer:
+        for number in range(WARM_UP):
+            producer.send("T", number)
+    assert len(idents) == 1
 
 
 def test_no_send_overtakes_a_oneway_send(remote, busy):
@@ -156,6 +171,22 @@ def test_a_timeout_says_that_the_message_may_be_stored(remote, busy):
     assert error.value.maybe_stored
     remote.cluster.broker.silent.clear()
     assert busy.send("T", b"y").queue_offset == WARM_UP
+
+
+def test_the_timeout_ends_a_slow_upload(remote, monkeypatch):
+    class Slow(socket.socket):
+        def send(self, data):
+            if len(data) > 1000:
+                time.sleep(0.01)
+            return super().send(data[:1000])
+
+    connect = socket.create_connection
+    monkeypatch.setattr(socket, "create_connection", lambda *a: Slow(fileno=connect(*a).detach()))
+    with sync.Producer("pg", remote.nameserver, compress=False) as producer:
+        warm_up(producer)
+        with pytest.raises(SendTimeout):
+            producer.send("T", bytes(100_000), timeout=0.1)
+    assert after_warm_up(remote) == []
 
 
 def test_close_ends_a_send_in_another_thread(remote, busy):
