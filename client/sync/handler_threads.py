@@ -5,6 +5,7 @@ import inspect
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Any
 
@@ -30,8 +31,8 @@ def check_blocking_handler(handler: Callable[..., object]) -> None:
 class HandlerThreads:
     """A `Run` whose workers are threads; each is a `for` loop that calls the handler.
 
-    `with` starts the threads. At its end it waits for their handlers, and raises the error that
-    ended a thread, such as a handler's `SystemExit`.
+    `with` starts the threads, each with a copy of the caller's context variables. At its end it
+    waits for their handlers, and raises the error that ended a thread, such as a `SystemExit`.
     """
 
     def __init__(
@@ -51,7 +52,8 @@ class HandlerThreads:
         try:
             for number in range(len(self._loops)):
                 name = f"{self._name} handler_{number}"
-                thread = threading.Thread(target=self._work, args=[number], name=name, daemon=True)
+                work = partial(copy_context().run, self._work, number)
+                thread = threading.Thread(target=work, name=name, daemon=True)
                 thread.start()
                 self._threads.append(thread)
         except BaseException:

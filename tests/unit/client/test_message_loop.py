@@ -4,6 +4,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from itertools import count, islice
 
 import pytest
@@ -182,6 +183,22 @@ def test_hooks_run_in_the_thread_of_the_handler_and_may_catch_its_error(remote):
         threads.submit(c.run, handle)
         wait_until(lambda: c.stats.acknowledged == 1)
     assert idents == [idents[0]] * 2
+
+
+def test_hooks_see_the_context_variables_of_the_caller_of_run(remote):
+    fill(remote, 1)
+    tenant, seen = ContextVar("tenant", default=None), []
+
+    class Labelling(Hooks):
+        @contextmanager
+        def handling(self, group, message):
+            seen.append(tenant.get())
+            yield
+
+    c = consumer(remote, hooks=[Labelling()])
+    tenant.set("shop")
+    c.run(lambda _: c.close())
+    assert seen == ["shop"]
 
 
 def test_a_handler_may_close_the_consumer(remote):
