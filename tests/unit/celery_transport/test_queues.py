@@ -204,7 +204,7 @@ async def test_a_batch_is_sent_at_its_end(tmp_path: Path) -> None:
 async def test_brokers_of_java_may_refuse_to_keep_unread_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.requests.topics.KEEP_UNREAD_FOR", "unknown.here")
+    monkeypatch.setattr("ledgermq.broker.state.attributes.KEEP_UNREAD_FOR", "unknown.here")
 
     def program(url: str) -> None:
         with Connection(url) as connection, connection.SimpleQueue("jobs") as jobs:
