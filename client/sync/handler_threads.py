@@ -53,9 +53,8 @@ class HandlerThreads:
             for number in range(len(self._loops)):
                 name = f"{self._name} handler_{number}"
                 work = partial(copy_context().run, self._work, number)
-                thread = threading.Thread(target=work, name=name, daemon=True)
-                thread.start()
-                self._threads.append(thread)
+                self._threads.append(threading.Thread(target=work, name=name, daemon=True))
+                self._threads[-1].start()
         except BaseException:
             self._join()
             raise
@@ -90,7 +89,8 @@ class HandlerThreads:
     def _join(self) -> None:
         self._stop()
         for thread in self._threads:
-            thread.join()
+            if thread.is_alive():  # Ctrl-C may have interrupted its start
+                thread.join()
 
     def _work(self, number: int) -> None:
         try:

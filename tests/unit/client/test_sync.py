@@ -2,10 +2,11 @@
 
 import asyncio
 import os
+import signal
 import sys
 import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -274,27 +275,21 @@ class TestRun:
         running.join(10)
         assert c.stats.acknowledged == 0
 
-    def test_an_interrupted_run_lets_its_handlers_finish(self, remote, monkeypatch):
+    def test_an_interrupted_run_lets_its_handlers_finish(self, remote, request):
         """Ctrl-C in a backlog: no message fails because the threads have ended."""
         for _ in range(300):
             remote.put(b"x")
         seen = []
-        result = Future.result
-
-        def interrupted_result(future, timeout=None):
-            while len(seen) < 20 and not future.done():
-                time.sleep(0.001)
-            if not future.done():
-                monkeypatch.undo()
-                raise KeyboardInterrupt
-            return result(future, timeout)
 
         def handler(message):
             seen.append(message)
+            if message.queue_offset == 20:
+                signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
             time.sleep(0.001)
 
+        previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+        request.addfinalizer(lambda: signal.signal(signal.SIGUSR1, previous))
         with sync.Consumer("cg", "T", remote.nameserver, start="earliest", concurrency=8) as c:
-            monkeypatch.setattr(Future, "result", interrupted_result)
             with pytest.raises(KeyboardInterrupt):
                 c.run(handler)
             assert c.stats.acknowledged == len(seen)
