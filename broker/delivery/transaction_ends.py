@@ -39,7 +39,8 @@ class EndRequest(NamedTuple):
         commit: whether to deliver the message.
         may_end: returns whether the producer may end a transaction of a topic.
         on_done: gets the result. Error codes: SYSTEM_ERROR, the transaction is unknown or has
-            ended; NO_PERMISSION; others: the producer should retry.
+            ended; NO_PERMISSION; TOPIC_NOT_EXIST or MESSAGE_ILLEGAL, the message cannot be
+            stored and the transaction stays open; others: the producer should retry.
     """
 
     group: str
@@ -222,7 +223,7 @@ class TransactionEnds:
         message = self._hold(message)
         self._table.check_room(transaction)
         if rejection := node.refuse_topic(message.topic) or node.records.misfit(message):
-            raise NotStoredError(str(rejection))
+            raise rejection  # not SYSTEM_BUSY: its retries would block the connection
         return transaction, message
 
 

@@ -16,7 +16,7 @@ from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.node import busy
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_record, encode_properties
 from ledgermq.remoting.message.ids import parse_offset_msg_id
@@ -142,6 +142,18 @@ async def test_commit_to_a_topic_that_has_fewer_queues_by_now(tmp_path: Path) ->
         await broker.create_topic("T", queues=2)
         half = await producer.half(broker.app, b"a", queue_id=1)
         await broker.create_topic("T", queues=1)
+        assert await producer.end(broker.app, half, COMMIT) == 0
+        assert await broker.bodies("T") == [b"a"]
+
+
+async def test_commit_to_a_deleted_topic_is_not_retried(tmp_path: Path) -> None:
+    """After SYSTEM_BUSY, a one-way commit would block all later requests of its connection."""
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
+        await broker.create_topic("T")
+        half = await producer.half(broker.app, b"a")
+        await broker.delete_topic("T")
+        assert await producer.end(broker.app, half, COMMIT) == ResponseCode.TOPIC_NOT_EXIST
+        await broker.create_topic("T")
         assert await producer.end(broker.app, half, COMMIT) == 0
         assert await broker.bodies("T") == [b"a"]
 
