@@ -341,6 +341,8 @@ class Replica(Engine):
         if role is Role.LEADER:
             self.unanswered.elected()
             self.dispatcher.committed(self.log.core.commit)
+        elif self.node.ready:
+            self.unanswered.stepped_down(self.dispatcher.applied)
         self.node.on_role(role, term, leader)
         self._events.on_role(role, term, leader)
 

@@ -25,10 +25,16 @@ class UnansweredRecords:
         # (time, commit index) of the last commits.
         self._commits: deque[tuple[int, int]] = deque([(0, log.core.commit)], _COMMITS + 1)
         self._first = 0
+        # This node itself has answered the senders of the entries up to this index.
+        self._answered = -1
 
     def committed(self, index: int) -> None:
         """Entries up to `index` are committed."""
         self._commits.append((self._log.host.mono_ms(), index))
+
+    def stepped_down(self, applied: int) -> None:
+        """This node no longer leads; it has answered the senders of the entries up to `applied`."""
+        self._answered = applied
 
     def elected(self) -> None:
         """This node leads; nothing is committed in its term yet."""
@@ -43,7 +49,7 @@ class UnansweredRecords:
     def read(self) -> Iterator[bytes]:
         """Yield the messages' records up to the begin of this leader's term, if in memory."""
         end = self._log.core.term_first_index
-        first = max(self._first, self._log.cached_from)
+        first = max(self._first, self._answered + 1, self._log.cached_from)
         while first < end:
             found = self._log.cached_entries(first, end - 1, _MAX_BYTES)
             if found is None:

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.pending_appends import ignore
 from ledgermq.broker.requests import recent_sends
 from ledgermq.broker.requests.recent_sends import Sent
 from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
@@ -197,6 +199,23 @@ async def test_object_sent_again_after_a_change_of_leader_is_a_new_message(tmp_p
         await group.crash(successor.config.dleger_self_id)
         assert (await group.ask(await group.leader(), send())).code == 0
         assert len(await pull_all(group, "T")) == 3
+
+
+@pytest.mark.thorough
+async def test_object_sent_again_to_a_reelected_leader_is_a_new_message(tmp_path):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        leader = await group.leader()
+        names = [app.config.dleger_self_id for app in await group.followers()]
+        assert (await group.ask(leader, send())).code == 0
+        for name in names:
+            await group.crash(name)
+        # With an entry that no other node has, only the same node can win the next election.
+        leader.node.append(OutgoingRecord("T", 0, b"last", b"", 0, 0, 0, bytes(8)), ignore)
+        await until(lambda: not leader.node.ready)
+        await group.start(names[0])
+        assert (await group.ask(await group.leader(), send())).code == 0
+        assert [m.body for m in await pull_all(group, "T")].count(b"x") == 2
 
 
 async def test_one_of_several_sends_repeats_the_one_whose_answer_was_lost(tmp_path):
