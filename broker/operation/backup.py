@@ -56,6 +56,8 @@ def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
     try:
         with translated_errors(part, "write"):
             ensure_folder(_DISK, part)
+            if config.authentication_enabled or config.inner_client_authentication_credentials:
+                part.chmod(0o700)  # the log and the snapshots contain passwords
             # The newest log file comes last, so that the log reaches as far as the small files say.
             _copy_log(_log_files(log)[:-1], part / log_name, report)
             for name, path in places.items():

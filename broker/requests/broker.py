@@ -143,12 +143,10 @@ class Broker:
     def _check_again(self, name: str) -> None:
         for held in (self.polling, self.waiting_pops, self.waiting_notifications):
             held.reject(partial(self.access.rejection, name))
-        account = self.access.find(name)
-        if account is None or not account.enabled:
-            # Otherwise its consumers would keep their share of the queues until they expire.
-            for connection in self.clients.connections():
-                if connection.account == name:
-                    self.manager.connection_closed(connection)
+        # Otherwise consumers keep their queues and producers get checks until they expire.
+        for connection in self.clients.connections():
+            if connection.account == name and self.access.is_revoked(connection):
+                self.manager.connection_closed(connection)
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run held pulls and pops for new messages; None: run all."""

@@ -71,6 +71,7 @@ class Connection(asyncio.Protocol):
         remote: "ip:port" of the other side; as an argument, of the client behind a load balancer.
         local: "ip:port" of this side.
         account: access key that signed the last heartbeat, if a server checks accounts.
+        secret_key: the secret key that this account had then.
         lost: set when the connection is lost; nothing is written after that.
         lost_ms: when it was lost, else None.
         unregistered: the client has unregistered, so it has read its responses.
@@ -93,7 +94,7 @@ class Connection(asyncio.Protocol):
     ) -> None:
         self.remote = remote or "?"
         self.local = "?"
-        self.account = ""
+        self.account = self.secret_key = ""
         self.closed = False
         self._aborted_because = ""
         # After the loss, until it is reported: its reason, and the socket with what it still holds.

@@ -160,6 +160,10 @@ class Access:
         need = Need.topic(topic, Perm.PUB)
         return self.guard is None or self.guard.allows(account, remote, need)
 
+    def is_revoked(self, connection: Connection) -> bool:
+        """Whether the keys that signed a connection's last heartbeat are no longer valid."""
+        return self.guard is not None and self.guard.is_revoked(connection)
+
     def allows(self, connection: Connection, command: RemotingCommand, need: Need | None) -> bool:
         """Whether the sender of a request, perhaps forwarded, has a permission.
 

@@ -74,6 +74,7 @@ class AccessGuard:
                 raise
             if command.code == RequestCode.HEART_BEAT:
                 connection.account = command.ext.get(ACCESS_KEY, "")
+                connection.secret_key = self._secret_key(connection) or ""
             return handler(connection, command)
 
         return checked
@@ -131,6 +132,20 @@ class AccessGuard:
         if need is None:
             return account.enabled and account.may_everything
         return account.enabled and not (self._has_rules(account) and account.lacks([need], host))
+
+    def is_revoked(self, connection: Connection) -> bool:
+        """Whether the keys that signed a connection's last heartbeat are no longer valid."""
+        return self._secret_key(connection) != connection.secret_key
+
+    def _secret_key(self, connection: Connection) -> str | None:
+        """Return a connection's current secret key; "": it needs none; None: none is valid."""
+        try:
+            account = self._identify(connection.account, connection.remote.rpartition(":")[0])
+        except PeerError:
+            return None
+        if account is None:
+            return ""
+        return account.credentials.secret_key if account.enabled else None
 
     def _identify(self, name: str | None, host: str) -> Account | None:
         """Return the account that a client names; None if its address needs no account.

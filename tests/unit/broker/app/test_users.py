@@ -243,6 +243,19 @@ async def test_disabled_user_loses_held_requests_and_membership(group: Brokers) 
     assert (await held[0])[0] == 0, "the pull of another user stays"
 
 
+@shared
+async def test_client_with_a_replaced_password_leaves_its_group(group: Brokers) -> None:
+    keys = Credentials("rotating", "old")
+    await do(group, create_user(keys), put_rules("rotating", Rule("Group:*", ["Sub"])))
+    leader = await group.leader()
+    beat = HeartbeatData(client_id="c2", consumer_data_set=[ConsumerData(group_name="rotated")])
+    assert (await outcome(group, leader, keys, request(Code.HEART_BEAT, {}, beat.encode())))[0] == 0
+    await do(group, put_rules("rotating", Rule("Topic:new", ["Sub"])))
+    assert leader.clients.consumer_ids("rotated") == ["c2"]
+    await do(group, update_user("rotating", password="new"))
+    assert leader.clients.consumer_ids("rotated") == []
+
+
 @pytest.mark.thorough
 async def test_node_that_was_down_misses_nothing(tmp_path: Path) -> None:
     async with Brokers(tmp_path, nodes=3, **WITH_USERS) as group:
@@ -295,6 +308,7 @@ async def test_snapshot_backup_and_export(tmp_path: Path) -> None:
         await group.stop()
         config = group.config("n0")
         back_up(config, tmp_path / "backup", print)
+        assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o700
         lines: list[str] = []
         write_java_store([config], tmp_path / "java", lines.append)
     assert any("2 users are not exported" in line for line in lines)
