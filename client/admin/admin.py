@@ -18,7 +18,7 @@ from ledgermq.client.outgoing import check_group, check_topic
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.nameservers import NameServer, NameServers
 from ledgermq.client.routing.route_table import MASTER_ID
-from ledgermq.remoting.acl.rules import CUSTOM, Rule
+from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.bodies.consumer import ResetOffsetBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
 from ledgermq.remoting.bodies.registration import MESSAGE_TYPE, TopicConfig
@@ -320,10 +320,14 @@ class Admin:
         name: str,
         resource: str | None = None,
         *,
-        policy_type: str = CUSTOM,
+        policy_type: str | None = None,
         cluster: str | None = None,
     ) -> None:
-        """Delete a user's rules for a resource, such as "Topic:shop*"; without one, all rules."""
+        """Delete a user's rules for a resource, such as "Topic:shop*"; without one, all rules.
+
+        `policy_type` limits this to "Custom" or "Default" rules; with a resource, "Custom" is the
+        default.
+        """
         if resource == "":
             raise InvalidArgument("resource is empty", "Name one, or omit it to delete all rules")
         await self._change_users(Change.delete_rules(name, resource, policy_type), cluster)

@@ -310,7 +310,7 @@ update_acl = _rules_command("update", "Replace a user's rules for these resource
 @CLUSTER
 @_SUBJECT
 @click.option("-r", "--resources", "resource", help="One resource; without it, all rules.")
-@click.option("--policyType", "policy_type", help="Custom (the default) or Default.")
+@click.option("--policyType", "policy_type", help="Only Custom (the default with -r) or Default.")
 async def delete_acl(
     common: CommonOptions,
     broker_addr: str | None,

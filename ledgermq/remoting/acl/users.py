@@ -150,10 +150,11 @@ def with_rules(user: User, rules: Sequence[Rule]) -> User:
 
 
 def without_rules(user: User, resource: str | None, policy_type: str | None) -> User:
-    """Return the user without its rules for a resource; without a resource, without any rule."""
+    """Return the user without the rules of a resource, of a policy type, or without any rule."""
     kind = _policy_type(policy_type)
     if not resource:
-        return replace(user, rules=[])
+        kept = [r for r in user.rules if r.policy_type != kind] if policy_type else []
+        return replace(user, rules=kept)
     removed = kind, _resource(resource)
     return replace(user, rules=[r for r in user.rules if (r.policy_type, r.resource) != removed])
 

@@ -144,6 +144,14 @@ def is_allowed(guard: AccessGuard, command: RemotingCommand) -> bool:
     return True
 
 
+def test_deleting_the_rules_of_one_policy_type_keeps_the_others() -> None:
+    custom = Rule("Topic:secret", ["All"], "Deny")
+    default = Rule("Topic:*", ["Pub"], policy_type="Default")
+    user = User("shop", "p", rules=[custom, default])
+    for policy_type, kept in (("default", [custom]), ("Custom", [default]), (None, [])):
+        assert users.without_rules(user, None, policy_type).rules == kept
+
+
 def test_user_without_rules_gets_nothing() -> None:
     guard = guard_of(User(SHOP.access_key, SHOP.secret_key))
     fields = {"topic": "T", "consumerGroup": "G", "group": "G"}
