@@ -21,7 +21,7 @@ class ClientError(LedgerMQError):
     """
 
     def __init__(self, what: str, next_step: str, *, maybe_stored: bool = False) -> None:
-        super().__init__(f"{what}. {next_step}")
+        super().__init__(f"{what.removesuffix('.')}. {next_step}")
         self.problem = what
         self.next_step = next_step
         self.maybe_stored = maybe_stored

@@ -122,4 +122,5 @@ def test_send_many_failed_counts_and_shows_the_first():
     ],
 )
 def test_the_next_step_after_a_denial_is_the_one_that_helps(remark: str, step: str) -> None:
-    assert step in e.BrokerRefused("h:1", 16, remark).next_step
+    error = e.BrokerRefused("h:1", 16, remark)
+    assert (step in error.next_step, ".." in str(error)) == (True, False)
