@@ -16,6 +16,7 @@ from ledgermq.remoting.tls.contexts import ClientTls
 
 from .blocking_links import BlockingLinks
 from .shared_connections import Group, SharedConnections, Watched
+from .thread_call import ThreadCall
 
 T = TypeVar("T")
 
@@ -162,7 +163,9 @@ class Transport:
             asyncio.get_running_loop()
         except RuntimeError:
             loop = self._usable_loop()
-            return asyncio.run_coroutine_threadsafe(work(), loop).result()
+            call: ThreadCall[T] = ThreadCall(self.name)
+            loop.call_soon_threadsafe(call.start, work())
+            return call.wait()
         self.check()
         return work()
 

@@ -1,0 +1,56 @@
+"""Lets a thread wait for a coroutine that runs in another thread's event loop."""
+
+import asyncio
+import threading
+from collections.abc import Coroutine
+from typing import Any, Generic, TypeVar
+
+from ledgermq.client.errors import ClientClosed
+
+T = TypeVar("T")
+
+
+class ThreadCall(Generic[T]):
+    """A task that another thread waits for.
+
+    A `concurrent.futures.Future` does not do: Ctrl-C can interrupt the waiting thread while it
+    holds the future's lock, and the event loop then waits for that lock for ever.
+    """
+
+    _result: T
+
+    def __init__(self, client_name: str) -> None:
+        self._client_name = client_name
+        self._task: asyncio.Task[T] | None = None
+        # At most one; `wait` removes it, because its traceback refers to this object.
+        self._errors: list[BaseException] = []
+        self._running = threading.Lock()
+        self._running.acquire()
+
+    def start(self, work: Coroutine[Any, Any, T]) -> None:
+        """Create the task; runs in the event loop."""
+        self._task = asyncio.create_task(work)
+        self._task.add_done_callback(self._end)
+
+    def cancel(self) -> None:
+        """Cancel the task unless it has ended; runs in the event loop."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def wait(self) -> T:
+        """Return the result of the task, or raise its error."""
+        self._running.acquire()
+        if self._errors:
+            raise self._errors.pop()
+        return self._result
+
+    def _end(self, task: asyncio.Task[T]) -> None:
+        self._task = None
+        if task.cancelled():
+            problem = f"{self._client_name} was closed by another thread"
+            self._errors.append(ClientClosed(problem, "Close it after all calls returned"))
+        elif (error := task.exception()) is not None:
+            self._errors.append(error)
+        else:
+            self._result = task.result()
+        self._running.release()
