@@ -231,10 +231,13 @@ class Admin:
             attributes: such as {"message.type": "FIFO"}; {"keep.unread.for": "mail"} keeps what the
                 group mail has not received, however old it is.
             priorities: instead of `queues`, the number of priority levels; with 10, messages have
-                the priorities 0 to 9, and higher ones count as 9.
+                the priorities 0 to 9, and higher ones count as 9. Consumers keep reading the levels
+                that a lower number removes.
         """
         check_topic(topic)
         if priorities is not None:
+            if not isinstance(priorities, int) or isinstance(priorities, bool):
+                raise WrongType(f"priorities={priorities!r}", "Give the number of levels, as 10")
             if priorities < 1 or queues not in (DEFAULT_QUEUES, priorities):
                 raise InvalidArgument(
                     f"priorities={priorities}, queues={queues}",
@@ -253,6 +256,8 @@ class Admin:
             attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
         )
         for address in (await self._session.leaders(await self._cluster(cluster))).values():
+            known = await self._session.topic_config(address, topic) if priorities else None
+            header.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
             await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
         await self._wait_for_route(topic)
 

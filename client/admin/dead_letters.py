@@ -5,9 +5,8 @@ from datetime import UTC, datetime
 
 from ledgermq.client.errors import AdminError, InvalidArgument
 from ledgermq.client.routing.routes import DEFAULT_TOPIC
-from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.priority import level_of
 
@@ -130,9 +129,9 @@ async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str)
     leader = broker and broker.broker_addrs.get(LEADER_ID)
     if not leader:
         raise AdminError(f"no leader: {broker_name}", "An election takes about a second. Try again")
-    origin = await _topic_at(session, leader, copy.properties[PropertyName.RETRY_TOPIC])
+    origin = await session.topic_config(leader, copy.properties[PropertyName.RETRY_TOPIC])
     levels = origin.write_queue_nums if origin and origin.has_priorities else 1
-    known = await _topic_at(session, leader, copy.topic)
+    known = await session.topic_config(leader, copy.topic)
     if known is None or known.read_queue_nums < levels:
         header = CreateTopicRequest(
             topic=copy.topic,
@@ -145,9 +144,3 @@ async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str)
         await session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
     level = level_of(copy.properties, levels)
     return await send(session, copy, Target(broker_name, level, leader))
-
-
-async def _topic_at(session: Session, leader: str, topic: str) -> TopicConfig | None:
-    code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-    found = await session.call_broker(leader, code, header, accept={ResponseCode.TOPIC_NOT_EXIST})
-    return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None

@@ -11,6 +11,7 @@ from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.routing.no_group import why_no_leader
 from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import (
     BrokerData,
     ClusterInfo,
@@ -281,6 +282,12 @@ class Session:
             raise AdminError(
                 f"topic {topic} was not deleted everywhere: {e.problem}", e.next_step
             ) from e
+
+    async def topic_config(self, address: str, topic: str) -> TopicConfig | None:
+        """Return a topic's settings at one broker (351); None if it does not have the topic."""
+        code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+        found = await self.call_broker(address, code, header, accept={ResponseCode.TOPIC_NOT_EXIST})
+        return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None
 
     async def topic_offsets(
         self, topic: str, on_silent: Callable[[AdminError], None] | None = None

@@ -342,6 +342,7 @@ class Producer:
         keys: str | Iterable[str] | None = None,
         properties: Mapping[str, str] | None = None,
         key: str | None = None,
+        priority: int | None = None,
         timeout: Seconds | None = None,
     ) -> None:
         """Write one message to a leader without waiting for a reply; the message may be lost.
@@ -349,7 +350,9 @@ class Producer:
         Raises:
             NoLeader: no leader can be reached, or it does not read the earlier messages.
         """
-        message = self._message(topic, body, tag=tag, keys=keys, properties=properties, key=key)
+        message = self._message(
+            topic, body, tag=tag, keys=keys, properties=properties, key=key, priority=priority
+        )
         deadline_ms = mono_ms() + self._timeout_ms(timeout)
         self._links.is_enabled = False  # a later send on a link could overtake this one
         with observed(self._hooks, "sending", message.topic, message.properties, 1):
@@ -366,6 +369,7 @@ class Producer:
         keys: str | Iterable[str] | None = None,
         properties: Mapping[str, str] | None = None,
         key: str | None = None,
+        priority: int | None = None,
         queue: MessageQueue | None = None,
         timeout: Seconds | None = None,
     ) -> MessageExt:
@@ -377,7 +381,9 @@ class Producer:
         Raises:
             NoReply: none came in time.
         """
-        message = self._message(topic, body, tag=tag, keys=keys, properties=properties, key=key)
+        message = self._message(
+            topic, body, tag=tag, keys=keys, properties=properties, key=key, priority=priority
+        )
         timeout_ms = self._timeout_ms(timeout)
         deadline_ms = mono_ms() + timeout_ms
         with observed(self._hooks, "sending", message.topic, message.properties, 1):

@@ -114,6 +114,7 @@ class TransactionProducer(Producer):
         delay: Seconds = 0,
         deliver_at: datetime | int | None = None,
         key: str | None = None,
+        priority: int | None = None,
         timeout: Seconds | None = None,
     ) -> AsyncIterator[Transaction]:
         """Store a message, and deliver it when the block ends without an exception.
@@ -131,6 +132,7 @@ class TransactionProducer(Producer):
             keys=keys,
             properties=with_delay(properties, delay, deliver_at),
             key=key,
+            priority=priority,
         )
         with observed(self._hooks, "sending", message.topic, message.properties, 1):
             out = self._prepare(message)

@@ -6,7 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Consumer, InvalidArgument, Message, Producer, SimpleConsumer, sync
+from ledgermq import (
+    Admin,
+    Consumer,
+    InvalidArgument,
+    Message,
+    Producer,
+    SimpleConsumer,
+    TransactionProducer,
+    sync,
+)
 from tests.support import until
 from tests.support.brokers import Brokers
 
@@ -44,6 +53,29 @@ async def test_every_way_to_send_has_a_priority(address: str) -> None:
     ]
 
 
+async def test_transactions_requests_and_oneway_sends_have_a_priority(address: str) -> None:
+    async with (
+        TransactionProducer("P", address, check=lambda _: True) as producer,
+        SimpleConsumer("G", "Jobs", address, start="earliest") as consumer,
+    ):
+        async with producer.begin("Jobs", "transaction", priority=1):
+            await producer.send_oneway("Jobs", "oneway", priority=2)
+        asking = asyncio.create_task(producer.request("Jobs", "request", priority=3, timeout=60))
+        found = [message for _ in range(3) for message in await consumer.receive(1)]
+        asking.cancel()
+        await asyncio.wait([asking])
+    assert {m.body: m.queue_id for m in found} == {b"transaction": 1, b"oneway": 2, b"request": 3}
+
+
+async def test_messages_of_removed_levels_are_still_delivered(address: str) -> None:
+    async with Admin(address) as admin, Producer("P", address) as producer:
+        await producer.send("Jobs", "waiting", priority=3)
+        await admin.create_topic("Jobs", priorities=2)
+        assert (await producer.send("Jobs", "new", priority=3)).queue.queue_id == 1
+    async with SimpleConsumer("G", "Jobs", address, start="earliest") as consumer:
+        assert [message.body for message in await consumer.receive()] == [b"waiting", b"new"]
+
+
 async def test_invalid_priorities_are_rejected_before_the_send(address: str) -> None:
     mixed = ["a", Message("Jobs", b"b", priority=1)]
     async with Producer("P", address) as producer, Admin(address) as admin:
@@ -56,6 +88,7 @@ async def test_invalid_priorities_are_rejected_before_the_send(address: str) -> 
             (producer.send_many("Jobs", ["x"], priority=True), "a priority of type bool"),
             (producer.send_batch("Jobs", mixed), "several priorities"),
             (admin.create_topic("Jobs", priorities=0), "priorities=0"),
+            (admin.create_topic("Jobs", priorities=True), "the number of levels"),
             (admin.create_topic("Jobs", priorities=4, queues=2), "omit queues"),
         ):
             with pytest.raises(InvalidArgument, match=says):
