@@ -78,6 +78,8 @@ def _checked(broker: Broker, topic: TopicConfig, changes: str) -> TopicConfig:
     topic.attributes = attributes.of_topic(known.attributes if known else {}, changes)
     if topic.has_priorities:
         _check_priorities(broker, topic)
+    if known and known.has_priorities:
+        _check_removed_levels(broker.reader, known, topic.read_queue_nums)
     group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
@@ -97,6 +99,20 @@ def _check_priorities(broker: Broker, topic: TopicConfig) -> None:
         broker.node.require(Feature.PRIORITIES)
         return
     raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {name} of type PRIORITY: {problem}")
+
+
+def _check_removed_levels(reader: MessageReader, known: TopicConfig, read_queues: int) -> None:
+    """Reject removing a level that is in use: a tool may send its default of 8 queues."""
+    name = known.topic_name
+    for level in range(read_queues, known.write_queue_nums):
+        if reader.max_offset(name, level) > reader.min_offset(name, level):
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER,
+                f"topic {name} of type PRIORITY: with {read_queues} read queues, consumers would"
+                f" not read the messages of level {level}; keep {known.read_queue_nums} read"
+                " queues. To remove levels, lower the write queues first, and the read queues when"
+                " the upper levels are consumed",
+            )
 
 
 async def delete_topic(

@@ -159,8 +159,16 @@ async def test_retries_of_removed_levels_are_still_delivered(broker: StandaloneB
     await succeed(broker, task("retry", 3))
     await pop(broker, invisibleTime=1)
     await stored(broker, RETRIES, 3)
-    await succeed(broker, create_request(2), task("new", 3))
+    await succeed(broker, create_request(2, readQueueNums="4"), create_request(2), task("new", 3))
     assert await pop(broker) == ["retry", "new"]
+
+
+async def test_level_with_messages_is_not_removed_in_one_step(broker: StandaloneBroker) -> None:
+    await succeed(broker, task("urgent", 2), create_request(3))
+    for changes in ("", "-message.type"):
+        reply = await broker.ask(create_request(2, changes))
+        assert (reply.code, "level 2; keep 3 read queues" in reply.remark) == (29, True)
+    assert await pop(broker) == ["urgent"]
 
 
 async def test_new_group_starts_all_levels_with_its_first_pop(broker: StandaloneBroker) -> None:
