@@ -24,7 +24,7 @@ from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE,
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import GroupRequest
-from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.headers.topic import CreateTopicRequest
 
 from .delayed import DelayedTasks
 from .names import is_owner_group, owner_group, second_topic_of, topic_of
@@ -41,6 +41,11 @@ _UNKNOWN_ATTRIBUTE: Final = frozenset({ResponseCode.INVALID_PARAMETER, ResponseC
 T = TypeVar("T")
 
 
+def _code_of(error: ClientError) -> int | None:
+    """Return the response code with which a server has caused an error, if one has."""
+    return error.__cause__.code if isinstance(error.__cause__, PeerError) else None
+
+
 async def until_done(work: Callable[[], Awaitable[T]]) -> T:
     """Retry what a failover may interrupt, for up to `SEND_S`."""
     end_s = time.monotonic() + SEND_S
@@ -50,8 +55,7 @@ async def until_done(work: Callable[[], Awaitable[T]]) -> T:
         except InvalidArgument:
             raise
         except ClientError as e:
-            is_final = isinstance(e.__cause__, PeerError) and e.__cause__.code in _FINAL
-            if is_final or time.monotonic() > end_s:
+            if _code_of(e) in _FINAL or time.monotonic() > end_s:
                 raise
         await asyncio.sleep(_PAUSE_S)
 
@@ -64,7 +68,7 @@ async def _rejection(request: Awaitable[None]) -> AdminError | None:
     try:
         await request
     except AdminError as e:
-        if isinstance(e.__cause__, PeerError) and e.__cause__.code in _UNKNOWN_ATTRIBUTE:
+        if _code_of(e) in _UNKNOWN_ATTRIBUTE:
             return e
         raise
     return None
@@ -189,14 +193,23 @@ class Catalog:
             await self._session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
     async def _with_other_levels(self, topic: str, levels: int) -> dict[str, TopicConfig]:
-        """Return leader address -> topic settings, where the topic lacks these priority levels."""
-        code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-        found = {
-            leader: TopicConfig.decode((await self._session.call_broker(leader, code, header)).body)
-            for leader in (await self._leaders(topic)).values()
-        }
+        """Return leader address -> topic settings, where the topic lacks these priority levels.
+
+        A worker's account may not read the settings; then the route's queue count decides.
+        """
+        session, leaders = self._session, (await self._leaders(topic)).values()
+        try:
+            found = {leader: await session.topic_config(leader, topic) for leader in leaders}
+        except AdminError as e:
+            if _code_of(e) != ResponseCode.NO_PERMISSION or any(
+                q.write_queue_nums != levels for q in (await session.route(topic)).queue_datas
+            ):
+                raise
+            return {}
         return {
-            a: t for a, t in found.items() if not t.has_priorities or t.write_queue_nums != levels
+            leader: config
+            for leader, config in found.items()
+            if config and not (config.has_priorities and config.write_queue_nums == levels)
         }
 
     async def _claim(self, queue: str, cluster: str | None) -> str:

@@ -9,6 +9,9 @@ from kombu import Connection, Producer, Queue
 from ledgermq import InvalidArgument, sync
 from ledgermq.broker.group.node import Node
 from ledgermq.celery_transport.priorities import declared_levels, task_priority
+from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 from tests.support import wait_until
 
@@ -68,6 +71,27 @@ async def test_existing_queue_gets_priorities_only_when_it_is_empty(tmp_path: Pa
         assert settings(url) == (4, 8, "PRIORITY")
 
     await in_programs(tmp_path, before, while_tasks_wait, afterwards)
+
+
+@pytest.mark.parametrize(("highest", "warns"), [(3, False), (5, True)])
+async def test_account_without_get_is_warned_only_of_other_levels(
+    tmp_path: Path, monkeypatch, caplog, highest: int, warns: bool
+) -> None:
+    async def forbidden(*_: object) -> None:
+        raise AdminError("refused", "Ask") from PeerError(ResponseCode.NO_PERMISSION, "no rule")
+
+    def administrator(url: str) -> None:
+        with Connection(url) as connection:
+            put(connection, JOBS, 1)
+        monkeypatch.setattr(Session, "topic_config", forbidden)
+
+    def worker(url: str) -> None:
+        with Connection(url) as connection:
+            put(connection, Queue("jobs", max_priority=highest), 2)
+            assert take(connection) == [2, 1]
+
+    await in_programs(tmp_path, administrator, worker)
+    assert ("is not applied" in caplog.text) == warns
 
 
 async def test_queue_works_without_priorities_during_an_upgrade(tmp_path, monkeypatch, caplog):
