@@ -316,7 +316,8 @@ class Producer:
             outs = [self._prepare_batched(topic, body, parts) for body in bodies]
             if not outs:
                 raise InvalidArgument("an empty batch", "Give at least one message")
-            if len({b.priority if isinstance(b, Message) else priority for b in bodies}) > 1:
+            priorities = {b.priority if isinstance(b, Message) else priority for b in bodies}
+            if len(priorities) > 1 or (priority is not None and priority not in priorities):
                 raise InvalidArgument("a batch with several priorities", "Use send or send_many")
             batch = make_batch(topic, outs)
             if len(batch.body) > MAX_BODY_BYTES:

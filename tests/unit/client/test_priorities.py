@@ -87,6 +87,7 @@ async def test_invalid_priorities_are_rejected_before_the_send(address: str) -> 
             (producer.send(Message("Jobs", b"x"), priority=0), "Set them on the Message"),
             (producer.send_many("Jobs", ["x"], priority=True), "a priority of type bool"),
             (producer.send_batch("Jobs", mixed), "several priorities"),
+            (producer.send_batch("Jobs", mixed[1:], priority=2), "several priorities"),
             (admin.create_topic("Jobs", priorities=0), "priorities=0"),
             (admin.create_topic("Jobs", priorities=True), "the number of levels"),
             (admin.create_topic("Jobs", priorities=4, queues=2), "omit queues"),
