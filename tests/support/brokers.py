@@ -167,6 +167,20 @@ class Brokers:
         app: BrokerApp = await until(found, what="a ready leader")
         return app
 
+    async def hand_over(self, leader: BrokerApp) -> BrokerApp:
+        """Let another node lead, and return it.
+
+        This repeats the request, because a leader rejects it if its followers were just slow.
+        """
+
+        def has_stepped_down() -> bool:
+            if leader.gate.is_open():
+                leader.log.transfer()
+            return not leader.log.is_leader
+
+        await until(has_stepped_down, what="a hand-over")
+        return await self.leader(other_than=leader)
+
     async def name_server(self) -> str:
         """Wait until clients can find the group; return the address of its first name server."""
         server = self.name_servers[0]

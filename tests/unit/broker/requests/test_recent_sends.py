@@ -187,8 +187,7 @@ async def test_object_sent_again_after_a_change_of_leader_is_a_new_message(tmp_p
         await group.create_topic("T")
         leader = await group.leader()
         assert (await group.ask(leader, send())).code == 0
-        leader.log.transfer()
-        successor = await group.leader(other_than=leader)
+        successor = await group.hand_over(leader)
         assert (await group.ask(successor, send())).code == 0
         # The others know that the leader has had time to answer.
         end = successor.log.ledger.end_index
