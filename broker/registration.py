@@ -32,8 +32,8 @@ from ledgermq.remoting.headers.broker import (
 )
 from ledgermq.remoting.headers.namesrv import KVConfigRequest, RouteRequest
 from ledgermq.remoting.in_turn import ask_in_turn
+from ledgermq.remoting.iteration_limit import IterationLimit
 from ledgermq.remoting.tls.contexts import ClientTls
-from ledgermq.remoting.turn_limit import TurnLimit
 
 from .config.fields import BrokerConfig
 from .config.own_address import has_ip
@@ -88,7 +88,7 @@ class Registrar:
         self._nodes = nodes
         self._on_master = on_master
         self._client = RemotingClient(on_close=self._connection_lost, sign=sign, tls=tls)
-        self._turn = TurnLimit()
+        self._limit = IterationLimit()
         self._changed: dict[str, asyncio.Event] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._departures: set[asyncio.Task[None]] = set()
@@ -231,7 +231,7 @@ class Registrar:
             data_version=self._version(broker_id),
         )
         registration = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper)
-        body = await self._turn.join(registration.encode_parts())
+        body = await self._limit.join(registration.encode_parts())
         header = RegisterBrokerRequest(
             broker_name=self._config.broker_name,
             broker_addr=self.address,

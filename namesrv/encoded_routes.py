@@ -10,8 +10,8 @@ from enum import Flag, auto
 from functools import partial
 
 from ledgermq.remoting.bodies.route import TopicRouteData
-from ledgermq.remoting.shared_runs import SharedRuns
-from ledgermq.remoting.turn_limit import TurnLimit
+from ledgermq.remoting.iteration_limit import IterationLimit
+from ledgermq.remoting.single_flight import SingleFlight
 
 from .group_addresses import use_group_addresses
 from .route_table import RouteTable
@@ -47,9 +47,9 @@ class EncodedRoutes:
         # In the order of their first request; the first are evicted first.
         self._bodies: dict[_Key, bytes] = {}
         self._bytes = 0
-        self._turn = TurnLimit()
+        self._limit = IterationLimit()
         # Long routes that are being encoded: all who ask at the same time get the same bytes.
-        self._runs: dict[_Key, SharedRuns[bytes | None]] = {}
+        self._runs: dict[_Key, SingleFlight[bytes | None]] = {}
 
     def get(
         self,
@@ -79,7 +79,7 @@ class EncodedRoutes:
                 return None
             if not route.is_long:
                 return self._store(key, route.encode(standard=standard))
-            self._runs[key] = SharedRuns(partial(self._encode_parts, key))
+            self._runs[key] = SingleFlight(partial(self._encode_parts, key))
         return self._result_of(key, self._runs[key])
 
     def _cached(self, key: _Key) -> bytes | None:
@@ -89,7 +89,7 @@ class EncodedRoutes:
             self._bytes = 0
         return self._bodies.get(key)
 
-    async def _result_of(self, key: _Key, runs: SharedRuns[bytes | None]) -> bytes | None:
+    async def _result_of(self, key: _Key, runs: SingleFlight[bytes | None]) -> bytes | None:
         try:
             return await runs.run()
         finally:
@@ -100,7 +100,7 @@ class EncodedRoutes:
         body, changes = self._cached(key), self._table.changes
         route = None if body else self._route(key)
         if route is not None:
-            body = await self._turn.join(route.encode_parts(standard=key[2]))
+            body = await self._limit.join(route.encode_parts(standard=key[2]))
             if changes == self._table.changes:
                 self._store(key, body)
         return body

@@ -23,7 +23,7 @@ from ledgermq.remoting.headers.client import (
     ConsumerRunningInfoRequest,
     NotifyConsumerIdsChangedRequest,
 )
-from ledgermq.remoting.shared_runs import SharedRuns
+from ledgermq.remoting.single_flight import SingleFlight
 
 from .other_nodes import TIMEOUT_MS, OtherNodes
 from .stalls import REPORT_INTERVAL_S, Verdict, judge, may_wake, queues_of
@@ -53,7 +53,7 @@ class WakeUp:
         self._broker = broker
         self._clients = broker.clients
         self._others = others
-        self._held = SharedRuns(self._held_pulls)
+        self._held = SingleFlight(self._held_pulls)
         self._reports = asyncio.Semaphore(_MAX_REPORTS)
         self._watching: set[asyncio.Task[None]] = set()
         # A new watch does not interrupt these: their consumers may be without queues.

@@ -4,7 +4,7 @@ import struct
 from collections.abc import Callable
 
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
-from ledgermq.broker.key_index.record_keys import TURN_BYTES, RecordKeys, read_entry_keys
+from ledgermq.broker.key_index.record_keys import ITERATION_BYTES, RecordKeys, read_entry_keys
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import EntryBatch
@@ -47,7 +47,7 @@ class GroupFeed(Feed):
         last = self._applied()
         if not self._is_at(pos) or self._index > last:
             return None
-        found = self._log.cached_parts(self._index, last, TURN_BYTES)
+        found = self._log.cached_parts(self._index, last, ITERATION_BYTES)
         return self._keys_in(*found[0]) if found else None
 
     def _is_at(self, pos: int) -> bool:

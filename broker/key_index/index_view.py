@@ -12,14 +12,14 @@ from typing import NamedTuple, Protocol
 from ledgermq.remoting.errors import LedgerMQError
 
 from .key_index import Found, KeyIndex
-from .record_keys import TURN_BYTES, Place, RecordKeys, read_keys
+from .record_keys import ITERATION_BYTES, Place, RecordKeys, read_keys
 
 log = logging.getLogger(__name__)
 
 # Delay before new records are indexed, so that more of them are processed together.
 _GATHER_S = 0.5
 # With this many bytes of new records they are indexed at once, while they are in memory.
-_MANY_BYTES = TURN_BYTES // 2
+_MANY_BYTES = ITERATION_BYTES // 2
 _FLUSH_S = 2.0
 # Keys are spread over all slots, so some thousands of them cause a write of most of the 20 MB.
 # From this many on, writes are less frequent.

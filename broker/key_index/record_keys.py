@@ -18,7 +18,7 @@ from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
 from ledgermq.remoting.message.types import SysFlag
 
 # Bytes of records whose keys are read within a few milliseconds.
-TURN_BYTES = 1 << 20 if IS_COMPILED else 256 << 10
+ITERATION_BYTES = 1 << 20 if IS_COMPILED else 256 << 10
 _INTERNAL = INTERNAL_TOPIC.encode()
 _UNIQ_KEY = PropertyName.UNIQ_KEY.encode() + b"\x01"
 _LATER_UNIQ_KEY = b"\x02" + _UNIQ_KEY

@@ -31,8 +31,8 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.iteration_limit import IterationLimit
 from ledgermq.remoting.process.metrics import Figures, Sample
-from ledgermq.remoting.turn_limit import TurnLimit
 
 K = TypeVar("K")
 # Language and version of a client.
@@ -57,7 +57,7 @@ class BrokerMetrics:
     clients: ClientTable[Connection]
     store_info: Callable[[], Awaitable[StoreInfo]]
     node_state: Callable[[], Mapping[str, str]]
-    turn: TurnLimit = field(default_factory=TurnLimit)
+    iteration: IterationLimit = field(default_factory=IterationLimit)
 
     async def collect(self) -> Figures:
         """Read all figures. Only a leader, or a master, knows consumers' lags for certain."""
@@ -147,7 +147,7 @@ class BrokerMetrics:
         producers: Counter[_Program] = Counter()
         for members in self.clients.all_producers().values():
             producers.update((member.language, member.version) for member in members)
-            await self.turn.pause()
+            await self.iteration.pause()
         figures.gauge(
             "rocketmq_producer_connections",
             "Connected producers",
@@ -159,7 +159,7 @@ class BrokerMetrics:
                 (name, group.consume_type, (member.language, member.version))
                 for member in group.clients().values()
             )
-            await self.turn.pause()
+            await self.iteration.pause()
         figures.gauge(
             "rocketmq_consumer_connections",
             "Connected consumers",
@@ -245,7 +245,7 @@ class BrokerMetrics:
                 pulled = clients.pull_offset(group, topic, queue_id) - offset
                 lag += behind
                 inflight += min(behind, max(0, pulled))
-            await self.turn.pause()
+            await self.iteration.pause()
         return lag, inflight
 
 

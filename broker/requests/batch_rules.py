@@ -15,7 +15,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.message.types import SysFlag
 
-from .send_answers import SendAnswers
+from .send_responses import SendResponses
 from .send_rules import check_message, is_closed
 
 _PLAIN_FLAGS = int(SysFlag.COMPRESSED | SysFlag.MULTI_TAGS | SysFlag.COMPRESSION_MASK)
@@ -46,7 +46,7 @@ class BatchRules:
         self,
         node: BrokerNode,
         config: BrokerConfig,
-        answers: SendAnswers,
+        answers: SendResponses,
         hold: Callable[[OutgoingRecord], OutgoingRecord],
         admits: Callable[[str, bytes], bool] | None,
     ) -> None:

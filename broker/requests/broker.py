@@ -25,8 +25,8 @@ from .client_manager import ClientManager
 from .leader_hint import LeaderHint
 from .long_polling import LongPolling
 from .recent_sends import RecentSends
-from .send_answers import SendAnswers
 from .send_appender import SendAppender
+from .send_responses import SendResponses
 from .topic_creation import TopicCreation
 from .user_changes import UserChanges
 from .waiting_pops import WaitingPops
@@ -113,7 +113,7 @@ class Broker:
         self.acks = AckBatcher(delivery.popped)
         self.locks = OrderLocks()
         self.manager = ClientManager(clients, engine.node, config)
-        self.answers = SendAnswers(config)
+        self.answers = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_record)
         self.appender = SendAppender(engine.node, self.answers, self.recent)
         self.new_topics = TopicCreation(engine.node, config)

@@ -16,7 +16,7 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import NotifyConsumerIdsChangedRequest
-from ledgermq.remoting.turn_limit import TurnLimit
+from ledgermq.remoting.iteration_limit import IterationLimit
 
 from .group_creation import find_or_create
 
@@ -33,7 +33,7 @@ class ClientManager:
 
     Attributes:
         changed_groups: the consumer groups whose members are notified next.
-        turn: limits the time spent on notifications in one loop iteration.
+        iteration: limits the time spent on notifications in one loop iteration.
     """
 
     clients: ClientTable[Connection]
@@ -41,7 +41,7 @@ class ClientManager:
     config: BrokerConfig
     now_ms: Callable[[], int] = mono_ms
     changed_groups: dict[str, None] = field(default_factory=dict)
-    turn: TurnLimit = field(default_factory=TurnLimit)
+    iteration: IterationLimit = field(default_factory=IterationLimit)
 
     def connection_closed(self, connection: Connection) -> None:
         """Remove a client; call it when a connection of the broker's listener has closed."""
@@ -78,8 +78,8 @@ class ClientManager:
         for connection, group in members:
             ext = NotifyConsumerIdsChangedRequest(consumer_group=group).to_ext()
             connection.oneway(request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext))
-            if self.turn.is_over():
-                self.turn.put_off(partial(self._notify_next, members))
+            if self.iteration.is_over():
+                self.iteration.put_off(partial(self._notify_next, members))
                 return
 
     async def ensure_group(self, name: str) -> None:

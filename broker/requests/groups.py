@@ -48,7 +48,7 @@ from ledgermq.remoting.headers.client import (
 )
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
-from ledgermq.remoting.turn_limit import TurnLimit
+from ledgermq.remoting.iteration_limit import IterationLimit
 
 from .broker import Broker
 from .several import put_several
@@ -83,7 +83,7 @@ async def put_groups(
     return await put_several(
         ((settings.group_name, partial(checked, settings)) for settings in groups),
         broker.node.put_group,
-        connection.limits.turn,
+        connection.limits.iteration,
     )
 
 
@@ -205,7 +205,7 @@ async def all_producers(
             )
             for m in members
         ]
-        await connection.limits.turn.pause()
+        await connection.limits.iteration.pause()
     return await connection.answer_parts(body.encode_parts())
 
 
@@ -213,8 +213,8 @@ async def consume_stats(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """208: how far a group has consumed each queue."""
-    header, turn = ConsumeStatsRequest.of(command), connection.limits.turn
-    body = await _stats(broker, header.consumer_group, _topics_of(broker, header), turn)
+    header, iteration = ConsumeStatsRequest.of(command), connection.limits.iteration
+    body = await _stats(broker, header.consumer_group, _topics_of(broker, header), iteration)
     standard = command.reads_quoted_queue_keys
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
@@ -224,7 +224,7 @@ async def broker_consume_stats(
 ) -> RemotingCommand:
     """317: how far every group has consumed each topic; with `is_order` only ordered topics."""
     only_ordered = BrokerConsumeStatsRequest.of(command).is_order
-    topics, turn = broker.metadata.topics, connection.limits.turn
+    topics, iteration = broker.metadata.topics, connection.limits.iteration
     standard = command.reads_quoted_queue_keys
     body = BrokerConsumeStats(broker_addr=broker.config.address)
     rows: list[Any] = body.consume_stats_list
@@ -233,20 +233,27 @@ async def broker_consume_stats(
         for name in sorted(broker.metadata.offsets_of(group)):
             if name not in topics or (only_ordered and not topics[name].order):
                 continue
-            stats = await _stats(broker, group, [name], turn, all_queues=True)
+            stats = await _stats(broker, group, [name], iteration, all_queues=True)
             if stats.offset_table:
                 # Encoded at once: a million small objects would take much memory.
-                found.append(msgspec.Raw(await turn.join(stats.encode_parts(standard=standard))))
+                found.append(
+                    msgspec.Raw(await iteration.join(stats.encode_parts(standard=standard)))
+                )
             for offsets in stats.offset_table.values():
                 body.total_diff += offsets.lag
                 body.total_inflight_diff += offsets.pull_offset - offsets.consumer_offset
         rows.append({group: found})
-        await turn.pause()
+        await iteration.pause()
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
 
 async def _stats(
-    broker: Broker, group: str, names: Iterable[str], turn: TurnLimit, *, all_queues: bool = False
+    broker: Broker,
+    group: str,
+    names: Iterable[str],
+    iteration: IterationLimit,
+    *,
+    all_queues: bool = False,
 ) -> ConsumeStats:
     """The progress of a group in topics, without those that it no longer subscribes.
 
@@ -263,7 +270,7 @@ async def _stats(
                 topic=name, broker_name=broker.config.broker_name, queue_id=queue_id
             )
             body.offset_table[queue] = await _progress(broker, group, queue)
-            await turn.pause()
+            await iteration.pause()
         body.consume_tps += broker.stats.group_gets.per_second(f"{name}@{group}")
     return body
 

@@ -44,7 +44,7 @@ async def reset(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """222: let the consumers of a group continue at another time or offset."""
-    header, turn = InvokeResetOffsetRequest.of(command), connection.limits.turn
+    header, iteration = InvokeResetOffsetRequest.of(command), connection.limits.iteration
     forwarded = command.field(HOP_FIELD) is not None
     last = broker.last_reset
     # With a group address the leader has two names in the route, and gets two requests directly.
@@ -68,7 +68,7 @@ async def reset(
             broker_name=broker.config.broker_name, queue_id=queue_id, topic=header.topic
         )
         offsets[queue] = await _target(broker, header, queue_id)
-        await turn.pause()
+        await iteration.pause()
     # Members commit it too, but a queue may have none at this moment.
     stored = {(header.group, q.topic, q.queue_id): offset for q, offset in offsets.items()}
     await _store(broker, stored)
@@ -76,13 +76,13 @@ async def reset(
         topic=header.topic, group=header.group, timestamp=header.timestamp, is_force=header.is_force
     ).to_ext()
     # Consumers can read only the form that Java writes.
-    body = await turn.join(ResetOffsetBody(offset_table=offsets).encode_parts(standard=False))
+    body = await iteration.join(ResetOffsetBody(offset_table=offsets).encode_parts(standard=False))
     broker.last_reset = AnsweredReset(header, forwarded, mono_ms(), stored, body)
     for_c = ResetOffsetBodyForC(offset_table=[QueueOffset.of(q, at) for q, at in offsets.items()])
     for client, member in _members(broker, header.group):
         own = for_c.encode() if member.language == "CPP" else body
         client.oneway(request(RequestCode.RESET_CONSUMER_CLIENT_OFFSET, dict(ext), own))
-        await turn.pause()
+        await iteration.pause()
     return response(ResponseCode.SUCCESS, body=body)
 
 
@@ -168,7 +168,7 @@ async def clone(
             offset = broker.node.query_offset(header.src_group, topic, queue_id)
             if offset is not None:
                 found[header.dest_group, topic, queue_id] = offset
-        await connection.limits.turn.pause()
+        await connection.limits.iteration.pause()
     if found:
         await _store(broker, found)
     return response(ResponseCode.SUCCESS)

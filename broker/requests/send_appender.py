@@ -13,7 +13,7 @@ from ledgermq.remoting.headers.send import SendMessageRequest
 from ledgermq.remoting.request_tasks import error_reply
 
 from .recent_sends import RecentSends, Sent
-from .send_answers import SendAnswers
+from .send_responses import SendResponses
 from .send_rules import property_value
 
 # Maximum sends that are compared with stored messages at a time; further ones are stored again.
@@ -27,7 +27,7 @@ class SendAppender:
         recent: recognises sends that repeat an earlier one.
     """
 
-    def __init__(self, node: BrokerNode, answers: SendAnswers, recent: RecentSends) -> None:
+    def __init__(self, node: BrokerNode, answers: SendResponses, recent: RecentSends) -> None:
         """`answers` encodes the responses."""
         self.recent = recent
         self._node = node
@@ -78,7 +78,7 @@ class _Send:
     def __init__(
         self,
         node: BrokerNode,
-        answers: SendAnswers,
+        answers: SendResponses,
         connection: Connection,
         command: RemotingCommand,
         header: SendMessageRequest,

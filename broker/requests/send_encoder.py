@@ -20,7 +20,7 @@ from ledgermq.remoting.message.record import encode_record
 
 from .batch_rules import BatchRules, Destination
 from .recent_sends import RecentSends
-from .send_answers import SendAnswers, SendContext
+from .send_responses import SendContext, SendResponses
 from .send_rules import property_value
 
 _CODE = int(RequestCode.SEND_MESSAGE_V2)
@@ -70,7 +70,7 @@ class SendBatch:
     Messages are numbered from 0. The methods take the number of a first message and a count.
     """
 
-    def __init__(self, answers: SendAnswers) -> None:
+    def __init__(self, answers: SendResponses) -> None:
         """Start empty."""
         self.data = self.units = b""
         self.count = self.senders = self.size = self.chain = 0

@@ -6,7 +6,7 @@ from typing import TypeVar
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.turn_limit import TurnLimit, do_all
+from ledgermq.remoting.iteration_limit import IterationLimit, do_all
 
 T = TypeVar("T")
 # Maximum number of rejections that a response names.
@@ -16,7 +16,7 @@ _NAMED = 5
 async def put_several(
     items: Iterable[tuple[str, Callable[[], T]]],
     put: Callable[[T], Awaitable[object]],
-    turn: TurnLimit,
+    iteration: IterationLimit,
 ) -> RemotingCommand:
     """Store each valid item; a rejected item does not stop the others.
 
@@ -24,7 +24,7 @@ async def put_several(
         items: the name of each topic or group, and a function that returns its checked settings or
             raises a `PeerError`.
         put: stores settings.
-        turn: the connection's time limit for one loop iteration.
+        iteration: the connection's time limit for one loop iteration.
 
     Returns:
         An error that names the settings that were rejected, if there are any.
@@ -36,7 +36,7 @@ async def put_several(
             found.append(checked())
         except PeerError as e:
             refused.append(f"{name}: {e.remark.removeprefix(f'topic {name}: ')}")
-        await turn.pause()
+        await iteration.pause()
     await do_all(put, found)
     if not refused:
         return response(ResponseCode.SUCCESS)

@@ -64,7 +64,7 @@ async def put_topics(
     return await put_several(
         ((topic.topic_name, partial(checked, topic)) for topic in topics),
         broker.node.put_topic,
-        connection.limits.turn,
+        connection.limits.iteration,
     )
 
 
@@ -172,7 +172,7 @@ async def topic_stats(
             topic=topic.topic_name, broker_name=broker.config.broker_name, queue_id=queue_id
         )
         table.offset_table[queue] = await _queue_stats(broker.reader, queue)
-        await connection.limits.turn.pause()
+        await connection.limits.iteration.pause()
     standard = command.reads_quoted_queue_keys
     return await connection.answer_parts(table.encode_parts(standard=standard))
 

@@ -17,7 +17,7 @@ from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.shared_runs import SharedRuns
+from ledgermq.remoting.single_flight import SingleFlight
 
 _VERSION: Final = 1
 _CRC_BYTES: Final = 4
@@ -32,7 +32,7 @@ class UserFile:
         self._disk = disk
         self._threads = threads
         self._saved: list[User] = []
-        self._saves = SharedRuns(self._save)
+        self._saves = SingleFlight(self._save)
 
     def load(self) -> None:
         """Load the users, if there is a file.

@@ -16,7 +16,7 @@ from ledgermq.dledger.disk import Disk, read_file
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.remoting.bodies.registration import DataVersion
 from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.shared_runs import SharedRuns
+from ledgermq.remoting.single_flight import SingleFlight
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ class RowJournal:
         self.path = path
         self._disk = disk
         self._threads = threads
-        self._appends = SharedRuns(self._append)
+        self._appends = SingleFlight(self._append)
         self._waiting: list[bytes] = []
         # End of the file; 0: the next append replaces it.
         self._end = 0

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from ledgermq.dledger.disk import Disk, ensure_folder, replace_file
 from ledgermq.dledger.store.segments import translated_error
-from ledgermq.remoting.shared_runs import SharedRuns
+from ledgermq.remoting.single_flight import SingleFlight
 
 from . import config_json
 from .metadata import Metadata
@@ -54,7 +54,7 @@ class TableFile:
         self.size = 0
         # The file is unreadable and must not replace the backup.
         self._is_broken = False
-        self._saves = SharedRuns(self._save)
+        self._saves = SingleFlight(self._save)
 
     @property
     def backup(self) -> Path:

@@ -289,7 +289,7 @@ class Member:
     def acknowledge(self, received: Received) -> None:
         """Record that a message needs no further delivery by this member."""
         received.assignment.acknowledge(received)
-        self.ready.end_turn(received)
+        self.ready.end_iteration(received)
 
     def waits_for_acknowledgements(self) -> bool:
         """Return whether further messages may be ready only after an acknowledgement."""

@@ -47,10 +47,10 @@ class ReadyQueue:
             received = self.messages.popleft()
             if received.is_deliverable():
                 return received
-            self.end_turn(received)
+            self.end_iteration(received)
         return None
 
-    def end_turn(self, received: Received) -> None:
+    def end_iteration(self, received: Received) -> None:
         """Queue the next message with the same key; this one may be unacknowledged."""
         if self._order is not None and (following := self._order.leave(received)):
             self.messages.append(following)

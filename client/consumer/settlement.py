@@ -90,7 +90,7 @@ class Settlement:
                     describe(received),
                     exc_info=error,
                 )
-            self._member.ready.end_turn(received)
+            self._member.ready.end_iteration(received)
             return
         plan = self._plan(received, error)
         if error is not None:
@@ -163,7 +163,7 @@ class Settlement:
         """Send a message back to the broker; if that fails, deliver it again here."""
         queue = received.process_queue
         if not queue.is_open(received.offset):
-            self._member.ready.end_turn(received)
+            self._member.ready.end_iteration(received)
             return
         queue.sending += 1
         self.sending += 1

@@ -13,8 +13,8 @@ from ledgermq.client.errors import ClientClosed, WrongType
 from ledgermq.client.hooks import Hooks, checked_hooks, observed
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.cancellation import current_task_cancelled
+from ledgermq.remoting.iteration_limit import IterationLimit
 from ledgermq.remoting.message import MessageExt
-from ledgermq.remoting.turn_limit import TurnLimit
 
 from .assignment import Received
 from .member import Member
@@ -81,7 +81,7 @@ class Work:
         self._expired: dict[int, TimeoutError] = {}
         self._acknowledger = self._acknowledge_by_hand
         # Handlers need not await anything. Heartbeats and the request to stop must come through.
-        self._turn = TurnLimit()
+        self._limit = IterationLimit()
 
     def stats(self) -> ConsumerStats:
         """Return a copy of the counters."""
@@ -107,7 +107,7 @@ class Work:
         Raises:
             ClientClosed: the consumer is closing.
         """
-        while self._member.ready.messages and self._turn.is_over():  # noqa: ASYNC110 (one iteration)
+        while self._member.ready.messages and self._limit.is_over():  # noqa: ASYNC110 (one iteration)
             await asyncio.sleep(0)
         received = await self._member.take()
         self.begin(received, owner)
@@ -135,7 +135,7 @@ class Work:
     def take_now(self, owner: object) -> Received | None:
         """Return the next message; None if none is ready or if other tasks must run first."""
         ready = self._member.ready
-        received = ready.take() if ready.messages and not self._turn.is_over() else None
+        received = ready.take() if ready.messages and not self._limit.is_over() else None
         if received is not None:
             self.begin(received, owner)
         return received

@@ -97,7 +97,7 @@ class Handoff:
             acknowledge(finished[0])
             finished.popleft()  # only now may `flush` return without waiting
         for _ in range(len(self.skipped)):
-            self.member.ready.end_turn(self.skipped.popleft())
+            self.member.ready.end_iteration(self.skipped.popleft())
             self.member.settled.set()
 
 

@@ -31,7 +31,7 @@ cdef enum:
     # A buffer that has grown beyond this size is freed instead of reused.
     KEPT_BYTES = 1 << 20
 
-# Positions in `SendAnswers.texts`.
+# Positions in `SendResponses.texts`.
 cdef enum:
     BEFORE_CODE, BEFORE_IDS, BEFORE_QUEUE_ID, BEFORE_QUEUE_OFFSET, BEFORE_UNIQUE, BEFORE_HANDLE
     BEFORE_OPAQUE, AFTER_OPAQUE
@@ -491,7 +491,7 @@ cdef class SendEncoder:
     # --- responding -------------------------------------------------------------------------------
 
     cdef int _respond(self, const Place *place, int32_t code, str key, str handle) except -1:
-        """Add the response to a request to `_responses`, as `SendAnswers.encode` writes it."""
+        """Add the response to a request to `_responses`, as `SendResponses.encode` writes it."""
         cdef Buffer *out = &self._responses
         cdef tuple texts = self._texts
         cdef Py_ssize_t host = PyBytes_GET_SIZE(self._store_host), begin = out.size, n, m

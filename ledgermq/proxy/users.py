@@ -14,7 +14,7 @@ from ledgermq.remoting.acl.users import MAX_USERS, User, checked_rule, new_user,
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.shared_runs import SharedRuns
+from ledgermq.remoting.single_flight import SingleFlight
 
 from .status import Code, Rejection
 
@@ -63,7 +63,7 @@ class UserCache:
         self._lookups: dict[str, asyncio.Task[None]] = {}
         # The addresses of each broker group, its leader's first.
         self._groups: Sequence[Sequence[str]] = ()
-        self._locate = SharedRuns(self._find_brokers)
+        self._locate = SingleFlight(self._find_brokers)
         self._problem = ""
         self._task: asyncio.Task[None] | None = None
 

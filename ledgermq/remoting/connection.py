@@ -158,7 +158,7 @@ class Connection(asyncio.Protocol):
             return
         if self._deferred:
             self._deferred += frames
-        elif frames and self.limits.turn.is_over():
+        elif frames and self.limits.iteration.is_over():
             self._defer(frames)
         else:
             self._serve_frames(frames, limit=len(frames))
@@ -167,7 +167,7 @@ class Connection(asyncio.Protocol):
         self._deferred = frames
         if self._transport:
             self._transport.pause_reading()
-        self.limits.turn.put_off(self._serve_deferred, is_single=len(frames) == 1)
+        self.limits.iteration.put_off(self._serve_deferred, is_single=len(frames) == 1)
 
     def _serve_frames(self, frames: list[bytes], limit: int) -> None:
         """Serve frames in order; defer the rest after `limit` or at the iteration's time limit.
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
                     self._dispatch(self._decoder.decode(frames[at]))
                     at += 1
                 limit -= 1
-                if at < len(frames) and (limit <= 0 or self.limits.turn.is_over()):
+                if at < len(frames) and (limit <= 0 or self.limits.iteration.is_over()):
                     self._defer(frames[at:])
                     break
         except FrameError as e:
@@ -289,7 +289,7 @@ class Connection(asyncio.Protocol):
         data = _receive(self._unread) if self._unread else b""
         if data:
             self.data_received(data)
-            self.limits.turn.put_off(self._finish_input)
+            self.limits.iteration.put_off(self._finish_input)
             return
         if self._unread:
             self._unread.close()
@@ -399,7 +399,7 @@ class Connection(asyncio.Protocol):
 
     async def answer_parts(self, parts: Iterable[bytes]) -> RemotingCommand:
         """Return the reply with the joined parts of a body; others are served between them."""
-        return response(ResponseCode.SUCCESS, body=await self.limits.turn.join(parts))
+        return response(ResponseCode.SUCCESS, body=await self.limits.iteration.join(parts))
 
     async def request(
         self, command: RemotingCommand, timeout_ms: int, on_late: OnLate | None = None
@@ -566,8 +566,8 @@ class Connection(asyncio.Protocol):
         """Serve the waiting requests as far as possible; then resume reading."""
         while self._waiting and self._writable.is_set() and not self._is_congested:
             self._run(*self._waiting.popleft())
-            if self.limits.turn.is_over():
-                self.limits.turn.put_off(self._serve_waiting)
+            if self.limits.iteration.is_over():
+                self.limits.iteration.put_off(self._serve_waiting)
                 return
         self._continue()
 

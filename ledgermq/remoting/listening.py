@@ -16,7 +16,7 @@ from .errors import CallerError
 EVERY_ADDRESS = ("0.0.0.0", "::")
 _BACKLOG = 1024
 # From an accepted connection to the first step of a task that its protocol starts.
-_TURNS_TO_OPEN = 3
+_ITERATIONS_TO_OPEN = 3
 # Linux keeps the local port of a closed connection for 60 s (TIME_WAIT).
 _CLOSING_S = 75.0
 _PAUSE_S = 0.5
@@ -99,7 +99,7 @@ async def stop_listening(servers: list[Listener]) -> None:
     for server in servers:
         for listener in server.sockets:
             loop.remove_reader(listener.fileno())
-    for _ in range(_TURNS_TO_OPEN if servers else 0):
+    for _ in range(_ITERATIONS_TO_OPEN if servers else 0):
         await asyncio.sleep(0)
     for server in servers:
         server.close()

@@ -1,4 +1,4 @@
-"""Limits that all connections of a server share: their memory, and their time in one turn."""
+"""Limits that all connections of a server share: their memory, and their time in one iteration."""
 
 import asyncio
 import ctypes
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, Self
 
 from .clock import mono_ms
-from .turn_limit import TurnLimit
+from .iteration_limit import IterationLimit
 
 # Requests and answers up to this size never wait for memory.
 SMALL_BYTES: Final = 64 << 10
@@ -235,12 +235,12 @@ class SharedLimits(NamedTuple):
     Attributes:
         requests: for partially received requests.
         answers: for answers that clients have not read yet.
-        turn: for the time of one turn of the event loop.
+        iteration: for the time of one loop iteration.
     """
 
     requests: MemoryLimit
     answers: MemoryLimit
-    turn: TurnLimit
+    iteration: IterationLimit
 
     @classmethod
     def of(cls, request_bytes: int = sys.maxsize, answer_bytes: int = sys.maxsize) -> Self:
@@ -256,5 +256,5 @@ class SharedLimits(NamedTuple):
                 lambda c: c.backlog_bytes,
                 "does not read its answers, and others need the memory (maxUnreadAnswerBytes)",
             ),
-            TurnLimit(),
+            IterationLimit(),
         )

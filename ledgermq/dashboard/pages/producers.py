@@ -8,13 +8,13 @@ from ledgermq.dashboard.view import Card, Code, Column, Empty, Page, Table
 from ledgermq.remoting.bodies.consumer import ProducerInfo, ProducerTable
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.turn_limit import TurnLimit
+from ledgermq.remoting.iteration_limit import IterationLimit
 
 
 @page("/producers", every_s=5.0)
 async def producers(ask: Ask) -> Page:
     """Ask every leader (328); a producer is connected to each broker that it sends to."""
-    t, turn = ask.t, TurnLimit()
+    t, iteration = ask.t, IterationLimit()
     # "group client" -> the client.
     found: dict[str, ProducerInfo] = {}
     for answer in (await ask.session.ask_leaders(RequestCode.GET_ALL_PRODUCER_INFO)).values():
@@ -22,7 +22,7 @@ async def producers(ask: Ask) -> Page:
         await asyncio.sleep(0)  # thousands of producers take some time
         for group, members in table.data.items():
             found |= {f"{group} {member.client_id}": member for member in members}
-            await turn.pause()
+            await iteration.pause()
     shown, pager = ask.page_of("/producers", sorted(ask.matching(found)))
     rows = [
         [names.partition(" ")[0], Code(p.client_id), Code(p.remote_ip),

@@ -47,7 +47,7 @@ class RuleService:
     def __init__(self, access: Access, place: Callable[[], Place]) -> None:
         self.place = place
         self._access = access
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def run(self, work: Callable[[RuleFiles], T]) -> T:
         """Return the result of `work`.
@@ -62,7 +62,7 @@ class RuleService:
                 "this server does not use plain_acl.yml: set aclEnable=true in its file and restart"
                 " it",
             )
-        async with self._turn:
+        async with self._lock:
             try:
                 return await asyncio.to_thread(work, files)
             except CallerError as e:

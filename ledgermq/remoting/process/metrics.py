@@ -15,10 +15,10 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.iteration_limit import IterationLimit
 from ledgermq.remoting.latency import Histogram
 from ledgermq.remoting.listening import Listener, listen, stop_listening
-from ledgermq.remoting.shared_runs import SharedRuns
-from ledgermq.remoting.turn_limit import TurnLimit
+from ledgermq.remoting.single_flight import SingleFlight
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
@@ -89,9 +89,9 @@ class MetricsServer:
 
     def __init__(self, collect: Collect) -> None:
         self._collect = collect
-        self._turn = TurnLimit()
+        self._limit = IterationLimit()
         # Concurrent scrapes share one rendered text.
-        self._texts = SharedRuns(self._make_text)
+        self._texts = SingleFlight(self._make_text)
         self._servers: list[Listener] = []
         self._connections: set[asyncio.Task[None]] = set()
 
@@ -161,7 +161,7 @@ class MetricsServer:
         parts, lines = [await asyncio.to_thread(_about_process)], _lines(figures)
         while part := b"".join(islice(lines, _LINES)):
             parts.append(part)
-            await self._turn.pause()
+            await self._limit.pause()
         return parts
 
 

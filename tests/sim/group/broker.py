@@ -119,7 +119,7 @@ def simulated_globals(group: "Group") -> Iterator[None]:
         (modes, "refuse_other_node", lambda _config: None),
         (modes, "disk_used_ratio", lambda *_folders: member().measure_disk()),
         (command, "_next_opaque", count(1)),
-        (outbox, "_in_turn", {}),
+        (outbox, "_in_iteration", {}),
     ]
     with ExitStack() as patches:
         for owner, name, simulated in replaced:

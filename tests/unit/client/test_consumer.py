@@ -9,7 +9,7 @@ from ledgermq.client.consumer import settlement
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.settlement import Settlement
 from ledgermq.client.errors import ClientClosed, InvalidArgument
-from ledgermq.remoting import turn_limit
+from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 
@@ -281,7 +281,7 @@ class TestRun:
     @pytest.mark.parametrize("how", ["run", "loop"])
     async def test_handlers_that_await_nothing_let_other_tasks_run(self, cluster, monkeypatch, how):
         """Otherwise a backlog would hold back heartbeats, and the request to stop."""
-        monkeypatch.setattr(turn_limit, "_TURN_MS", 1)
+        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 1)
         fill(cluster, 50)
         turns, seen = 0, []
 

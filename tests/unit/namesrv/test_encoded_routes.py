@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from ledgermq.namesrv.encoded_routes import EncodedRoutes
 from ledgermq.namesrv.members import Registration
 from ledgermq.namesrv.route_table import RouteTable
-from ledgermq.remoting import turn_limit
+from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies.base import PART_ROWS
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
 from ledgermq.remoting.bodies.route import TopicRouteData
@@ -109,7 +109,7 @@ def test_unknown_topic_is_not_cached(table):
 
 
 async def test_a_long_route_is_encoded_once_for_all_who_ask(monkeypatch):
-    monkeypatch.setattr(turn_limit, "_TURN_MS", 0)  # as if each part took a whole turn
+    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)  # as if each part took a whole turn
     table, asked = RouteTable(), []
     for n in range(PART_ROWS):
         table.register(registration(f"b{n}", "T"), 0)

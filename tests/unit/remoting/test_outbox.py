@@ -132,4 +132,4 @@ def test_event_loops_that_were_closed_within_a_turn_are_forgotten() -> None:
         loop.call_soon(loop.stop)
         loop.run_forever()
         loop.close()
-        assert list(outbox._in_turn) == [loop]
+        assert list(outbox._in_iteration) == [loop]

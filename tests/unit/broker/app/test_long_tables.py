@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from ledgermq.broker.state.metadata import GroupPut, OffsetsPut, TopicPut
-from ledgermq.remoting import turn_limit
+from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies import base
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
@@ -107,7 +107,7 @@ async def test_others_are_served_between_the_parts_of_a_long_table(
         app = await group.leader()
         fill(app)
         # As if each part of a table took as long as a turn may.
-        monkeypatch.setattr(turn_limit, "_TURN_MS", 0)
+        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
         monkeypatch.setattr(base, "PART_ROWS", PART_ROWS)
         turns = {
             RequestCode(command.code).name: await turns_of(group.ask(app, command), body_bytes)

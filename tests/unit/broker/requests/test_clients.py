@@ -13,7 +13,7 @@ from ledgermq.broker.requests import client_manager, clients
 from ledgermq.broker.requests.client_manager import ClientManager
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.metadata import GroupPut
-from ledgermq.remoting import turn_limit
+from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.heartbeat import (
@@ -55,7 +55,7 @@ def body(client_id: str, group: str = "g", **more: Any) -> bytes:
 async def test_others_are_served_while_thousands_of_members_are_notified(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(turn_limit, "_TURN_MS", 0)
+    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
     monkeypatch.setattr(client_manager, "_NOTIFY_S", 0)
     bench = ManagedBench()
     members = [client() for _ in range(100)]

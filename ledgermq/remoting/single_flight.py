@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 
-class SharedRuns(Generic[T]):
+class SingleFlight(Generic[T]):
     """Runs the work once at a time; callers that arrive before a run starts share its result."""
 
     def __init__(self, work: Callable[[], Awaitable[T]]) -> None:

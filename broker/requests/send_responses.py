@@ -24,7 +24,7 @@ SendContext = tuple[int, str | None, int]
 
 
 @dataclass(slots=True)
-class SendAnswers:
+class SendResponses:
     """Encodes responses from a template, because no other response is sent as often.
 
     Attributes:

@@ -9,7 +9,7 @@ from .clock import mono_ms
 
 T = TypeVar("T")
 
-_TURN_MS = 10
+_ITERATION_MS = 10
 # Maximum number of changes that start in one loop iteration.
 _AT_ONCE = 100
 
@@ -20,7 +20,7 @@ async def do_all(change: Callable[[T], Awaitable[object]], items: Sequence[T]) -
         await asyncio.gather(*map(change, items[at : at + _AT_ONCE]))
 
 
-class TurnLimit:
+class IterationLimit:
     """Limits the time spent on a backlog in one iteration of the event loop.
 
     Deferred work gets as much time in each iteration as new work, so neither starves the other.
@@ -42,11 +42,11 @@ class TurnLimit:
         """Whether this iteration's time is used up, so that other tasks must run first."""
         now_ms = mono_ms()
         if self._begin_ms is None:
-            if now_ms - self._timed_ms < _TURN_MS // 4:
+            if now_ms - self._timed_ms < _ITERATION_MS // 4:
                 return False
             self._begin_ms = now_ms
             asyncio.get_running_loop().call_soon(self._end)
-        return now_ms - self._begin_ms >= _TURN_MS
+        return now_ms - self._begin_ms >= _ITERATION_MS
 
     def _end(self) -> None:
         if self._begin_ms is not None:
