@@ -50,15 +50,20 @@ class Consumer:
             if not self.is_draining:
                 await asyncio.sleep(self._rng.uniform(0, 3))
             if self.is_draining or not self._subscription.absent:
-                await self._process(await self._pop())
+                invisible_ms = 2000 if self.is_draining else self._rng.choice(_INVISIBLE_MS)
+                await self._process(await self._pop(invisible_ms))
 
-    async def _pop(self) -> RemotingCommand:
+    async def abandon(self) -> None:
+        """Pop messages with the longest invisible time, and acknowledge none."""
+        await self._pop(_INVISIBLE_MS[-1])
+
+    async def _pop(self, invisible_ms: int) -> RemotingCommand:
         header = PopMessageRequest(
             consumer_group=self._subscription.group,
             topic=self._subscription.topic,
             queue_id=-1,
             max_msg_nums=32 if self.is_draining else self._rng.choice((2, 32)),
-            invisible_time=2000 if self.is_draining else self._rng.choice(_INVISIBLE_MS),
+            invisible_time=invisible_ms,
             poll_time=_POLL_MS,
             order=self._subscription.in_order,
         )

@@ -71,6 +71,8 @@ class Group:
         self.deliveries = Deliveries(self)
         # Whether an operator has removed a member, and not added it again.
         self.is_changing = False
+        # Whether other programs fill all disks so far that files are removed at any age.
+        self.is_crowded = False
         self.observer = Observer(self)
 
     def _make_members(self) -> dict[NodeId, Member]:

@@ -37,6 +37,8 @@ RESTART_US = (50_000, 2_000_000)
 DELAYS_MS = (300, 2000)
 # Size of the disk in runs with clients, in log files.
 _DISK_FILES = 20
+# Above `diskSpaceCleanForciblyRatio`, below `diskSpaceWarningLevelRatio`.
+_CROWDED_RATIO = 0.86
 _POLL_S = 0.02
 _HAND_OVER_S = 3.0
 
@@ -119,6 +121,8 @@ class Member:
         """Return the use of the disk, 0 to 1, as the node sees it."""
         if self.machine.disk.room is not None:
             return 0.95
+        if self._group.is_crowded:
+            return max(self.log_ratio, _CROWDED_RATIO)
         return self.log_ratio if self._group.settings.clients else 0.1
 
     def place_of(self, pos: int) -> tuple[Path, int]:

@@ -84,6 +84,19 @@ class Producer:
         delay_ms, properties = self._rng.choice(
             ((DELAYS_MS[level], {"DELAY": level + 1}), (timer_ms, {"TIMER_DELAY_MS": timer_ms}))
         )
+        await self._send_delayed(to, delay_ms, properties)
+
+    async def long_waits(self, to: Subscription) -> None:
+        """Send the longest timer message, and a half message that only a late check commits."""
+        timer_ms = _TIMERS_MS[-1]
+        await asyncio.gather(
+            self._send_delayed(to, timer_ms, {"TIMER_DELAY_MS": timer_ms}),
+            self._send_half(to, SysFlag.TRANSACTION_COMMIT, is_long=True),
+        )
+
+    async def _send_delayed(
+        self, to: Subscription, delay_ms: int, properties: dict[str, object]
+    ) -> None:
         sent = self._message(to)
         sent.due_us = self._group.world.now_us + delay_ms * MS
         sent.owed = await self._send([sent], properties) is not None
@@ -109,20 +122,25 @@ class Producer:
 
     async def transaction(self, to: Subscription) -> None:
         """Send a half message; commit it, roll it back, or wait for the broker's check."""
-        sent, commits = self._message(to), self._rng.random() < 0.6
+        commits = self._rng.random() < 0.6
         outcome = SysFlag.TRANSACTION_COMMIT if commits else SysFlag.TRANSACTION_ROLLBACK
+        stored = await self._send_half(to, outcome, is_long=self._rng.random() < 0.3)
+        if stored is not None and self._rng.random() < 0.6:
+            pos = parse_offset_msg_id(stored.msg_id).offset
+            await self._end(stored.queue_offset, pos, outcome)
+
+    async def _send_half(
+        self, to: Subscription, outcome: int, *, is_long: bool
+    ) -> SendMessageResponse | None:
+        sent, commits = self._message(to), outcome == SysFlag.TRANSACTION_COMMIT
         self._outcomes[sent.body] = outcome
         sent.cancelled = "" if commits else "rolled back"
         properties = {"TRAN_MSG": "true", "PGROUP": _GROUP}
-        if self._rng.random() < 0.3:
+        if is_long:
             properties["CHECK_IMMUNITY_TIME_IN_SECONDS"] = _LONG_TRANSACTION_S
         stored = await self._send([sent], properties)
-        if stored is None:
-            return
-        sent.owed = commits
-        if self._rng.random() < 0.6:
-            pos = parse_offset_msg_id(stored.msg_id).offset
-            await self._end(stored.queue_offset, pos, outcome)
+        sent.owed = commits and stored is not None
+        return stored
 
     async def _on_check(self, _connection: Connection, command: RemotingCommand) -> None:
         """Answer most transaction checks."""

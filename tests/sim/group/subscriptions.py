@@ -35,6 +35,8 @@ BACKLOG = Subscription("billing", "eu_tasks", kept=True, absent=True)
 DELETED_TOPIC = "tasks"
 # Its retry topic cannot have a valid name, so the broker may reject it.
 TOO_LONG = Subscription("G" * 130, "U" * 127, kept=True, absent=True)
+# Its messages expire with their file, so the broker never copies them.
+EXPIRING = Subscription("billing_eu", "orders")
 
 SUBSCRIPTIONS = (
     BACKLOG,
@@ -43,7 +45,7 @@ SUBSCRIPTIONS = (
     Subscription("g" * 120, "T" * 127, kept=True),
     # These two are equal when joined with "_".
     Subscription("billing", "eu_orders", kept=True),
-    Subscription("billing_eu", "orders"),
+    EXPIRING,
     Subscription("ledger", "postings", in_order=True),
     Subscription("audit", "journal", kept=True, in_order=True, absent=True),
     Subscription("dispatch", "jobs", kept=True, by_priority=True),

@@ -15,7 +15,7 @@ from .consumer import Consumer
 from .marks import EXPECTED_SENDS
 from .producer import QUEUES, Producer
 from .puller import Puller
-from .subscriptions import BACKLOG, DELETED_TOPIC, SUBSCRIPTIONS, TOO_LONG, Subscription
+from .subscriptions import BACKLOG, DELETED_TOPIC, EXPIRING, SUBSCRIPTIONS, TOO_LONG, Subscription
 from .work import TOPICS
 
 if TYPE_CHECKING:
@@ -26,7 +26,9 @@ _OPERATIONS = ((5, "burst"), (1, "batch"), (2, "delayed"), (3, "recalled"), (3, 
 _PACE_S = 0.25
 # Producers pause above this use of the disk, so only the broker's own copies can fill it.
 _BUSY_RATIO = 0.7
-_BACKLOG_BODY_BYTES = 6000
+_LARGE_BODY_BYTES = 6000
+# Longer than two retention checks.
+_CROWDED_S = 1.2
 _SET_UP_US = 20 * S
 # The longest timer and the longest invisible time, one after the other, and some checks.
 _DRAIN_US = 30 * S
@@ -60,6 +62,9 @@ class Traffic:
             self._spawn(Puller(self._group, self._rng, pulled, queue_id).run())
         self._spawn(self._produce())
         self._spawn(self._send_heartbeats())
+        # With a backlog, the broker would spend a forced removal on copies of the oldest files.
+        if self._group.settings.clean_forcibly and not self._group.settings.backlog_ratio:
+            self._spawn(self._crowd_disks())
 
     def finish(self) -> None:
         """Stop producing, consume everything, and check that nothing is missing."""
@@ -71,6 +76,7 @@ class Traffic:
         while group.deliveries.missing() and world.now_us < end_us:
             world.run(_LOOK_US)
         self._process.kill()
+        group.is_crowded = False
         group.deliveries.check_end()
         for mark in EXPECTED_SENDS:
             require(group.marks[mark] > 0, "sends_take_the_fast_path", f"never {mark.value}")
@@ -94,7 +100,7 @@ class Traffic:
             else:
                 require(subscription is TOO_LONG, "new_work", f"{subscription} is rejected")
         while self._disk_ratio() < self._group.settings.backlog_ratio:
-            await self._producer.batch(BACKLOG, _BACKLOG_BODY_BYTES)
+            await self._producer.batch(BACKLOG, _LARGE_BODY_BYTES)
 
     async def _create(self, subscription: Subscription) -> bool:
         """Create a topic; return False if the broker rejects its settings."""
@@ -127,6 +133,27 @@ class Traffic:
                 self._group.operations[f"clients: {name}"] += 1
                 self._spawn(getattr(self._producer, name)(self._rng.choice(self._subscriptions)))
             await asyncio.sleep(self._rng.expovariate(1 / _PACE_S))
+
+    async def _crowd_disks(self) -> None:
+        """Make the broker remove young files in which delayed, half and popped messages wait.
+
+        Such messages rarely wait until their file expires; the broker copies a delayed message
+        after half of that time. Large messages fill the file, because the last file is always kept.
+        """
+        group = self._group
+        consumer = Consumer(group, group.deliveries, self._rng, BACKLOG)
+        while self._is_producing:
+            if self._disk_ratio() <= _BUSY_RATIO:
+                group.operations["clients: disks crowded"] += 1
+                await self._producer.long_waits(self._rng.choice(self._subscriptions))
+                await self._producer.batch(BACKLOG)
+                await consumer.abandon()
+                for _ in range(2):
+                    await self._producer.batch(EXPIRING, _LARGE_BODY_BYTES)
+                group.is_crowded = True
+                await asyncio.sleep(_CROWDED_S)
+                group.is_crowded = False
+            await asyncio.sleep(self._rng.uniform(3, 12))
 
     async def _delete_topic(self) -> None:
         self._group.operations["clients: topics deleted"] += 1
