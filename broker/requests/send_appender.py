@@ -118,6 +118,8 @@ class _Send:
             self._reject(error_reply(self._command, self._connection.remote, e))
             return
         places = [AppendResult(f.queue_offset, f.physical_offset) for f in found]
+        # The recall handle must name the due time of the stored message, not that of this attempt.
+        self._records[0].properties = found[0].properties
         is_delivered = self._records[0].topic == self._header.topic
         self._respond(found[0].queue_id if is_delivered else self._queue_id, places, places[-1])
 

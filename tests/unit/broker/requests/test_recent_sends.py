@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ledgermq.broker.delivery.delay_rules import TIMER_OUT
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.pending_appends import ignore
 from ledgermq.broker.requests import recent_sends
@@ -15,7 +16,9 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
-from ledgermq.remoting.message.ids import pack_host
+from ledgermq.remoting.message.ids import pack_host, parse_offset_msg_id
+from ledgermq.remoting.message.recall_handle import RecallHandle
+from ledgermq.remoting.message.record import decode_record
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
 from tests.support.requests import send_request
@@ -142,6 +145,19 @@ async def test_message_that_is_not_delivered_yet_is_stored_once(tmp_path, more):
         reply = await group.ask(leader, send(properties=KEY + more, queue_id=1))
         assert (reply.code, reply.ext["queueId"]) == (0, "1")
         assert sum(stored_in(leader, topic) for topic in WAITING) == 1
+
+
+async def test_recall_handle_of_a_repeat_names_the_stored_message(tmp_path):
+    timer = KEY + "TIMER_DELAY_SEC\x0160\x02"
+    async with Brokers(tmp_path) as group:
+        await group.create_topic("T")
+        await lose_answer(group, send(properties=timer))
+        await asyncio.sleep(0.005)  # the repeat gets a later due time
+        leader = await group.leader()
+        reply = await group.ask(leader, send(properties=timer))
+        record = await leader.reader.read_record(parse_offset_msg_id(reply.ext["msgId"]).offset)
+        _, _, due, _ = RecallHandle.parse(reply.ext["recallHandle"])
+        assert due == decode_record(record).properties[TIMER_OUT]
 
 
 async def test_batch_is_repeated_as_a_whole(tmp_path):
