@@ -103,7 +103,7 @@ def test_every_page_opens(page: Page, tmp_path: Path) -> None:
         expect(page.locator("#live")).to_have_text("Live")
         expect(page.locator(".notice")).to_have_count(0)
     page.get_by_role("button", name="中文").click()
-    expect(page.get_by_role("heading", level=1)).to_have_text("Raft 组")
+    expect(page.get_by_role("heading", level=1)).to_have_text("用户")
 
 
 def test_details_by_clicks(page: Page) -> None:
