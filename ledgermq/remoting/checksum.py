@@ -3,7 +3,7 @@
 from ledgermq.compiled import twin_in
 
 try:
-    # Uses the processor's CRC instructions: up to 20 times as fast on long data.
+    # Uses the CPU's CRC instructions: up to 20 times as fast on long data.
     from zlib_ng.zlib_ng import crc32 as _pure
 except ImportError:
     from zlib import crc32 as _pure

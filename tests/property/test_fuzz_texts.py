@@ -93,9 +93,9 @@ def test_configuration_files(
         else:
             assert all(reading.problems + reading.warnings)
             assert len(reading.config.items()) >= len(KEYS)
-        for load in (name_server.load, partial(proxy.load, overrides={}, env={})):
-            found, problem = refused(CallerError, load, file)
-            assert found or str(file) in problem
+        for load in (name_server.read_config, partial(proxy.read_config, overrides={})):
+            found, problem = refused(CallerError, partial(load, env={}), file)
+            assert all(found.problems + found.warnings) if found else str(file) in problem
 
     check()
 

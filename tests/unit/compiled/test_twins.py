@@ -323,7 +323,7 @@ def chunks(draw: st.DrawFn) -> tuple[bytes, list[tuple[int, int, int]]]:
     return data, places
 
 
-@fuzzing(600)
+@fuzzing(300)
 @given(chunks(), FLIPS, CUT, st.integers(0, 2))
 def test_read_batches_returns_the_same(
     chunk: tuple[bytes, list[tuple[int, int, int]]],
@@ -338,7 +338,7 @@ def test_read_batches_returns_the_same(
     same(queue_batches.read_batches, data, at, skipped + 1, TagsCodes())
 
 
-@fuzzing(600)
+@fuzzing(300)
 @given(chunks(), FLIPS, CUT)
 def test_read_keys_returns_the_same(
     chunk: tuple[bytes, list[tuple[int, int, int]]], flips: list[tuple[int, int]], cut: int

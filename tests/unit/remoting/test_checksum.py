@@ -18,6 +18,6 @@ def test_crc32_equals_that_of_zlib(data: bytes, before: int) -> None:
 
 
 def test_uses_zlib_without_the_fast_library(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("LEDGERMQ_PURE", "1")
+    monkeypatch.setattr("ledgermq.compiled.IS_COMPILED", False)
     monkeypatch.setitem(sys.modules, "zlib_ng.zlib_ng", None)
     assert runpy.run_path(checksum.__file__)["crc32"] is zlib.crc32

@@ -121,6 +121,7 @@ def test_no_list_reaches_a_node_that_would_stop_at_it(lacks: int | None, refused
     known.stores = {"n0": "a", "n2": "c"}
     known.announcements = {"n1": [] if refused else None, "n2": ["lists"]}
     core = SimpleNamespace(commit=2, lacks=lambda _: lacks, change_obstacle=lambda *_: "later")
+    core.end_steady = lambda: None
     raft = SimpleNamespace(self_id="n0")
     node: Any = SimpleNamespace(
         log=SimpleNamespace(members=known, core=core, config=SimpleNamespace(raft=raft)),
