@@ -12,6 +12,7 @@ import pytest
 
 from tests.drill.fast_try import ROOT, FastTry, copy_of_the_tree
 from tests.support import cases, wait_until
+from tests.test_tidy import PACKAGES
 
 pytestmark = pytest.mark.slow
 
@@ -71,20 +72,8 @@ def test_wheel_has_one_top_level_package(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = archive.namelist()
     assert {name.split("/")[0].partition("-")[0] for name in names} == {"ledgermq"}
-    for package in (
-        "remoting",
-        "dledger",
-        "broker",
-        "namesrv",
-        "proxy",
-        "client",
-        "admin",
-        "celery_transport",
-        "dashboard",
-        "local",
-        "compiled",
-    ):
-        assert f"ledgermq/{package}/py.typed" in names
+    assert "ledgermq/py.typed" in names
+    assert {f"ledgermq/{package}/__init__.py" for package in PACKAGES} <= set(names)
     assert [name for name in names if name.endswith(("LICENSE", "NOTICE"))]
 
 
