@@ -15,6 +15,8 @@ from ledgermq.remoting.process.properties import DEFAULT, NO_EFFECT
 from ledgermq.remoting.process.restrictions import RESTRICTIONS
 from ledgermq.remoting.process.user_keys import OPTIONAL_READERS
 
+from . import archive_keys
+from .archive_keys import ArchiveKeys
 from .inert_keys import INERT
 from .own_address import own_address
 from .security_keys import SecurityKeys
@@ -24,7 +26,7 @@ from .store_keys import StoreKeys
 
 
 @dataclass(frozen=True, kw_only=True)
-class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
+class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
     """All keys that have an effect; docs/config.md is generated from this class.
 
     Attributes:
@@ -38,6 +40,7 @@ class BrokerConfig(SecurityKeys, StoreKeys, ServiceKeys, ServerConfig):
     MAY_BE_EMPTY = (
         v.addresses, v.client_host, v.command, v.group_address, v.metrics_host, v.name, v.names,
         v.peer_id, v.peer_ids, v.peers, v.text, path_of, *OPTIONAL_READERS,
+        v.Secret, archive_keys.bucket, archive_keys.endpoint,
     )  # fmt: skip
 
     inert: Mapping[str, str] = field(default_factory=dict)

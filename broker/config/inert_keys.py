@@ -57,14 +57,6 @@ _RETRY_LEVELS = _in_both("a retry keeps its priority, and precedes the other mes
 _SCHEDULE = _in_both("delayed messages are always delivered many at a time")
 _STATS = _in_both("the statistics are fixed; those of a name end after a day without messages")
 
-# Keys of that kind whose values are secret: getBrokerConfig does not show them.
-SECRET = frozenset(
-    {
-        "metricsGrpcExporterHeader",
-        "objectStoreAccessKey",
-        "objectStoreSecretKey",
-    }
-)
 INERT: dict[str, Inert] = {
     "adminBrokerThreadPoolNums": _THREADS,
     "asyncSendEnable": _THREADS,
@@ -153,7 +145,6 @@ INERT: dict[str, Inert] = {
     "maxErrorRateOfBloomFilter": _FILTER,
     "maxLmqConsumeQueueNum": _LMQ,
     "messageIndexSafe": _in_both("a damaged index is always rebuilt from the log"),
-    "messageStorePlugIn": _in_both("no class can be loaded into the broker"),
     "msgTraceTopicName": _in_both("the trace topic is RMQ_SYS_TRACE_TOPIC"),
     "offsetCheckInSlave": _in_both(
         "followers and slaves never respond 'offset moved' for a message they do not have yet"

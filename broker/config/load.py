@@ -1,5 +1,6 @@
 """Reads a broker's configuration, adds the computed defaults, and checks the result."""
 
+import re
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -13,7 +14,7 @@ from ledgermq.remoting.process.reading import ConfigReader, Reading, Setting
 
 from .checks import check_combinations, check_kind, suspicious_values, unusable_values
 from .fields import BrokerConfig
-from .inert_keys import INERT, SECRET
+from .inert_keys import INERT
 from .machine import has_store
 from .own_address import own_address
 from .store_keys import QUEUE_UNIT_BYTES
@@ -22,6 +23,7 @@ __all__ = ["FIELD_OF", "KEYS", "BrokerConfig", "inert_keys", "load_config", "rea
 
 KEYS = keys_of(BrokerConfig)
 FIELD_OF = fields_of(BrokerConfig)
+_SECRET = re.compile("password|secret|access.?key|metricsGrpcExporterHeader", re.IGNORECASE)
 
 
 def load_config(
@@ -75,8 +77,8 @@ def _with_ignored_keys(config: BrokerConfig, ignored: Mapping[str, Setting]) -> 
 
 
 def _is_secret(ignored: Setting) -> bool:
-    """Whether a value must be hidden; a misspelt key for users has a password in its JSON."""
-    return ignored.name in SECRET or any(word in ignored.text for word in ("password", "secretKey"))
+    """Whether a value must be hidden; a misspelt key can have a secret as its value."""
+    return bool(_SECRET.search(f"{ignored.name}={ignored.text}"))
 
 
 def _with_user_home(config: BrokerConfig, env: Mapping[str, str]) -> BrokerConfig:

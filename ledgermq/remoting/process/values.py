@@ -7,6 +7,7 @@ to write instead.
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from difflib import get_close_matches
 from ipaddress import ip_address
 
@@ -37,6 +38,13 @@ _BOOLEANS = dict.fromkeys(("yes", "on", "1"), "true") | dict.fromkeys(("no", "of
 _UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 MAX_INT = 2**31 - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Secret:
+    """A text that neither `show` nor `repr` reveals. The class is its own reader."""
+
+    text: str = field(repr=False)
 
 
 def wide_characters(value: str) -> dict[str, str]:
@@ -270,7 +278,7 @@ def hours(value: str) -> tuple[str, ...]:
 
 def show(value: object) -> str:
     """The text of a typed value in a configuration file; asterisks for a secret."""
-    if isinstance(value, Credentials):
+    if isinstance(value, Credentials | Secret):
         return "***"
     if isinstance(value, bool):
         return "true" if value else "false"

@@ -1,0 +1,203 @@
+"""A folder as an `ObjectStore`: NFS, or a large slow disk.
+
+A call on a hung mount never returns. So each call runs in a daemon thread of its own, which neither
+the caller nor the end of the process waits for, and the number of these threads is limited.
+"""
+
+import asyncio
+import heapq
+import os
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from threading import Thread
+from typing import TypeVar
+
+from ledgermq.remoting.flush import flush_folder, flush_to_disk
+from ledgermq.remoting.override import override
+
+from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError
+
+T = TypeVar("T")
+
+MARK = "ledgermq-archive"
+MAX_THREADS = 8
+# A put writes its file here, and renames it when it is complete.
+_INCOMING = ".incoming"
+# An incoming file of this age is what a killed process has left.
+_ABANDONED_S = 24 * 3600
+# The log contains the passwords of users.
+_FILE_MODE = 0o640
+
+
+class FolderStore(ObjectStore):
+    """Objects as files below `root`, which must exist. A call fails after `timeout_s`."""
+
+    def __init__(self, root: Path, timeout_s: float) -> None:
+        self.place = str(root)
+        self._root, self._timeout_s = root, timeout_s
+        self._threads = asyncio.Semaphore(MAX_THREADS)
+
+    @override
+    async def prepare(self) -> None:
+        await self._in_thread(MARK, self._write_mark)
+
+    @override
+    async def put(self, name: str, data: bytes) -> None:
+        await self._call(name, lambda: self._write(self._root / name, data))
+
+    @override
+    async def get(self, name: str) -> bytes:
+        return await self._call(name, lambda: self._read(name, 0, -1))
+
+    @override
+    async def get_range(self, name: str, start: int, end: int) -> bytes:
+        return await self._call(name, lambda: self._read(name, start, max(end - start, 0)))
+
+    @override
+    async def list(self, prefix: str, after: str = "", limit: int = PAGE) -> list[Listed]:
+        return await self._call(prefix, lambda: [*islice(self._walk(prefix, after), limit)])
+
+    @override
+    async def delete(self, name: str) -> None:
+        await self._call(name, lambda: (self._root / name).unlink(missing_ok=True))
+
+    async def _call(self, name: str, work: Callable[[], T]) -> T:
+        """Run `work`; its result or error counts only if the mark exists before and after it."""
+
+        def while_mounted() -> T:
+            self._require_mark(name)
+            try:
+                return work()
+            finally:
+                self._require_mark(name)
+
+        return await self._in_thread(name, while_mounted)
+
+    async def _in_thread(self, name: str, work: Callable[[], T]) -> T:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                await self._threads.acquire()
+                return await asyncio.wrap_future(self._start(work))
+        except TimeoutError as e:
+            cause = f"no response within {self._timeout_s:g} s. Check the mount and its server"
+            raise UnavailableError(self.place, name, cause) from e
+        except PermissionError as e:
+            cause = f"{e.strerror}. Let user {os.getuid()} read and write the folder"
+            raise DeniedError(self.place, name, cause) from e
+        except OSError as e:
+            raise UnavailableError(self.place, name, e.strerror or str(e)) from e
+
+    def _start(self, work: Callable[[], T]) -> Future[T]:
+        """Start a thread, which releases its place in `_threads` when it ends."""
+        loop, result = asyncio.get_running_loop(), Future[T]()
+        result.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                result.set_result(work())
+            except Exception as e:  # noqa: BLE001 - the caller receives it
+                result.set_exception(e)
+            with suppress(RuntimeError):  # the event loop is closed
+                loop.call_soon_threadsafe(self._threads.release)
+
+        try:
+            Thread(target=run, name="archive-folder", daemon=True).start()
+        except RuntimeError as e:
+            self._threads.release()
+            raise OSError(str(e)) from e
+        return result
+
+    def _require_mark(self, name: str) -> None:
+        try:
+            (self._root / MARK).stat()
+        except FileNotFoundError:
+            cause = (
+                f"the folder has no file {MARK}, so it is not mounted or it is no archive. Mount"
+                " the same folder on all nodes"
+            )
+            raise UnavailableError(self.place, name, cause) from None
+
+    def _write_mark(self) -> None:
+        try:
+            (self._root / MARK).touch()
+        except FileNotFoundError:
+            cause = "the folder does not exist. Create or mount it"
+            raise UnavailableError(self.place, "", cause) from None
+        flush_folder(self._root)
+
+    def _read(self, name: str, start: int, size: int) -> bytes:
+        try:
+            with (self._root / name).open("rb") as file:
+                file.seek(start)
+                return file.read(size)
+        except FileNotFoundError:
+            raise MissingError(self.place, name, "the object is missing") from None
+
+    def _write(self, path: Path, data: bytes) -> None:
+        incoming = self._root / _INCOMING
+        self._make_folder(incoming)
+        _remove_abandoned(incoming)
+        self._make_folder(path.parent)
+        temporary = incoming / secrets.token_hex(8)
+        try:
+            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT, _FILE_MODE), "wb") as file:
+                file.write(data)
+                file.flush()
+                flush_to_disk(file.fileno(), data_only=True)
+            temporary.replace(path)
+        finally:
+            temporary.unlink(missing_ok=True)
+        # Every level: a killed process may have created a folder without flushing its name.
+        for folder in path.relative_to(self._root).parents:
+            flush_folder(self._root / folder)
+
+    def _make_folder(self, folder: Path) -> None:
+        """Create a folder and its parents, but never the root."""
+        if folder != self._root and not folder.is_dir():
+            self._make_folder(folder.parent)
+            folder.mkdir(exist_ok=True)
+
+    def _walk(self, prefix: str, after: str) -> Iterator[Listed]:
+        """Yield the files below a folder in the order of their whole names."""
+        for name in self._children(prefix, after):
+            if name.endswith("/"):
+                yield from self._walk(name, after)
+                continue
+            try:
+                found = (self._root / name).stat()
+            except FileNotFoundError:
+                continue  # deleted meanwhile
+            yield Listed(name, found.st_size, found.st_mtime_ns // 1_000_000)
+
+    def _children(self, prefix: str, after: str) -> Iterator[str]:
+        """Yield the files, and the folders with "/", that can have a name above `after`."""
+        last = ""
+        while True:
+            try:
+                entries = os.scandir(self._root / prefix)
+            except FileNotFoundError:
+                return
+            with entries:
+                visible = (e for e in entries if e.name[0] != "." and e.name != MARK)
+                names = (prefix + e.name + "/" * e.is_dir() for e in visible)
+                page = heapq.nsmallest(PAGE, (n for n in names if n > last and _reaches(n, after)))
+            yield from page
+            if len(page) < PAGE:
+                return
+            last = page[-1]
+
+
+def _reaches(name: str, after: str) -> bool:
+    return name > after or (name.endswith("/") and after.startswith(name))
+
+
+def _remove_abandoned(incoming: Path) -> None:
+    for path in incoming.iterdir():
+        with suppress(FileNotFoundError):
+            if path.stat().st_mtime < time.time() - _ABANDONED_S:
+                path.unlink()
