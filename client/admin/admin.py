@@ -1,6 +1,7 @@
 """Topics and consumer groups from the outside: create, list, measure, reset, without joining."""
 
 import asyncio
+import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -34,9 +35,12 @@ from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from . import users
 from .dead_letters import DEAD, DeadLetter, redeliver
 from .group_queries import connections_of
+from .reordering import reorder_warning, would_reorder
 from .session import Session, TopicMissingError
 from .session_reads import newest
 from .users import Change, UserSettings
+
+log = logging.getLogger(__name__)
 
 DEFAULT_TIMEOUT_S = 5.0
 DEFAULT_QUEUES = 8
@@ -222,6 +226,9 @@ class Admin:
     ) -> None:
         """Create a topic, or change its settings; return when producers can find it.
 
+        A change that maps keys to other queues logs a warning, because new messages can then
+        overtake unread ones. `mqadmin spreadTopic` makes such a change in order.
+
         Args:
             topic: its name.
             queues: on each broker group; so many members of a consumer group can share it.
@@ -255,7 +262,9 @@ class Admin:
             topic_filter_type="SINGLE_TAG",
             attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
         )
-        for address in (await self._session.leaders(await self._cluster(cluster))).values():
+        leaders = (await self._session.leaders(await self._cluster(cluster))).values()
+        await self._warn_of_reordering(topic, leaders, queues if writable else 0)
+        for address in leaders:
             known = await self._session.topic_config(address, topic) if priorities else None
             header.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
             await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
@@ -265,7 +274,9 @@ class Admin:
         """Delete a topic with its messages; for the arguments see `create_topic`."""
         check_topic(topic)
         cluster = await self._cluster(cluster)
-        await self._session.delete_topic(topic, cluster, await self._session.leaders(cluster))
+        leaders = await self._session.leaders(cluster)
+        await self._warn_of_reordering(topic, leaders.values(), 0)
+        await self._session.delete_topic(topic, cluster, leaders)
 
     # --- users --------------------------------------------------------------------------------
 
@@ -560,6 +571,10 @@ class Admin:
             consumer_group=group, topic=queue.topic, queue_id=queue.queue_id, commit_offset=offset
         )
         await self._session.call_broker(address, RequestCode.UPDATE_CONSUMER_OFFSET, header)
+
+    async def _warn_of_reordering(self, topic: str, leaders: Iterable[str], queues: int) -> None:
+        if await would_reorder(self._session, topic, dict.fromkeys(leaders, queues)):
+            log.warning("%s", reorder_warning(topic))
 
     async def _wait_for_route(self, topic: str) -> None:
         """Wait until the name server has the topic: brokers register it after their answer."""

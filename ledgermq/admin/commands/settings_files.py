@@ -6,6 +6,7 @@ Options, files and texts: the subcommands of the same names of RocketMQ 4.9 and 
 import codecs
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.client.admin.admin import is_own_group
+from ledgermq.client.admin.reordering import writable_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting import fastjson
@@ -24,8 +26,10 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupList, SubscriptionGr
 from ledgermq.remoting.bodies.registration import TopicConfigList, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import TopicList
 from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.errors import PeerError
 
 from .broker import properties
+from .topic_change import warn_of_reordering
 
 _TOPICS, _GROUPS = "topicConfigTable", "subscriptionGroupTable"
 _OF_GROUPS = ("%RETRY%", "%DLQ%")
@@ -185,6 +189,12 @@ async def update_topic_list(
 ) -> None:
     """Send the topics to the leaders (18)."""
     body = _read(path, _TOPICS, lambda topics: TopicConfigList(topic_config_list=topics))
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        with suppress(PeerError):  # the brokers explain what is wrong with the file
+            for topic in TopicConfigList.decode(body).topic_config_list:
+                queues = writable_queues(topic.write_queue_nums, topic.perm)
+                await warn_of_reordering(session, topic.topic_name, leaders, queues)
     code = RequestCode.UPDATE_AND_CREATE_TOPIC_LIST
     await _send(common, broker_addr, cluster, code, body, "topic config")
 

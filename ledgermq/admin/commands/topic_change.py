@@ -4,7 +4,7 @@ Flags and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -12,6 +12,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import LEADER_ID, Session
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -35,8 +36,8 @@ _UNIT, _UNIT_SUB = 1, 2
 @subcommand(
     "updateTopic",
     help_text="Create a topic, or change it, on one broker group (-b) or a whole cluster (-c)."
-    " Adding queues or broker groups changes which queue a key maps to: to keep each key's order,"
-    " first stop the producers and let the consumers catch up.",
+    " Adding queues or broker groups changes which queue a key maps to: spreadTopic does that and"
+    " keeps each key's order.",
     examples="""
         mqadmin updateTopic -n 127.0.0.1:9876 -c RaftCluster -t TopicTest
         mqadmin updateTopic -n 127.0.0.1:9876 -c RaftCluster -t Orders -r 16 -w 16 -p 6
@@ -75,6 +76,8 @@ async def update_topic(
     header = _create_request(**values)
     async with common.session() as session:
         leaders = await _target_leaders(session, broker_addr, cluster, by_name=header.order)
+        queues = writable_queues(header.write_queue_nums, header.perm)
+        await warn_of_reordering(session, header.topic, leaders.values(), queues)
         for addr in leaders.values():
             await session.call_broker(addr, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
             if not common.as_json:
@@ -90,6 +93,14 @@ async def update_topic(
         output.show_json({"topic": header.topic, "brokers": list(leaders.values())})
     else:
         output.print_line(describe(header))
+
+
+async def warn_of_reordering(
+    session: Session, topic: str, leaders: Iterable[str], queues: int
+) -> None:
+    """Warn if giving each of the leaders so many writable queues would reorder keys."""
+    if await would_reorder(session, topic, dict.fromkeys(leaders, queues)):
+        output.warn(reorder_warning(topic))
 
 
 def _create_request(
@@ -261,6 +272,7 @@ async def _delete(
         if not common.as_json:
             output.print_line(f"delete topic [{topic}] from {where} success.")
 
+    await warn_of_reordering(session, topic, leaders.values(), 0)
     try:
         await session.delete_topic(topic, cluster, leaders, show)
     except AdminError as e:

@@ -8,8 +8,10 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, TOPIC, chosen_leaders
+from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.namesrv import (
     GetKVConfigResponse,
@@ -42,11 +44,12 @@ async def update_topic_perm(
     """Read the topics of each leader (21) and store this one with the new permission (17)."""
     topic, changed = topic.strip(), []
     async with common.session() as session:
-        for addr in await chosen_leaders(session, broker_addr, cluster):
-            answer = await session.call_broker(addr, RequestCode.GET_ALL_TOPIC_CONFIG)
-            known = TopicConfigSerializeWrapper.decode(answer.body).topic_config_table.get(topic)
-            if known is None:
-                raise AdminError(f"{addr} has no topic {topic}", "List topics: mqadmin topicList")
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        settings = {addr: await _existing(session, addr, topic) for addr in leaders}
+        queues = {a: writable_queues(t.write_queue_nums, int(perm)) for a, t in settings.items()}
+        if await would_reorder(session, topic, queues):
+            output.warn(reorder_warning(topic))
+        for addr, known in settings.items():
             if known.perm == int(perm):
                 output.warn(f"new perm equals to the old one! ({addr})")
                 continue
@@ -69,6 +72,14 @@ async def update_topic_perm(
                     output.print_line(f"{describe(header)}.")
     if common.as_json:
         output.show_json(changed)
+
+
+async def _existing(session: Session, addr: str, topic: str) -> TopicConfig:
+    answer = await session.call_broker(addr, RequestCode.GET_ALL_TOPIC_CONFIG)
+    known = TopicConfigSerializeWrapper.decode(answer.body).topic_config_table.get(topic)
+    if known is None:
+        raise AdminError(f"{addr} has no topic {topic}", "List topics: mqadmin topicList")
+    return known
 
 
 @subcommand(

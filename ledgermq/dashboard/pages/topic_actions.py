@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.reordering import would_reorder, writable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.questions import all_leaders, settings_of
@@ -23,6 +24,17 @@ def _permissions(ask: Ask) -> dict[str, str]:
     return {str(bits): ask.t(f"permission_{bits}") for bits in (READ | WRITE, READ, WRITE)}
 
 
+def _reordering_field(ask: Ask) -> Field:
+    choices = {name: ask.t(f"reordering_{name}") for name in ("stop", "allow")}
+    return Field("reordering", ask.t("reordering"), "stop", "choice", choices)
+
+
+async def _check_order(ask: Ask, name: str, queues: Mapping[str, int]) -> None:
+    """Reject a change that would reorder keys, if the form asks for that; see `would_reorder`."""
+    if ask.value("reordering") == "stop" and await would_reorder(ask.session, name, queues):
+        raise AdminError(ask.t("would_reorder", name=name), ask.t("would_reorder_next", name=name))
+
+
 # --- create ---------------------------------------------------------------------------------------
 
 
@@ -34,18 +46,22 @@ def create_form(ask: Ask, clusters: Sequence[str]) -> Form:
         Field("queues", t("queues"), _DEFAULT_QUEUES, "number", hint=t("queues_form_hint")),
         Field("type", t("type"), "NORMAL", "choice", {name: name for name in _TYPES}),
         Field("cluster", t("cluster"), "", "choice", {name: name for name in clusters}),
+        *hidden(reordering="stop"),
     ]
     return Form(t("create_topic"), "/topics/create", fields)
 
 
 @action("/topics/create")
 async def create(ask: Ask) -> Done:
-    """Create a topic."""
-    name = ask.value("name")
+    """Create a topic; one that exists gets the new settings."""
+    name, queues = ask.value("name"), ask.number("queues", _DEFAULT_QUEUES)
+    if cluster := ask.value("cluster"):
+        leaders = await ask.session.leaders(cluster)
+        await _check_order(ask, name, dict.fromkeys(leaders.values(), queues))
     await ask.admin.create_topic(
         name,
-        queues=ask.number("queues", _DEFAULT_QUEUES),
-        cluster=ask.value("cluster") or None,
+        queues=queues,
+        cluster=cluster or None,
         attributes={"message.type": ask.value("type") or _TYPES[0]},
     )
     return Done(ask.t("topic_created", name=name), url("/topic", name=name))
@@ -67,9 +83,10 @@ def topic_forms(ask: Ask, name: str, config: TopicConfig) -> list[Form]:
         Field("keys", t("keys"), required=False),
     ]
     of = hidden(name=name)
+    changes = [*of, queues, permission, _reordering_field(ask)]
     return [
         Form(t("send_message"), "/topic/send", [*of, *body]),
-        Form(t("change"), "/topic/change", [*of, queues, permission], t("change_hint")),
+        Form(t("change"), "/topic/change", changes, t("change_hint")),
         Form(t("delete"), "/topic/delete", of, t("delete_topic_hint", name=name), danger=True),
     ]
 
@@ -94,11 +111,13 @@ async def change(ask: Ask) -> Done:
     if not queues:
         raise AdminError("a topic needs a queue", "Give 1 or more")
     closing, leaders = False, await all_leaders(ask.session)
-    for broker, config in (await settings_of(ask.session, name)).items():
+    settings = {leaders[b]: config for b, config in (await settings_of(ask.session, name)).items()}
+    permissions = {leader: ask.number("permission", c.perm) for leader, c in settings.items()}
+    await _check_order(ask, name, {a: writable_queues(queues, p) for a, p in permissions.items()})
+    for leader, config in settings.items():
         reads = max(queues, config.read_queue_nums)
         closing |= reads > queues
-        permission = ask.number("permission", config.perm)
-        await _store(ask, leaders[broker], config, queues, reads, permission)
+        await _store(ask, leader, config, queues, reads, permissions[leader])
     return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
 
 

@@ -24,8 +24,10 @@ from ledgermq.remoting.command import request, response
 from ledgermq.remoting.headers.broker import RegisterBrokerRequest
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
+from tests.support import until
+from tests.support.brokers import Brokers
 
-CLUSTER, GROUP = "RaftCluster", "RaftNode00"
+CLUSTER, GROUP, SECOND = "RaftCluster", "RaftNode00", "RaftNode01"
 FIGURES = {
     "brokerVersionDesc": "V4_9_8",
     "putTps": "123.456 12.3 1.2",
@@ -172,3 +174,17 @@ async def broker(make_broker, name_server):
     broker = await make_broker()
     await broker.register(name_server, topics=["T"], read_queue_nums=2, write_queue_nums=2)
     return broker
+
+
+@pytest.fixture
+async def groups(name_server_app, name_server, tmp_path):
+    """Two real broker groups of one node each, by name."""
+
+    def group(name):
+        names = {"broker_name": name, "dleger_group": name}
+        return Brokers(tmp_path / name, namesrv_addr=(name_server,), **names)
+
+    async with group(GROUP) as first, group(SECOND) as second:
+        table = name_server_app.server.table
+        await until(lambda: table.route(GROUP) and table.route(SECOND), what="both groups")
+        yield {GROUP: first, SECOND: second}

@@ -263,6 +263,25 @@ async def test_only_forms_of_its_own_pages_change_anything(
     assert "/topics/create {'name': 'Payments', 'queues': '2'}: The topic" in caplog.text
 
 
+async def test_a_change_that_would_reorder_keys_needs_consent(
+    where: str, browser: aiohttp.ClientSession
+) -> None:
+    async with Dashboard(Settings(where, port=0)) as dashboard, Admin(where) as admin:
+        await admin.create_topic("Steps", queues=2)
+        async with Producer("shop", where) as producer:
+            await producer.send("Steps", "first", key="Ann")
+        page = await text_of(browser, f"{dashboard.url}/topic?name=Steps")
+        assert 'name="reordering"' in page
+        form = {"name": "Steps", "queues": "4", "token": re.findall(TOKEN, page)[0]}
+        for path in ("topic/change", "topics/create"):
+            fields = form | {"reordering": "stop", "cluster": "RaftCluster"}
+            async with browser.post(f"{dashboard.url}/{path}", data=fields) as answer:
+                assert "mqadmin spreadTopic -t Steps" in (await answer.json())["next_step"]
+        assert (await admin.settings("Steps"))["RaftNode00"].queues == 2
+        await browser.post(f"{dashboard.url}/topic/change", data=form | {"reordering": "allow"})
+        assert (await admin.settings("Steps"))["RaftNode00"].queues == 4
+
+
 async def test_login(where: str, browser: aiohttp.ClientSession, tmp_path: Path) -> None:
     users = Users(tmp_path / "users.properties")
     users.add("anna", "correct horse", "view")

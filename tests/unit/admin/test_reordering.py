@@ -1,0 +1,62 @@
+"""The warning of commands and `Admin` that a change of a topic reorders keys."""
+
+import json
+
+import pytest
+
+from ledgermq import Admin
+from ledgermq.client.admin.reordering import QueueChange, moves_keys
+from ledgermq.remoting.bodies.registration import TopicConfig
+from tests.support import until
+
+from .conftest import CLUSTER, GROUP, mqadmin
+
+OPEN, CLOSED = TopicConfig(write_queue_nums=4), TopicConfig(write_queue_nums=4, perm=4)
+LEVELS = TopicConfig(write_queue_nums=4, attributes={"message.type": "PRIORITY"})
+WARNING = "To keep their order, use: mqadmin spreadTopic -t T"
+
+
+@pytest.mark.parametrize(
+    ("total", "changes", "expected"),
+    [
+        pytest.param(0, [(None, 4)], False, id="new topic"),
+        pytest.param(8, [(OPEN, 4), (OPEN, 4)], False, id="same queues"),
+        pytest.param(4, [(OPEN, 8)], True, id="more queues"),
+        pytest.param(4, [(OPEN, 2)], True, id="fewer queues"),
+        pytest.param(4, [(OPEN, 4), (None, 4)], True, id="another group"),
+        pytest.param(8, [(OPEN, 0)], True, id="one of two groups closed"),
+        pytest.param(4, [(OPEN, 0), (CLOSED, 4)], True, id="groups exchanged"),
+        pytest.param(8, [(OPEN, 0), (OPEN, 0)], False, id="whole topic closed"),
+        pytest.param(0, [(CLOSED, 4), (CLOSED, 4)], False, id="whole topic opened"),
+        pytest.param(4, [(LEVELS, 8)], False, id="priorities"),
+    ],
+)
+def test_moves_keys(total, changes, expected):
+    assert moves_keys(total, [QueueChange(*change) for change in changes]) is expected
+
+
+async def test_commands_and_admin_warn(groups, name_server, name_server_app, tmp_path, caplog):
+    def queues():
+        route = name_server_app.server.table.route("T")
+        return route and [q.write_queue_nums * (q.perm == 6) for q in route.queue_datas]
+
+    async def warns(*words, then):
+        result = await mqadmin(*words, "-n", name_server)
+        assert result.code == 0, result.err
+        await until(lambda: queues() == then, what="the new route")
+        return WARNING in result.err
+
+    first = ("-b", (await groups[GROUP].leader()).config.address)
+    assert not await warns("updateTopic", *first, "-t", "T", "-w", "2", then=[2])
+    assert not await warns("updateTopic", *first, "-t", "T", then=[8]), "it has no messages"
+    await groups[GROUP].send("T")
+    assert not await warns("updateTopic", *first, "-t", "T", then=[8])
+    assert await warns("updateTopic", "-c", CLUSTER, "-t", "T", then=[8, 8])
+    assert await warns("updateTopicPerm", *first, "-t", "T", "-p", "4", then=[0, 8])
+    file = tmp_path / "topics.json"
+    file.write_text(json.dumps([{"topicName": "T"}]))
+    assert await warns("updateTopicList", *first, "-f", str(file), then=[16, 8])
+    async with Admin(name_server) as admin:
+        await admin.create_topic("T")
+    assert WARNING in caplog.text
+    assert not await warns("deleteTopic", "-c", CLUSTER, "-t", "T", then=None)
