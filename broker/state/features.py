@@ -45,6 +45,7 @@ class Feature(Enum):
     RETRY_QUEUES = "rq", "several queues in a retry topic", _has_retry_queues
     USERS = "users", "users and rules", lambda m: bool(m.users)
     PRIORITIES = "prio", "priorities", _has_priorities
+    ARCHIVE = "archive", "an archive", lambda m: m.archive is not None
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

@@ -8,7 +8,6 @@ numbers or this node's configuration. A broker without a group applies its own c
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import assert_never
 
 from ledgermq.dledger.membership import MemberList
 from ledgermq.remoting.acl.users import User
@@ -23,6 +22,7 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfigSerializeWrapper,
 )
 
+from .archive_state import ArchiveOp, ArchiveState, apply_archive_op
 from .metadata_dump import (
     MetadataError,
     Offsets,
@@ -88,6 +88,7 @@ class ChangeKind(Enum):
     LOG_BEGIN = "log begin"
     MEMBERS = "members"
     USER = "user"
+    ARCHIVE = "archive"
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +119,7 @@ class Metadata:
         leader: id of the leader whose no-op was applied last, "" before the first.
         log_begin: first index that the group keeps; a replica may remove older entries later.
         members: the last applied list of the group's members; None before the first.
+        archive: how far the archive reaches; None if the group never had one.
         stamp_ms: timestamp in each table's version; 0 in a group, else see `adopt`.
         forbidden: group -> topic -> permission bits that the group lacks there. Always empty in a
             group of brokers.
@@ -135,6 +137,7 @@ class Metadata:
         self.leader = ""
         self.log_begin = 0
         self.members: MemberList | None = None
+        self.archive: ArchiveState | None = None
         self.stamp_ms = 0
         self.forbidden: dict[str, dict[str, int]] = {}
         self._created_at: dict[str, int] = {}
@@ -230,8 +233,12 @@ class Metadata:
                 return Change(ChangeKind.USER, op.user.name)
             case UserDelete():
                 return Change(ChangeKind.USER, op.name) if self.users.pop(op.name, None) else None
-            case _:  # pragma: no cover
-                assert_never(op)
+            case _:
+                return self._change_archive(op)
+
+    def _change_archive(self, op: ArchiveOp) -> Change | None:
+        before, self.archive = self.archive, apply_archive_op(self.archive, op)
+        return None if self.archive == before else Change(ChangeKind.ARCHIVE)
 
     def _put_topic(self, config: TopicConfig, index: int) -> Change:
         name = config.topic_name
@@ -325,6 +332,7 @@ class Metadata:
             log_begin=self.log_begin,
             members=self.members,
             users=list(self.users.values()),
+            archive=self.archive,
         )
 
     def restore(self, data: bytes) -> None:
@@ -341,6 +349,7 @@ class Metadata:
         self.leader = state.leader
         self.log_begin = state.log_begin
         self.members = state.members
+        self.archive = state.archive
         self.users.clear()
         self.users.update((user.name, user) for user in state.users)
         self._created_at = {config.topic_name: created for created, config in state.topics}

@@ -17,6 +17,8 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import StorageError
 
+from .archive_state import ArchiveState
+
 DUMP_VERSION: Final = 1
 # Most topics, groups, users, or topics with offsets in one part.
 _SLICE = 200
@@ -43,6 +45,7 @@ class State(NamedTuple):
     log_begin: int
     members: MemberList | None
     users: Sequence[User] = ()
+    archive: ArchiveState | None = None
 
 
 class _Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -79,8 +82,16 @@ class _Users(_Part, frozen=True, tag="users"):
     rows: list[User]
 
 
+class _Archive(_Part, frozen=True, tag="archive"):
+    """Only present if the group has had an archive: older releases cannot read it."""
+
+    state: ArchiveState
+
+
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(list[_Head | _Topics | _Groups | _Offsets | _Members | _Users])
+_decoder = msgspec.msgpack.Decoder(
+    list[_Head | _Topics | _Groups | _Offsets | _Members | _Users | _Archive]
+)
 
 
 def encode_state(state: State) -> Iterator[bytes]:
@@ -92,10 +103,13 @@ def encode_state(state: State) -> Iterator[bytes]:
         *map(len, state.offsets.values()),
     ]
     parts = 1 + sum(-(-count // _SLICE) for count in counts) + (state.members is not None)
+    parts += state.archive is not None
     yield bytes((DUMP_VERSION,)) + array_head(parts)
     yield _encoder.encode(_Head(state.versions, state.applied, state.leader, state.log_begin))
     if state.members is not None:
         yield _encoder.encode(_Members(state.members))
+    if state.archive is not None:
+        yield _encoder.encode(_Archive(state.archive))
     for topics in slices(state.topics):
         yield _encoder.encode(_Topics(topics))
     for groups in slices(state.groups):
@@ -127,8 +141,18 @@ def decode_state(data: bytes) -> State:
         raise _damaged("its head is missing")
     members = next((part.newest for part in parts if isinstance(part, _Members)), None)
     users = [user for part in parts if isinstance(part, _Users) for user in part.rows]
+    archive = next((part.state for part in parts if isinstance(part, _Archive)), None)
     state = State(
-        [], [], {}, head.versions, head.applied, head.leader, head.log_begin, members, users
+        [],
+        [],
+        {},
+        head.versions,
+        head.applied,
+        head.leader,
+        head.log_begin,
+        members,
+        users,
+        archive,
     )
     for part in parts:
         if isinstance(part, _Topics):
@@ -152,6 +176,7 @@ def state_hash(state: State) -> str:
         (*state.applied, state.leader, state.log_begin),
         state.members,
         *sorted(state.users, key=lambda user: user.name),
+        *([state.archive] if state.archive else []),
     )
     return hashlib.sha256(_encoder.encode(content)).hexdigest()
 

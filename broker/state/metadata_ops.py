@@ -12,6 +12,7 @@ from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 
+from .archive_state import ArchiveOp
 from .metadata_dump import MetadataError, Offsets
 
 # First byte of every payload. A node stops at an unknown version; its replica would differ.
@@ -109,6 +110,7 @@ Op = (
     | MembersPut
     | UserPut
     | UserDelete
+    | ArchiveOp
 )
 
 _encoder = msgspec.msgpack.Encoder()
