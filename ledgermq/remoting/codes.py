@@ -121,6 +121,11 @@ class RequestCode(IntEnum):
     # Not in upstream: nodes with a group address ask each other for their consumers and held pulls.
     GET_KNOWN_CONSUMERS = 77_005
     GET_HELD_PULLS = 77_006
+    # Not in upstream: layout changes of a topic, and the consumer groups that wait at their cuts.
+    PREPARE_LAYOUT = 77_020
+    CHANGE_LAYOUT = 77_021
+    FORGET_BROKER = 77_022
+    GET_HOLDS = 77_023
     POP_MESSAGE = 200_050
     NOTIFICATION = 200_054
     POLLING_INFO = 200_055
@@ -162,3 +167,5 @@ class ResponseCode(IntEnum):
     POLLING_TIMEOUT = 210
     ILLEGAL_OPERATION = 604
     GO_AWAY = 1500
+    # Not in upstream: the sender has chosen the queue by another layout of the topic.
+    LAYOUT_CHANGED = 7701

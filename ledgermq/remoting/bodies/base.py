@@ -126,7 +126,7 @@ def _fields(value: msgspec.Struct) -> Iterator[tuple[str, object]]:
     """The fields that are set, by wire name."""
     for name, wire in zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True):
         item = getattr(value, name)
-        if item is not None:
+        if item is not None and item is not msgspec.UNSET:
             yield wire, item
 
 

@@ -13,6 +13,7 @@ import msgspec
 from ledgermq.remoting.errors import shortened
 
 from .base import Body, refusal
+from .layout import TopicLayout
 
 # Ordinal of V5_0_0: from here on the compressed form ends with a section of queue mappings.
 MAPPING_VERSION = 413
@@ -44,7 +45,11 @@ MESSAGE_TYPE: Final = "message.type"
 
 
 class TopicConfig(Body):
-    """A topic on a broker; perm bits: 4 read, 2 write, 1 inherit."""
+    """A topic on a broker; perm bits: 4 read, 2 write, 1 inherit.
+
+    Attributes:
+        stored_layout: ledgermq; see `layout`. It is unset, not None, so that no encoding has it.
+    """
 
     topic_name: str = ""
     read_queue_nums: int = 16
@@ -54,6 +59,14 @@ class TopicConfig(Body):
     topic_sys_flag: int = 0
     order: bool = False
     attributes: dict[str, str] = {}
+    stored_layout: TopicLayout | msgspec.UnsetType = msgspec.field(
+        name="layout", default=msgspec.UNSET
+    )
+
+    @property
+    def layout(self) -> TopicLayout | None:
+        """The layout, which the broker stores from the first layout change on."""
+        return None if self.stored_layout is msgspec.UNSET else self.stored_layout
 
     @property
     def has_priorities(self) -> bool:

@@ -24,9 +24,16 @@ class CreateTopicRequest(Header):
 
 
 class TopicRequest(Header):
-    """Codes 202, 215, 217, 300 and 351: a topic, by name."""
+    """Codes 202, 215, 217, 300, 351 and 77023: a topic, by name."""
 
     topic: str
+
+
+class ForgetBrokerRequest(Header):
+    """Code 77022: remove a retired broker from the layout and the cuts of a topic."""
+
+    topic: str
+    broker_name: str
 
 
 class DeleteTopicInNamesrvRequest(Header):

@@ -1,0 +1,153 @@
+"""Changes the broker groups and queues of a topic while the messages of each key stay in order.
+
+The leaders run the steps that pause senders, so a caller may be interrupted at any time. See
+docs/internals/architecture.md, "Layouts and cuts".
+"""
+
+import asyncio
+from collections.abc import Collection, Mapping
+
+from ledgermq.client.errors import AdminError
+from ledgermq.client.routing.failure import Step, classify_outcome
+from ledgermq.remoting.bodies.layout import (
+    HoldList,
+    LayoutChange,
+    LayoutPlan,
+    Phase,
+    QueueEnds,
+    TopicLayout,
+)
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
+
+from .group_queries import groups_of
+from .session import LEADER_ID, Session, Unreachable
+
+# Longest wait for a leader, and for the leaders to finish a change.
+_WAIT_MS = 30_000
+_POLL_S = 0.05
+
+
+async def change_layout(
+    session: Session,
+    topic: str,
+    queues: Mapping[str, int],
+    *,
+    is_strict: bool,
+    other_ends: QueueEnds | None = None,
+) -> TopicLayout:
+    """Give a topic new write queues, and return once they accept sends. It can be repeated.
+
+    Args:
+        session: the connections.
+        topic: it must exist at each group in `queues`; create it with 0 write queues.
+        queues: the write queues by broker name, for every ledgermq group that has the topic; 0 at
+            a group that only drains. Read queues are raised if necessary, and never lowered.
+        is_strict: reject the sends of Java, Go and C++ clients until they have the new route.
+        other_ends: the final queue ends of brokers that take no part, such as Java's.
+
+    Raises:
+        AdminError: a group has no leader or rejects the change. Its leaders finish a change that
+            has begun as soon as all of them can.
+    """
+    plan = LayoutPlan(
+        topic=topic, queues=dict(queues), consumer_groups=await groups_of(session, topic)
+    )
+    for name in queues:
+        await _published(session, topic, name)
+    known = [await _call(session, n, RequestCode.PREPARE_LAYOUT, plan.encode()) for n in queues]
+    last = max(map(TopicLayout.decode, known), key=lambda layout: layout.number)
+    if not other_ends and await _has_write_queues(session, topic, queues):
+        return last
+    change = LayoutChange(
+        topic=topic,
+        number=last.number + 1,
+        queues=dict(queues),
+        is_strict=is_strict,
+        ends=other_ends or {},
+    )
+    # Concurrent callers start at the same group, which accepts only one of their changes.
+    await _call(session, min(queues), RequestCode.CHANGE_LAYOUT, change.encode())
+    return [await _published(session, topic, name) for name in sorted(queues)][-1]
+
+
+async def layout_at(session: Session, topic: str, broker_name: str) -> TopicLayout:
+    """Return a topic's layout at one group; its number is 0 if the layout has never changed."""
+    question = LayoutChange(topic=topic).encode()
+    return TopicLayout.decode(
+        await _call(session, broker_name, RequestCode.CHANGE_LAYOUT, question)
+    )
+
+
+async def holds_at(session: Session, topic: str, broker_name: str) -> HoldList:
+    """Return the ordered consumer groups of a topic at one group, and for what they wait."""
+    code, header = RequestCode.GET_HOLDS, TopicRequest(topic=topic)
+    return HoldList.decode(await _call(session, broker_name, code, header=header))
+
+
+async def forget_broker(session: Session, topic: str, retired: str, at: Collection[str]) -> None:
+    """Make the groups `at` stop waiting for the broker `retired`, which may already be down."""
+    header = ForgetBrokerRequest(topic=topic, broker_name=retired)
+    for name in at:
+        await _call(session, name, RequestCode.FORGET_BROKER, header=header)
+
+
+async def _has_write_queues(session: Session, topic: str, queues: Mapping[str, int]) -> bool:
+    code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
+    configs = {n: TopicConfig.decode(await _call(session, n, code, header=header)) for n in queues}
+    return {name: config.write_queue_nums for name, config in configs.items()} == queues
+
+
+async def _published(session: Session, topic: str, broker_name: str) -> TopicLayout:
+    """Wait until the last change at a group is published."""
+    deadline_ms = mono_ms() + _WAIT_MS
+    while (layout := await layout_at(session, topic, broker_name)).phase < Phase.PUBLISHED:
+        if mono_ms() >= deadline_ms:
+            raise AdminError(
+                f"the layout change of topic {topic} is not finished at {broker_name}, and sends"
+                " with a key wait for it",
+                f"The leaders finish it as soon as each of {', '.join(sorted(layout.queues))} has"
+                f" one; the log of {broker_name} names the cause.",
+            )
+        await asyncio.sleep(_POLL_S)
+    return layout
+
+
+async def _call(
+    session: Session, broker_name: str, code: int, body: bytes = b"", header: Header | None = None
+) -> bytes:
+    """Return the response body of a group's leader; repeat the request during a failover."""
+    deadline_ms, problem = mono_ms() + _WAIT_MS, "it is not registered with a leader"
+    while mono_ms() < deadline_ms:
+        group = (await session.cluster_info()).broker_addr_table.get(broker_name)
+        if group and (address := group.broker_addrs.get(LEADER_ID)):
+            try:
+                answer = await session.ask_broker(address, code, header, body)
+            except Unreachable as e:
+                problem = str(e)
+            else:
+                failure = classify_outcome(address, answer)
+                if failure is None:
+                    return answer.body
+                problem = answer.remark or f"code {answer.code}"
+                if failure.step is not Step.FOLLOW_LEADER:
+                    raise _rejection(broker_name, answer.code, problem)
+        await asyncio.sleep(_POLL_S)
+    raise AdminError(
+        f"the broker group {broker_name} does not respond: {problem}",
+        f"See which brokers run: mqadmin clusterList -n {session.name_server}",
+    )
+
+
+def _rejection(broker_name: str, code: int, remark: str) -> AdminError:
+    if code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+        return AdminError(
+            f"the broker group {broker_name} does not support layout changes",
+            "Upgrade all its nodes to this release of ledgermq.",
+        )
+    return AdminError(
+        f"the broker group {broker_name} refused: {remark}", "Remove the cause and repeat this."
+    )
