@@ -46,8 +46,8 @@ usage: test.sh [PART]
   mutation   every small change of the Raft core that mutmut knows; --help
   bench      speed beside the Java original, NATS and Kafka; docs/performance.md; --help
 
-A part that lacks a JDK, Maven, Node.js, Go, Chromium, Redis or a C compiler is left out, and the last
-line says so. With CI=true nothing is left out: what is missing is installed when we are root, and a test
+A part that lacks a JDK, Maven, Node.js, Go, Chromium, Redis, MinIO or a C compiler is left out, and the last
+line says so. With CI=true only MinIO is left out: what is missing is installed when we are root, and a test
 that would skip fails. PYTHON and LEDGERMQ_VENV: see ./fast-try.sh help.
 END
 }
@@ -162,6 +162,18 @@ need_redis() {
     need "$1" Redis has_redis redis-server
 }
 
+has_minio() {
+    command -v minio >/dev/null 2>&1
+}
+
+# The archive's S3 server. Debian has no package of it; see tests/support/s3.py.
+need_minio() {
+    has_minio || {
+        leave_out "$1" MinIO
+        return 1
+    }
+}
+
 # Toxiproxy and the load generator of bench/ need it.
 has_go() {
     for go in go /usr/local/go/bin/go; do
@@ -266,6 +278,7 @@ processes() {
     need_java "Java clients" || which="(slow or chaos) and not interop"
     need_browser dashboard || which="($which) and not browser"
     need_redis "Celery's control" || which="($which) and not redis"
+    need_minio "the archive in S3" || which="($which) and not minio"
     part "Tests with real processes" with_processes -m "$which" "$@"
 }
 

@@ -29,7 +29,7 @@ _HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check] [
  -n,--namesrvAddr <arg>      Name server address list, eg: '192.168.0.1:9876;192.168.0.2:9876'
  -p,--printConfigItem        Print all config item
  -v,--version                Print the version, and whether it runs compiled functions
-    --check                  Check the configuration and this machine, then exit
+    --check                  Check the configuration, this machine and the archive, then exit
     --bootstrap              This node may vote even with an empty or damaged store; see below
 
 A single broker:
@@ -145,6 +145,12 @@ def _check(reading: Reading[BrokerConfig], path: str | None) -> int:
     in_use = check_in_use(reading.config, reading.place, machine)
     problems = [*reading.problems, *found.problems, *in_use.problems]
     warnings = [*reading.warnings, *found.warnings, *in_use.warnings]
+    # With an invalid key, the default would name another server than the operator has meant.
+    if reading.config.has_archive and not reading.problems:
+        from .archive.access_check import check_archive  # noqa: PLC0415 (few brokers need it)
+
+        archive = check_archive(reading.config, reading.place(reading.config.archive_field))
+        problems, warnings = problems + archive.problems, warnings + archive.warnings
     lines = [f"problem: {p}" for p in problems] + [f"warning: {w}" for w in warnings]
     counts = _count(problems, "mistake") + (f", {_count(warnings, 'warning')}" if warnings else "")
     sys.stdout.write("".join(f"{line}\n" for line in [*lines, f"{path or 'defaults'}: {counts}"]))

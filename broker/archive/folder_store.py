@@ -34,6 +34,10 @@ _ABANDONED_S = 24 * 3600
 _FILE_MODE = 0o640
 
 
+class UnmarkedError(UnavailableError):
+    """The folder lacks `MARK`: it is not mounted, or no group has used it yet."""
+
+
 class FolderStore(ObjectStore):
     """Objects as files below `root`, which must exist. A call fails after `timeout_s`."""
 
@@ -120,7 +124,7 @@ class FolderStore(ObjectStore):
                 f"the folder has no file {MARK}, so it is not mounted or it is no archive. Mount"
                 " the same folder on all nodes"
             )
-            raise UnavailableError(self.place, name, cause) from None
+            raise UnmarkedError(self.place, name, cause) from None
 
     def _write_mark(self) -> None:
         try:

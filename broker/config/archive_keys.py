@@ -119,3 +119,15 @@ class ArchiveKeys:
         """True if a bucket or a folder is set, and not turned off."""
         has_place = bool(self.tiered_store_file_path or self.object_store_bucket)
         return has_place and self.tiered_storage_level != "DISABLE"
+
+    @property
+    def archive_field(self) -> str:
+        """The field that messages about the archive point to."""
+        return "object_store_bucket" if self.object_store_bucket else "tiered_store_file_path"
+
+    @property
+    def object_store_url(self) -> str:
+        """The URL of the S3 server."""
+        region = self.object_store_region
+        domain = "amazonaws.com.cn" if region.startswith("cn-") else "amazonaws.com"
+        return self.object_store_endpoint or f"https://s3.{region}.{domain}"

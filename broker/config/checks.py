@@ -12,6 +12,7 @@ from ledgermq.remoting.process.paths import VARIABLE
 from ledgermq.remoting.process.reading import NOT_SET, Place, Setting
 from ledgermq.remoting.process.values import Address, typing_hint
 
+from .archive_keys import TIERED_STORE_CLASS
 from .fields import BrokerConfig
 from .store_keys import QUEUE_UNIT_BYTES
 
@@ -202,6 +203,7 @@ def check_combinations(config: BrokerConfig, place: Place) -> tuple[list[str], l
     """(problems, warnings) about values that are right by themselves but not together."""
     checks = (_check_peers, _check_timing, _check_group_address) if config.in_group else ()
     problems = [problem for check in checks for problem in check(config, place)]
+    problems += _check_archive(config, place)
     if not problems:
         problems += _check_ports(config, place)
     return problems, _combination_warnings(config, place)
@@ -269,6 +271,43 @@ def _check_group_address(config: BrokerConfig, place: Place) -> list[str]:
     return []
 
 
+def _check_archive(config: BrokerConfig, place: Place) -> list[str]:
+    if not config.has_archive:
+        return []
+    where, folder = place(config.archive_field), config.tiered_store_file_path
+    if not config.in_group:
+        return [
+            f"{where}: only a broker group has an archive. Run this broker as a group of one node"
+            " (enableDLegerCommitLog=true, docs/archive.md), or set tieredStorageLevel=DISABLE"
+        ]
+    if folder and config.object_store_bucket:
+        return [f"{where}: objectStoreBucket and tieredStoreFilePath are two archives. Remove one"]
+    return []
+
+
+def _archive_warnings(config: BrokerConfig, place: Place) -> list[str]:
+    warnings = []
+    if config.message_store_plug_in not in {"", TIERED_STORE_CLASS}:
+        warnings.append(
+            f"{place('message_store_plug_in')}: key messageStorePlugIn has no effect here: no class"
+            " can be loaded into the broker"
+        )
+    if config.tiered_storage_level in {"NOT_IN_MEM", "FORCE"}:
+        warnings.append(
+            f"{place('tiered_storage_level')}: tieredStorageLevel={config.tiered_storage_level}"
+            " works as NOT_IN_DISK: a message on the local disk is read from there"
+        )
+    meant = [name for name in config.sources if name.startswith(("object_store", "tiered_store"))]
+    if config.message_store_plug_in == TIERED_STORE_CLASS:
+        meant.append("message_store_plug_in")
+    is_default = all(getattr(config, name) == getattr(BrokerConfig, name) for name in meant)
+    if not (is_default or config.has_archive or config.tiered_storage_level == "DISABLE"):
+        warnings.append(
+            f"{place(meant[0])}: nothing is archived. Set objectStoreBucket or tieredStoreFilePath"
+        )
+    return warnings
+
+
 def listeners(config: BrokerConfig) -> dict[str, Address]:
     """The ports that this broker opens: what sets the port -> host and port."""
     host, port = config.bind_address, config.listen_port
@@ -327,7 +366,7 @@ def _combination_warnings(config: BrokerConfig, place: Place) -> list[str]:
             f" {config.mapped_file_size_commit_log} bytes; a message of maxMessageSize,"
             f" {config.max_message_size} bytes, does not fit and will be refused"
         )
-    warnings += _open_ports(config, place)
+    warnings += _open_ports(config, place) + _archive_warnings(config, place)
     if not config.namesrv_addr:
         warnings.append(
             f"{NOT_SET}: no name server is set, so no client finds this broker. Set"

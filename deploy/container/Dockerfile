@@ -7,7 +7,7 @@ RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv zlib1g-dev
 COPY . /src
 RUN python3 -m venv /opt/ledgermq \
-    && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,zstd]" \
+    && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,s3,zstd]" \
     && /opt/ledgermq/bin/pip uninstall -y pip
 
 FROM ${BASE}

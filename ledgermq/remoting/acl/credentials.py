@@ -116,12 +116,13 @@ def find_credentials(
         if access or secret:
             raise CallerError(f"{source}: one of the two is missing. Set both, or none")
     if named := env.get(KEY_FILE_VARIABLE):
-        return _read_keys(Path(named))
+        return read_keys(Path(named))
     tools = Path(env["ROCKETMQ_HOME"]) / _TOOLS_FILE if env.get("ROCKETMQ_HOME") else None
-    return _read_keys(tools) if tools is not None and tools.is_file() else None
+    return read_keys(tools) if tools is not None and tools.is_file() else None
 
 
-def _read_keys(path: Path) -> Credentials:
+def read_keys(path: Path) -> Credentials:
+    """Read a file with the lines `accessKey: …` and `secretKey: …`; raises CallerError."""
     keys = read_yaml(path)
     access, secret = keys.get("accessKey"), keys.get("secretKey")
     if not (isinstance(access, str) and access and isinstance(secret, str) and secret):

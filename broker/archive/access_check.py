@@ -1,0 +1,66 @@
+"""Tries each operation on the archive's store, for `mqbroker --check` and `mqadmin doctor`."""
+
+import asyncio
+import os
+import secrets
+from collections.abc import Awaitable
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.machine import Findings
+from ledgermq.remoting.errors import CallerError
+
+from .folder_store import UnmarkedError
+from .names import group_prefix
+from .open_store import open_store
+from .store import DeniedError, MissingError, ObjectStore, StoreError
+
+CHECK_TIMEOUT_S = 5
+_CONTENT = b"ledgermq checks its access with this object. It may be deleted.\n"
+
+
+def check_archive(config: BrokerConfig, place: str) -> Findings:
+    """Check the archive of a broker that need not run; `place` is where its file names it."""
+    try:
+        problems = asyncio.run(try_operations(open_store(config), config))
+    except CallerError as e:
+        problems = [str(e)]
+    except UnmarkedError as e:
+        if os.access(e.place, os.R_OK | os.W_OK | os.X_OK):
+            text = f"{e.place} is no archive yet. If the group has had one, mount it there"
+            return Findings([], [f"{place}: {text}"])
+        problems = [f"{e.place} is no folder that this user can write. Create or mount it"]
+    return Findings([f"{place}: {problem}" for problem in problems], [])
+
+
+async def try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]:
+    """Put, get, list and delete an object; return each cause of failure with its operations.
+
+    Raises:
+        UnmarkedError: the store is a folder that is not marked as an archive.
+    """
+    folder = f"{group_prefix(config.broker_cluster_name, config.broker_name)}/check/"
+    name = folder + secrets.token_hex(8)
+    failed: dict[str, list[str]] = {}
+
+    async def attempt(operation: str, call: Awaitable[object]) -> None:
+        try:
+            await call
+        except MissingError as e:
+            if not failed:  # else the put has failed
+                failed[e.cause] = [operation]
+        except DeniedError as e:
+            failed.setdefault(e.cause, []).append(operation)
+
+    try:
+        async with asyncio.timeout(CHECK_TIMEOUT_S):
+            await attempt("put", store.put(name, _CONTENT))
+            await attempt("get", store.get(name))
+            await attempt("list", store.list(folder, limit=1))
+            await attempt("delete", store.delete(name))
+    except TimeoutError:
+        return [f"{store.place}: no response within {CHECK_TIMEOUT_S} s"]
+    except UnmarkedError:
+        raise
+    except StoreError as e:
+        return [f"{store.place}: {e.cause}"]
+    return [f"{store.place}: cannot {', '.join(names)}: {why}" for why, names in failed.items()]
