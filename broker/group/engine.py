@@ -112,13 +112,7 @@ class Replica(Engine):
         self.is_clean = True
         self.metadata = Metadata()
         self.stats = BrokerStats(host.mono_ms, host.wall_ms())
-        self.node = Node(
-            config,
-            self.metadata,
-            self.stats,
-            on_ready=events.on_ready,
-            refuses=self._refusal,
-        )
+        self.node = Node(config, self.metadata, self.stats, on_ready=events.on_ready)
         self.log = LogServer(
             _server_config(config, bootstrap=bootstrap), self._log_callbacks(), host
         )
@@ -131,7 +125,6 @@ class Replica(Engine):
             config.mapped_file_size_consume_queue,
             self.metadata,
         )
-        self.node.attach(self.log, self.dispatcher)
         self._restore_members()
         source = GroupSource(
             self.log, applied=lambda: self.dispatcher.applied, on_damage=self.dispatcher.fail
@@ -151,6 +144,7 @@ class Replica(Engine):
             last_store_ms=self.dispatcher.last_store_ms,
         )
         self.gauge = self._retention.gauge
+        self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
         self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
@@ -283,9 +277,6 @@ class Replica(Engine):
             except (LedgerMQError, OSError) as e:
                 self._stop(e)
                 return
-
-    def _refusal(self) -> str | None:
-        return self.gauge.refusal()
 
     def node_state(self) -> dict[str, str]:
         """Role and log of this node; also its leader or, at the leader, its followers' logs."""

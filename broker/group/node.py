@@ -60,7 +60,15 @@ _MAX_OFFSETS_BYTES = 1 << 20
 
 
 class Node(BrokerNode):
-    """A member of a group, which other nodes may lead."""
+    """A member of a group, which other nodes may lead.
+
+    Attributes:
+        log: the member of the group that this node runs; set by `attach`.
+        dispatcher: applies committed entries to the queues; set by `attach`.
+    """
+
+    log: LogServer
+    dispatcher: Dispatcher
 
     def __init__(
         self,
@@ -69,7 +77,6 @@ class Node(BrokerNode):
         stats: BrokerStats,
         *,
         on_ready: Callable[[bool], None],
-        refuses: Callable[[], str | None] = lambda: None,
     ) -> None:
         """Not ready yet.
 
@@ -79,12 +86,8 @@ class Node(BrokerNode):
             stats: counters.
             on_ready: is called when this node becomes the ready leader (True), and when it no
                 longer is.
-            refuses: returns why no message is accepted now, or None.
         """
         self._on_ready = on_ready
-        self._refuses = refuses
-        self._log: LogServer | None = None
-        self._dispatcher: Dispatcher | None = None
         records = RecordBuilder(config, lambda: self.dispatcher.last_store_ms)
         super().__init__(
             config,
@@ -103,32 +106,20 @@ class Node(BrokerNode):
             ),
         )
 
-    def attach(self, log_server: LogServer, dispatcher: Dispatcher) -> None:
-        """Connect to the log, before it starts."""
-        self._log = self.pending.log = log_server
+    def attach(
+        self, log_server: LogServer, dispatcher: Dispatcher, refuses: Callable[[], str | None]
+    ) -> None:
+        """Connect to the log, before it starts; `refuses` returns why no message is accepted."""
+        self.log = self.pending.log = log_server
         self.records.wall_ms = log_server.wall_ms
-        self._dispatcher = dispatcher
-
-    @property
-    def log(self) -> LogServer:
-        """The member of the group that this node runs."""
-        if self._log is None:
-            raise RuntimeError("the node is not attached to its log")
-        return self._log
-
-    @property
-    def dispatcher(self) -> Dispatcher:
-        """Applies committed entries to the queues."""
-        if self._dispatcher is None:
-            raise RuntimeError("the node is not attached to its log")
-        return self._dispatcher
+        self.dispatcher = dispatcher
+        self._refuses = refuses
 
     @property
     @override
     def takes_appends(self) -> bool:
         # After an append during a hand-over the target's log would be too short for its election.
-        log_server = self._log
-        return self.service.leads and log_server is not None and not log_server.core.transferring
+        return self.service.leads and not self.log.core.transferring
 
     @property
     @override
@@ -194,7 +185,8 @@ class Node(BrokerNode):
         """Answer the appends up to `index`, which are visible; a new leader gets ready."""
         self.log.commit_timer.committed(index)
         self.pending.reached(index)
-        if not self.ready and self.log.is_leader and index >= self.log.core.term_first_index:
+        is_new_leader = not self.service.leads and self.log.is_leader
+        if is_new_leader and index >= self.log.core.term_first_index:
             self._prepare(index)
 
     def _prepare(self, index: int) -> None:

@@ -14,7 +14,7 @@ from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
-from ledgermq.broker.state.service import ServiceState
+from ledgermq.broker.state.service import Service, ServiceState
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
@@ -163,9 +163,10 @@ class BrokerNode(ABC):
     def room(self) -> tuple[int, int] | None:
         """Return how many more sends, and bytes of records, may be pending; None: none may.
 
-        These numbers limit the batch for `append_encoded`.
+        These numbers limit the batch for `append_encoded`. A leader that hands over or stops opens
+        no batch.
         """
-        if self._refuse_all() is not None:
+        if self.service.now is not Service.SERVING or self._refuse_all() is not None:
             return None
         config, pending = self._config, self.pending
         return (

@@ -39,6 +39,7 @@ class BatchRules:
         special_texts: a send is special if its properties contain one of them.
         admits: whether the client at an address may send a frame; None without access control.
         next_offset: returns the next offset of a queue, not counting the open batch.
+        next_offsets: what it returns for the queues that have been appended to.
         born_host: packs a client's address for its record; returns None if it is invalid.
     """
 
@@ -61,6 +62,7 @@ class BatchRules:
         self.special_texts = _SPECIAL_TEXTS
         self.admits = admits
         self.next_offset = node.pending.next_offset
+        self.next_offsets = node.pending.next_offsets
         self.born_host = _born_host
 
     def queue_count(self, topic: str) -> int:

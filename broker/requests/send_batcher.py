@@ -39,7 +39,7 @@ class SendBatcher(OpenBatch):
         recent: RecentSends,
         gate: Gate,
     ) -> None:
-        """Append to `node` while `gate` is open; otherwise forward through the gate."""
+        """Append to `node` while it has room; otherwise offer the sends to `gate`."""
         self._node = node
         self._config = config
         self._recent = recent
@@ -56,7 +56,7 @@ class SendBatcher(OpenBatch):
         is_first = not self._is_open
         if is_first and not self._open():
             return self._gate.forward_sends(connection, frames, at)
-        recent = self._recent
+        recent, pending = self._recent, self._node.pending
         try:
             at, first, keys, hosts = self._encoder.take(connection.remote, frames, at, recent)
             if keys:
@@ -64,21 +64,16 @@ class SendBatcher(OpenBatch):
                 recent.add_new(sent, self._opened_ms)
                 self._parts.append((connection, first, sent))
         finally:
-            if is_first:
-                self._plan_write()
+            if is_first and self._was_alone and not pending.pending_count:
+                pending.log.flush_now()
+            elif is_first:
+                pending.log.flush_soon()
         return at
-
-    def _plan_write(self) -> None:
-        pending = self._node.pending
-        if self._was_alone and not pending.pending_count:
-            pending.log.flush_now()
-        else:
-            pending.log.flush_soon()
 
     def _open(self) -> bool:
         """Start a batch, unless this node takes no sends now."""
         node = self._node
-        room = node.room() if self._gate.is_open() else None
+        room = node.room()
         if room is None:
             return False
         term, tail = node.pending.reserve_tail(self)

@@ -154,6 +154,7 @@ cdef class SendEncoder:
 
     # From the rules.
     cdef object _queue_count, _destination, _next_offset, _born_host, _admits
+    cdef dict _next_offsets
     cdef bytes _store_host, _cluster_property
     cdef tuple _texts, _special_texts
     cdef int32_t _plain_flags
@@ -176,8 +177,9 @@ cdef class SendEncoder:
 
     def __init__(self, rules):
         self._queue_count, self._destination = rules.queue_count, rules.destination
-        self._next_offset, self._born_host = rules.next_offset, rules.born_host
-        self._admits, self._store_host = rules.admits, rules.store_host
+        self._next_offset, self._next_offsets = rules.next_offset, rules.next_offsets
+        self._born_host, self._store_host = rules.born_host, rules.store_host
+        self._admits = rules.admits
         self._cluster_property, self._texts = rules.answers.cluster_property, rules.answers.texts
         self._special_texts, self._plain_flags = rules.special_texts, rules.plain_flags
         self._header_bytes = rules.records.header_bytes
@@ -397,8 +399,7 @@ cdef class SendEncoder:
             or len(topic.encoded) > MAX_TOPIC_V1_BYTES
         ):
             return False
-        known = topic.next_offsets.get(queue_id)
-        queue_offset = known if known is not None else self._next_offset((topic.name, queue_id))
+        queue_offset = self._queue_offset(topic, queue_id)
         _make_room(&self._data, size + count * self._header_bytes)
         _make_room(&self._units, count * INDEX_UNIT_BYTES)
         places = <Place *>_extend(&self._places, count * sizeof(Place))
@@ -418,6 +419,14 @@ cdef class SendEncoder:
         self._size += size
         self._senders += 1
         return True
+
+    cdef int64_t _queue_offset(self, Topic topic, int32_t queue_id) except -1:
+        """Return the next offset of a queue; only its first record needs a Python call."""
+        known = topic.next_offsets.get(queue_id)
+        if known is None:
+            queue = topic.name, queue_id
+            known = self._next_offsets.get(queue) or self._next_offset(queue)
+        return known
 
     cdef int _write(
         self, const Message *message, const Place *place, int64_t fixed, bytes topic,
