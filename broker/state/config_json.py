@@ -71,7 +71,7 @@ def _fields(value: msgspec.Struct, more: Mapping[str, Any]) -> dict[str, object]
     fields = {wire: getattr(value, name) for wire, name in _names(type(value))}
     if more:
         fields = dict(sorted({**more, **fields}.items()))
-    return {wire: item for wire, item in fields.items() if item is not None}
+    return {wire: item for wire, item in fields.items() if item not in (None, msgspec.UNSET)}
 
 
 @cache
