@@ -186,7 +186,7 @@ class Encoded(NamedTuple):
     """An object to upload."""
 
     name: str
-    data: Buffer
+    data: bytes
 
 
 def encode_manifest(manifest: Manifest) -> Encoded:

@@ -103,6 +103,11 @@ class ArchiveKeys:
         "tieredStoreGroupCommitTimeout", v.integer(10), 30_000,
         "The leader uploads a committed message after at most this time", unit="ms", live=True,
     )  # fmt: skip
+    tiered_store_abandon_generation: str = key(
+        "tieredStoreAbandonGeneration", v.text, "",
+        "After the archive was lost: the generation that the error names. The group gives up its"
+        " archived messages and starts an empty archive", live=True, ours=True,
+    )  # fmt: skip
     tiered_storage_level: str = key(
         "tieredStorageLevel", v.choice("DISABLE", "NOT_IN_DISK", "NOT_IN_MEM", "FORCE"),
         "NOT_IN_DISK",

@@ -2,13 +2,15 @@
 
 import asyncio
 import logging
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from contextlib import suppress
 from typing import Final
 
 from ledgermq.broker.interfaces import Arrivals
+from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.override import override
 
 log = logging.getLogger(__name__)
 
@@ -19,7 +21,7 @@ _LOGGED_AT: Final = 4
 _READY_S: Final = 3.0
 
 
-class LeaderService(ABC):
+class LeaderService(LeaderTask):
     """Recovers its state from the log when this node becomes the leader, then works in rounds.
 
     Attributes:
@@ -33,28 +35,18 @@ class LeaderService(ABC):
             failure: the start of the warning about failed rounds.
             state: what is recovered, such as "open transactions"; errors name it until then.
         """
+        super().__init__()
         self._failure = failure
         self.state = state
         # Set while the state in memory is complete.
         self._is_ready = asyncio.Event()
         # Set to end the wait for the next round.
         self._changed = asyncio.Event()
-        self._tasks: list[asyncio.Task[None]] = []
 
+    @override
     def lead(self, ready: bool) -> None:
-        """Start when this node accepts messages, and stop when it no longer does."""
-        for task in self._tasks:
-            task.cancel()
-        self._tasks.clear()
         self._is_ready.clear()
-        if ready:
-            self._tasks.append(asyncio.get_running_loop().create_task(self._run()))
-
-    async def close(self) -> None:
-        """Stop."""
-        tasks = self._tasks.copy()
-        self.lead(ready=False)
-        await asyncio.gather(*tasks, return_exceptions=True)
+        super().lead(ready)
 
     @property
     @abstractmethod
@@ -114,6 +106,7 @@ class LeaderService(ABC):
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 await self._changed.wait()
 
+    @override
     async def _run(self) -> None:
         problem, times = "", 0
         while True:

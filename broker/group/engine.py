@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
@@ -52,6 +53,10 @@ from .retention import Retention
 from .source import GroupSource
 from .unanswered import UnansweredRecords
 
+if TYPE_CHECKING:
+    from ledgermq.broker.archive.store import ObjectStore
+    from ledgermq.broker.archive.uploader import Uploader
+
 log = logging.getLogger(__name__)
 
 # A leader must serve: a node that is not up to date after this time lets another one lead.
@@ -78,6 +83,8 @@ class Replica(Engine):
 
     Attributes:
         unanswered: records whose senders an earlier leader may not have answered.
+        archive_store: the bucket or folder; None if this node's configuration has no archive.
+        uploader: writes the archive while this node leads; None likewise.
         is_clean: always true; the next start rebuilds from the log what a stop left undone.
     """
 
@@ -110,9 +117,10 @@ class Replica(Engine):
         self._events = events
         self._stopped = False
         self.is_clean = True
+        self.archive_store = _open_archive_store(config)
         self.metadata = Metadata()
         self.stats = BrokerStats(host.mono_ms, host.wall_ms())
-        self.node = Node(config, self.metadata, self.stats, on_ready=events.on_ready)
+        self.node = Node(config, self.metadata, self.stats, on_ready=self._on_ready)
         self.log = LogServer(
             _server_config(config, bootstrap=bootstrap), self._log_callbacks(), host
         )
@@ -145,6 +153,7 @@ class Replica(Engine):
         )
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
+        self.uploader = self._make_uploader()
         self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
@@ -160,6 +169,19 @@ class Replica(Engine):
             entries=config.max_index_num,
         )
         return IndexView(index, self.new_feed())
+
+    def _make_uploader(self) -> "Uploader | None":
+        if self.archive_store is None:
+            return None
+        from ledgermq.broker.archive.uploader import Uploader  # noqa: PLC0415
+
+        return Uploader(
+            self.node,
+            self._config,
+            self.archive_store,
+            hours_of=lambda _topic: 0,
+            on_damage=self._stop,
+        )
 
     def _log_callbacks(self) -> ServerCallbacks:
         return ServerCallbacks(
@@ -306,6 +328,8 @@ class Replica(Engine):
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
+        if self.uploader is not None:
+            await self.uploader.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
         if self._retaining is not None:
@@ -336,6 +360,13 @@ class Replica(Engine):
             self.unanswered.stepped_down(self.dispatcher.applied)
         self.node.on_role(role, term, leader)
         self._events.on_role(role, term, leader)
+
+    def _on_ready(self, ready: bool) -> None:
+        if self.uploader is not None:
+            self.uploader.lead(ready)
+        elif ready:
+            self.node.lead_without_archive()
+        self._events.on_ready(ready)
 
     def _on_transfer_ended(self, reason: str) -> None:
         self.node.service.on(Event.KEEPS)
@@ -380,6 +411,15 @@ class Replica(Engine):
         if self.index is not None:
             self.index.applied_to(self.dispatcher.end_pos)
         self._events.on_applied(index, arrivals)
+
+
+def _open_archive_store(config: BrokerConfig) -> "ObjectStore | None":
+    if not config.has_archive:
+        return None
+    # Imported here, so that other brokers need no memory for the archive.
+    from ledgermq.broker.archive.open_store import open_store  # noqa: PLC0415
+
+    return open_store(config)
 
 
 def _server_config(config: BrokerConfig, *, bootstrap: bool) -> ServerConfig:

@@ -20,6 +20,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import PendingAppends, awaited, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.state import features, topics
+from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveStop
 from ledgermq.broker.state.metadata import (
     GroupCreate,
     GroupDelete,
@@ -245,6 +246,26 @@ class Node(BrokerNode):
         """Append a list of the group's members; nodes use it as soon as their log has it."""
         record = MembersPut(members=members)
         self.log.change_members(members, lambda: self._append_op(record, ignore))
+
+    async def change_archive(self, op: ArchiveOp) -> None:
+        """Change the archive's replicated state; return after the commit."""
+        await self._change(op)
+
+    def lead_without_archive(self) -> None:
+        """Stop the group's archive only if this node says so; missing keys may be a mistake."""
+        state = self.metadata.archive
+        if state is None or state.is_stopped:
+            return
+        if self._config.tiered_storage_level == "DISABLE":
+            log.warning("tieredStorageLevel=DISABLE: the group stops its archive")
+            if self.takes_appends:
+                self._append_op(ArchiveStop(state.generation), ignore)
+        else:
+            log.error(
+                "this group has an archive, but this leader's configuration has none. The log keeps"
+                " its files until the disk is full. Give all nodes the same bucket or folder, or"
+                " set tieredStorageLevel=DISABLE"
+            )
 
     async def _change(self, op: Op, on_done: OnDone | None = None) -> None:
         """Append a change and wait; `on_done` is called even if the caller was cancelled."""

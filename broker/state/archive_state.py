@@ -43,6 +43,7 @@ class ArchiveState(_Row, frozen=True):
         generation: prefix of the only objects that this group writes and deletes.
         generation_index: first entry of that generation; its ancestors hold the earlier ones.
         begin_index: first entry that was ever archived.
+        begin_pos: its position in the log.
         next_index: first entry of the next piece. The log may drop the entries below it.
         end_pos: byte of the log after the newest piece or gap.
         directory: object name of the newest directory; "" before the first piece.
@@ -51,11 +52,14 @@ class ArchiveState(_Row, frozen=True):
         gap_count: number of all gaps so far.
         gap_bytes: bytes of the log in them.
         is_stopped: the operator has turned the archive off, so the log does not wait for it.
+        owners: member id -> store id and address of the nodes that write the generation. A restored
+            group has other ones. The dict is replaced, never modified.
     """
 
     generation: str
     generation_index: int
     begin_index: int
+    begin_pos: int
     next_index: int
     end_pos: int
     directory: str = ""
@@ -64,6 +68,7 @@ class ArchiveState(_Row, frozen=True):
     gap_count: int = 0
     gap_bytes: int = 0
     is_stopped: bool = False
+    owners: dict[str, str] = {}
 
 
 class ArchiveStart(_Row, frozen=True, tag="archive.start"):
@@ -73,11 +78,20 @@ class ArchiveStart(_Row, frozen=True, tag="archive.start"):
         generation: the new one.
         replaces: the present one; "" if there is none.
         begin: index and position at which an empty archive begins. None: continue the present one.
+        owners: see `ArchiveState`.
     """
 
     generation: str
     replaces: str
     begin: tuple[int, int] | None
+    owners: dict[str, str]
+
+
+class ArchiveClaim(_Row, frozen=True, tag="archive.claim"):
+    """Replace the owners, and resume a stopped archive."""
+
+    generation: str
+    owners: dict[str, str]
 
 
 class ArchivePut(_Row, frozen=True, tag="archive.put"):
@@ -101,12 +115,12 @@ class ArchiveGap(_Row, frozen=True, tag="archive.gap"):
 
 
 class ArchiveStop(_Row, frozen=True, tag="archive.stop"):
-    """Stop archiving, until the next `ArchiveStart`."""
+    """Stop archiving, until the next `ArchiveStart` or `ArchiveClaim`."""
 
     generation: str
 
 
-ArchiveOp = ArchiveStart | ArchivePut | ArchiveGap | ArchiveStop
+ArchiveOp = ArchiveStart | ArchiveClaim | ArchivePut | ArchiveGap | ArchiveStop
 
 
 def apply_archive_op(state: ArchiveState | None, op: ArchiveOp) -> ArchiveState | None:
@@ -116,6 +130,8 @@ def apply_archive_op(state: ArchiveState | None, op: ArchiveOp) -> ArchiveState 
     if state is None or op.generation != state.generation:
         return state
     match op:
+        case ArchiveClaim():
+            return replace(state, owners=op.owners, is_stopped=False)
         case ArchivePut():
             return _put(state, op)
         case ArchiveGap():
@@ -131,11 +147,15 @@ def _start(state: ArchiveState | None, op: ArchiveStart) -> ArchiveState | None:
         return state
     if op.begin is not None:
         index, pos = op.begin
-        return ArchiveState(op.generation, index, index, index, pos)
+        return ArchiveState(op.generation, index, index, pos, index, pos, owners=op.owners)
     if state is None:
         return None
     return replace(
-        state, generation=op.generation, generation_index=state.next_index, is_stopped=False
+        state,
+        generation=op.generation,
+        generation_index=state.next_index,
+        is_stopped=False,
+        owners=op.owners,
     )
 
 

@@ -1,5 +1,6 @@
 from ledgermq.broker.state.archive_state import (
     MAX_GAPS,
+    ArchiveClaim,
     ArchiveGap,
     ArchiveOp,
     ArchivePut,
@@ -10,7 +11,7 @@ from ledgermq.broker.state.archive_state import (
 )
 from ledgermq.broker.state.metadata import Metadata, encode_op
 
-START = ArchiveStart("g", "", (10, 1000))
+START = ArchiveStart("g", "", (10, 1000), {})
 PUT = ArchivePut("g", "d", 10, 19, 2000, 5)
 
 
@@ -26,13 +27,14 @@ def after(*ops: ArchiveOp) -> ArchiveState:
 
 def test_operations_that_do_not_continue_the_state_have_no_effect() -> None:
     stale = (START, PUT, ArchivePut("h", "e", 20, 29, 3000, 6), ArchiveGap("g", 20, 2000, 7))
-    assert after(START, PUT, *stale) == ArchiveState("g", 10, 10, 20, 2000, "d", 5)
+    assert after(START, PUT, *stale) == ArchiveState("g", 10, 10, 1000, 20, 2000, "d", 5)
 
 
 def test_new_generation_continues_the_pieces() -> None:
     assert after(START, PUT, ArchiveStop("g")).is_stopped
-    state = after(START, PUT, ArchiveStop("g"), ArchiveStart("h", "g", None))
-    assert state == ArchiveState("h", 20, 10, 20, 2000, "d", 5)
+    assert not after(START, ArchiveStop("g"), ArchiveClaim("g", {})).is_stopped
+    state = after(START, PUT, ArchiveStop("g"), ArchiveStart("h", "g", None, {"n0": "x"}))
+    assert state == ArchiveState("h", 20, 10, 1000, 20, 2000, "d", 5, owners={"n0": "x"})
 
 
 def test_adjacent_gaps_merge_and_the_list_is_bounded() -> None:

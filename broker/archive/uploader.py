@@ -1,0 +1,326 @@
+"""The leader copies committed entries to the archive; see docs/internals/architecture.md.
+
+Tails keep the archive close to the log's end. They add no entry to the log, so an idle group falls
+silent. A piece replaces them, and counts once its `ArchivePut` is committed.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.leader_task import LeaderTask
+from ledgermq.broker.state.archive_state import ArchiveGap, ArchivePut
+from ledgermq.dledger.store.snapshots import Snapshot
+from ledgermq.remoting.errors import LedgerMQError, StorageError
+from ledgermq.remoting.override import override
+
+from . import names
+from .format import Encoded, SnapshotHead, encode_snapshot
+from .local_log import LocalLog, Place
+from .names import Kind, Name
+from .ownership import Ownership
+from .store import ObjectStore, StoreError, list_all
+
+if TYPE_CHECKING:
+    from ledgermq.broker.group.node import Node
+
+log = logging.getLogger(__name__)
+
+PIECE_BYTES: Final = 16 << 20
+# A group with little traffic makes a smaller piece of this many tails.
+MAX_TAILS: Final = 240
+SNAPSHOT_MS: Final = 3_600_000
+# An idle leader checks this often that the store still has the archive.
+_SURVEY_MS: Final = 60_000
+_MAX_TICK_S: Final = 1.0
+_MAX_BACKOFF_S: Final = 10.0
+_WARNING_MS: Final = 60_000
+
+
+@dataclass(slots=True)
+class UploadStatus:
+    """Counters of one process.
+
+    Attributes:
+        problem: why the last round failed; "" after a success, and at a follower.
+        failures: failed rounds.
+        uploaded_bytes: of all objects.
+    """
+
+    problem: str = ""
+    failures: int = 0
+    uploaded_bytes: int = 0
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What the leader of one term knows of one generation.
+
+    Attributes:
+        generation: "" before the first round.
+        next_index: first entry that is in no piece and no tail.
+        oldest: that entry; None while none is known to wait.
+        snapshot: the newest archived one.
+        snapshot_ms: its store time, but not later than when it was seen first.
+        flushed_ms: when the last round began that left no entry behind (monotonic clock).
+    """
+
+    generation: str = ""
+    next_index: int = 0
+    oldest: Place | None = None
+    snapshot: Name | None = None
+    snapshot_ms: int = 0
+    flushed_ms: int | None = None
+
+
+class Uploader(LeaderTask):
+    """Uploads tails, pieces and snapshots while this node leads."""
+
+    def __init__(
+        self,
+        node: "Node",
+        config: BrokerConfig,
+        store: ObjectStore,
+        *,
+        hours_of: Callable[[str], int],
+        on_damage: Callable[[Exception], None],
+    ) -> None:
+        """Create the uploader; `lead` starts it.
+
+        Args:
+            node: attached to its log.
+            config: of this broker.
+            store: the bucket or folder.
+            hours_of: topic -> its retention class; it is called in a thread.
+            on_damage: the local log cannot be read, so the node must stop.
+        """
+        super().__init__()
+        self.status = UploadStatus()
+        self._node = node
+        self._log = node.log
+        self._config = config
+        self._store = store
+        self._hours_of = hours_of
+        self._on_damage = on_damage
+        self._local = LocalLog(node.log)
+        self._ownership = Ownership(node, config, store, self._local)
+        self._progress = _Progress()
+        self._warned_ms: int | None = None
+
+    @property
+    def behind_bytes(self) -> int:
+        """Committed bytes of the log that the archive lacks; only for the ready leader."""
+        oldest = self._progress.oldest
+        return self._node.dispatcher.end_pos - oldest.pos if oldest else 0
+
+    @property
+    def behind_ms(self) -> int:
+        """Age of the oldest committed entry that the archive lacks; 0 if it lacks none."""
+        oldest = self._progress.oldest
+        return max(self._log.wall_ms() - oldest.store_ms, 0) if oldest else 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether a restore would have every entry that is applied here."""
+        progress = self._progress
+        has_all = progress.next_index > self._node.dispatcher.applied
+        return has_all and bool(progress.generation) and not self._lacks_snapshot()
+
+    async def check_owner(self) -> None:
+        """Check that this group may delete objects of `metadata.archive.generation`.
+
+        Raises:
+            StoreError, LedgerMQError: it may not, or the store did not respond.
+        """
+        await self._ownership.survey()
+
+    @override
+    def lead(self, ready: bool) -> None:
+        state = self._node.metadata.archive
+        self._progress = _Progress(next_index=state.next_index if state else 0)
+        self.status.problem = ""
+        super().lead(ready)
+
+    @override
+    async def close(self) -> None:
+        await super().close()
+        self._local.close()
+
+    @override
+    async def _run(self) -> None:
+        backoff_s = 0.0
+        while True:
+            tick_s = min(self._config.tiered_store_group_commit_timeout_ms / 8000, _MAX_TICK_S)
+            try:
+                if self._progress.oldest is None:
+                    await self._continue_at(self._progress.next_index)
+                if backoff_s or await self._is_due():
+                    await self._round()
+                    self._succeeded()
+                backoff_s = 0.0
+            except StorageError as e:
+                self._on_damage(e)
+                return
+            except (StoreError, LedgerMQError) as e:
+                self._failed(e)
+                backoff_s = min(max(2 * backoff_s, tick_s), 10 * tick_s, _MAX_BACKOFF_S)
+            await asyncio.sleep(backoff_s or tick_s)
+
+    def _failed(self, error: Exception) -> None:
+        status, now_ms = self.status, self._log.host.mono_ms()
+        # A single failure is not logged: a leadership transfer causes one.
+        if status.problem and (self._warned_ms is None or now_ms - self._warned_ms >= _WARNING_MS):
+            self._warned_ms = now_ms
+            log.warning("the archive waits, and the log keeps its files: %s", error)
+        status.problem = str(error)
+        status.failures += 1
+
+    def _succeeded(self) -> None:
+        if self._warned_ms is not None:
+            log.info("the archive works again")
+        self.status.problem, self._warned_ms = "", None
+
+    # --- when to upload -----------------------------------------------------------------------
+
+    async def _is_due(self) -> bool:
+        if not self._ownership.is_current or self._must_flush():
+            return True
+        first, dispatcher = self._ownership.state.next_index, self._node.dispatcher
+        has_news = max(self._progress.next_index, first) <= dispatcher.applied
+        return has_news and await self._fills_piece(first, dispatcher.end_pos)
+
+    def _must_flush(self) -> bool:
+        """Whether a round must upload all entries. Half of the timeout is left for the upload."""
+        progress = self._progress
+        if progress.flushed_ms is None or self._due_snapshot() is not None:
+            return True
+        waited_ms = self._log.host.mono_ms() - progress.flushed_ms
+        if progress.next_index > self._node.dispatcher.applied:
+            return waited_ms >= _SURVEY_MS
+        return waited_ms >= self._config.tiered_store_group_commit_timeout_ms / 2
+
+    async def _fills_piece(self, first: int, end_pos: int) -> bool:
+        pos, file_bytes = (await self._local.place(first)).pos, self._log.config.segment_bytes
+        return end_pos - pos >= PIECE_BYTES or pos // file_bytes < end_pos // file_bytes
+
+    def _restore_begin(self) -> tuple[int, int]:
+        """Index and position from which the log is both needed and archived without a gap."""
+        local, state = self._log.begin, self._ownership.state
+        after_gaps = [(gap.last_index + 1, gap.end_pos) for gap in state.gaps]
+        return max((local.index, local.pos), (state.begin_index, state.begin_pos), *after_gaps)
+
+    def _lacks_snapshot(self) -> bool:
+        """Whether no archived snapshot is usable: there is none, or a gap follows its begin."""
+        archived, gaps = self._progress.snapshot, self._ownership.state.gaps
+        return archived is None or (bool(gaps) and archived.first_index <= gaps[-1].last_index)
+
+    def _due_snapshot(self) -> Snapshot | None:
+        local, progress = self._log.snapshots.newest, self._progress
+        if local is None or local.index < self._restore_begin()[0]:
+            return None
+        if progress.snapshot is None or self._lacks_snapshot():
+            return local
+        is_old = self._log.wall_ms() - progress.snapshot_ms >= SNAPSHOT_MS
+        return local if is_old and local.index > progress.snapshot.last_index else None
+
+    # --- uploading ----------------------------------------------------------------------------
+
+    async def _round(self) -> None:
+        state, tails = await self._ownership.claim()
+        if state.generation != self._progress.generation:
+            await self._load(state.generation)
+        await self._record_gap()
+        await self._follow(tails)
+        began_ms, must_flush = self._log.host.mono_ms(), self._must_flush()
+        snapshot, begin = self._due_snapshot(), self._restore_begin()
+        last, end_pos = self._node.dispatcher.applied, self._node.dispatcher.end_pos
+        await self._put_pieces(last, end_pos, tails)
+        if must_flush:
+            await self._put_tails(last)
+            if snapshot is not None:
+                await self._put_snapshot(snapshot, begin)
+            self._progress.flushed_ms = began_ms
+        for tail in tails:
+            if tail.last_index < self._ownership.state.next_index:
+                await self._store.delete(str(tail))
+
+    async def _load(self, generation: str) -> None:
+        progress = _Progress(generation, oldest=self._progress.oldest)
+        async for listed in list_all(self._store, names.folder(generation, Kind.SNAPSHOT)):
+            if name := names.parse_name(listed.name):
+                progress.snapshot, progress.snapshot_ms = (
+                    name,
+                    min(name.detail, self._log.wall_ms()),
+                )
+        self._progress = progress
+
+    async def _record_gap(self) -> None:
+        """Record the entries that the log dropped while the archive was off, or not at hand."""
+        state, begin = self._ownership.state, self._log.begin
+        if state.next_index < begin.index:
+            to_ms = (await self._local.place(begin.index)).store_ms
+            gap = ArchiveGap(state.generation, begin.index, begin.pos, to_ms)
+            await self._node.change_archive(gap)
+            log.error("the archive lacks entries %d to %d", state.next_index, begin.index - 1)
+
+    async def _follow(self, tails: list[Name]) -> None:
+        """Continue after the tails that the store has now, so that lost ones are put again."""
+        next_index = self._ownership.state.next_index
+        for tail in tails:
+            if tail.first_index <= next_index:
+                next_index = max(next_index, tail.last_index + 1)
+        if next_index != self._progress.next_index:
+            self._progress.flushed_ms = None
+        await self._continue_at(next_index)
+
+    async def _continue_at(self, next_index: int) -> None:
+        first = max(next_index, self._log.begin.index)
+        oldest = await self._local.place(first) if first <= self._node.dispatcher.applied else None
+        self._progress.next_index, self._progress.oldest = next_index, oldest
+
+    async def _put_pieces(self, last: int, end_pos: int, tails: list[Name]) -> None:
+        while (state := self._ownership.state).next_index <= last:
+            first = state.next_index
+            is_crowded = sum(tail.first_index >= first for tail in tails) >= MAX_TAILS
+            if not is_crowded and not await self._fills_piece(first, end_pos):
+                return
+            await self._put_piece(state.generation, state.directory, first, last)
+
+    async def _put_piece(self, generation: str, previous: str, first: int, last: int) -> None:
+        bounds = (first, last, PIECE_BYTES)
+        piece = await self._local.piece(generation, previous, bounds, self._hours_of)
+        for encoded in (*piece.objects, piece.encoded):
+            await self._put(encoded)
+        # The log drops these entries after the commit, so they must be in the right store.
+        await self._ownership.check_manifest(generation)
+        span = piece.directory.span
+        await self._node.change_archive(
+            ArchivePut(
+                generation, piece.encoded.name, first, span.last.index, span.end_pos, span.last_ms
+            )
+        )
+        await self._continue_at(max(span.last.index + 1, self._progress.next_index))
+
+    async def _put_tails(self, last: int) -> None:
+        progress = self._progress
+        while (first := progress.next_index) <= last:
+            span, encoded = await self._local.tail(progress.generation, first, last, PIECE_BYTES)
+            await self._put(encoded)
+            await self._continue_at(span.last.index + 1)
+
+    async def _put_snapshot(self, snapshot: Snapshot, begin: tuple[int, int]) -> None:
+        progress, place = self._progress, await self._local.place(snapshot.index)
+        head = SnapshotHead(place.mark, place.store_ms, *begin)
+        encoded = encode_snapshot(progress.generation, head, snapshot.payload)
+        await self._put(encoded)
+        progress.snapshot, progress.snapshot_ms = (
+            names.parse_name(encoded.name),
+            self._log.wall_ms(),
+        )
+
+    async def _put(self, encoded: Encoded) -> None:
+        await self._store.put(*encoded)
+        self.status.uploaded_bytes += len(encoded.data)
