@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -93,6 +93,7 @@ class BrokerApp:
             on_transfer_ended=lambda _reason: self._try_again(),
             on_stop=self._fail,
             before_removal=self._before_removal,
+            needed_offsets=self._needed_offsets,
         )
         self.mode: Mode = (
             GroupMode(config, events, host, bootstrap=bootstrap, on_waiting=on_waiting)
@@ -373,6 +374,9 @@ class BrokerApp:
 
     async def _before_removal(self, pos: int) -> bool:
         return await self.delivery.store_again(pos)
+
+    async def _needed_offsets(self, topics: Container[str]) -> Mapping[tuple[str, int], int]:
+        return await self.delivery.needed_offsets(topics)
 
     def _on_change(self, change: Change) -> None:
         if change.kind is ChangeKind.USER:

@@ -154,6 +154,11 @@ class InvisibleTable:
         """Return the pops with a message before a position of the log."""
         return [i for i in self._pops.values() if i.note.pos < pos]
 
+    def first_offsets(self) -> list[tuple[GroupQueue, int]]:
+        """Return the first offset of each pop and lease."""
+        notes = (invisible.note for invisible in self._pops.values())
+        return [(n.handle.queue, n.lease.first if n.lease else n.offsets[0]) for n in notes]
+
     def noted_before(self, pos: int) -> list[Invisible]:
         """Return the pops whose note is before a position of the log."""
         return list(takewhile(lambda i: i.note_pos < pos, self._pops.values()))

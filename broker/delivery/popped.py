@@ -132,6 +132,13 @@ class PoppedMessages(LeaderService):
         finally:
             self._removal_pos = 0
 
+    async def first_offsets(self) -> list[tuple[GroupQueue, int]]:
+        """Return the first offset of each pop and lease that is not acknowledged."""
+        await self._settled()  # messages are not in the table while their note is pending
+        found = self._invisible.first_offsets()
+        await self._settled()  # the acks and copies of the messages that have left the table
+        return found
+
     async def _settled(self) -> None:
         """Wait until the pending notes of pops and acks are committed to the log."""
         if self._notes.is_writing:

@@ -1,11 +1,11 @@
 """Creates the services for delayed, transactional and popped messages, and runs them together."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from operator import itemgetter
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import Arrivals, OutgoingRecord
+from ledgermq.broker.interfaces import Arrivals, OutgoingRecord, not_leader
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.topics import (
     HALF_TOPIC,
@@ -18,7 +18,7 @@ from ledgermq.broker.state.topics import (
 from ledgermq.remoting.clock import lease_ms
 
 from .clock_steps import ClockSteps
-from .delay_rules import DelayRules
+from .delay_rules import DelayRules, QueueKey
 from .delayed import DELAY_TOPICS, DelayedMessages
 from .half_messages import as_half
 from .internal_queues import InternalQueues
@@ -141,6 +141,24 @@ class DeliveryServices:
             await service.store_again(pos)
         # After a failover or a failed append, messages that counted as popped may be unread again.
         return self.popped.interruptions == interruptions
+
+    async def needed_offsets(self, topics: Container[str]) -> dict[QueueKey, int]:
+        """Return the first offset that must not expire, for queues of these topics.
+
+        Raises:
+            PeerError: the offsets are not known now.
+        """
+        await self.popped.ready()
+        interruptions = self.popped.interruptions
+        # Unread ones first: a message that is popped meanwhile is then in one of the two lists.
+        needed = self._unread.first_offsets() + await self.popped.first_offsets()
+        if self.popped.interruptions != interruptions:
+            raise not_leader()
+        first: dict[QueueKey, int] = {}
+        for (_, topic, queue_id), offset in needed:
+            if topic in topics:
+                first[topic, queue_id] = min(offset, first.get((topic, queue_id), offset))
+        return first
 
     async def close(self) -> None:
         """Stop."""

@@ -72,6 +72,10 @@ class UnreadMessages:
                     return False
         return True
 
+    def first_offsets(self) -> list[tuple[GroupQueue, int]]:
+        """Return the first unread offset of each queue whose unread messages are kept."""
+        return [(queue, self._popped.position(queue) or 0) for _, queue in self._kept()]
+
     def _kept(self) -> Iterator[tuple[str, GroupQueue]]:
         """Yield each queue whose unread messages are kept, and the topic with the attribute."""
         known = self._metadata.topics

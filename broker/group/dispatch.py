@@ -259,6 +259,8 @@ class Dispatcher(Dispatched):
 
     def _serve(self, rebuild: Rebuild) -> None:
         self._rebuild = None
+        for topic in self.metadata.expiry.topics:
+            self._drop_expired(topic)
         self.serving = True
         self._keeper.activate(None if rebuild.from_log else rebuild.base)
         if self._callbacks is not None:
@@ -340,8 +342,14 @@ class Dispatcher(Dispatched):
             # Its files stay until a snapshot covers the deletion: a restart before that needs them.
             self.queues.detach(change.name)
             self._keeper.deleted.add(change.name)
+        elif change.kind is ChangeKind.TOPIC_EXPIRED:
+            self._drop_expired(change.name)
         if self._callbacks is not None:
             self._callbacks.on_change(change)
+
+    def _drop_expired(self, topic: str) -> None:
+        for queue_id, queue in self.queues.of_topic(topic):
+            queue.raise_begin(self.metadata.expiry.first_offset(topic, queue_id))
 
     def _must_wait(self, record: bytes) -> bool:
         """Whether this creates a topic whose folder still has files of a deleted one."""

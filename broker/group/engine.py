@@ -51,6 +51,7 @@ from .member_changes import members_in
 from .node import Node
 from .retention import Retention
 from .source import GroupSource
+from .topic_expiry import TopicExpirer
 from .unanswered import UnansweredRecords
 
 if TYPE_CHECKING:
@@ -154,6 +155,9 @@ class Replica(Engine):
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
         self.uploader = self._make_uploader()
+        self._expirer = TopicExpirer(
+            self.node, self.reader, self._retention.clock, events.needed_offsets
+        )
         self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
@@ -179,7 +183,7 @@ class Replica(Engine):
             self.node,
             self._config,
             self.archive_store,
-            hours_of=lambda _topic: 0,
+            hours_of=lambda topic: self.metadata.expiry.hours(topic),  # noqa: PLW0108 - replaced
             on_damage=self._stop,
         )
 
@@ -283,7 +287,7 @@ class Replica(Engine):
         self._check_progress_later()
 
     async def _retain(self) -> None:
-        """Remove old log files if this node leads; then remove old files of the key index."""
+        """Remove old log files and messages if this node leads; then old files of the key index."""
         has_more = False
         while True:
             interval_s = self._config.clean_resource_interval_ms / 1000
@@ -291,6 +295,8 @@ class Replica(Engine):
             try:
                 self._retention.measure()
                 has_more = self.node.ready and await self._retention.check()
+                if self.node.ready:
+                    await self._expirer.check()
                 if self.index is not None:
                     with translated_errors(self._config.index_dir, "removal of files"):
                         await self.index.remove_below(self.log.begin.pos)
@@ -322,6 +328,7 @@ class Replica(Engine):
     @override
     def remove_expired(self) -> None:
         self._retention.remove_expired()
+        self._expirer.run_soon()
 
     @override
     async def close(self) -> None:

@@ -36,6 +36,8 @@ from ledgermq.broker.state.metadata import (
     UserDelete,
     UserPut,
 )
+from ledgermq.broker.state.metadata_dump import slices
+from ledgermq.broker.state.metadata_ops import ArchiveTrim, TimedTopicPut, TopicExpire
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
@@ -286,6 +288,19 @@ class Node(BrokerNode):
         name = config.topic_name
         if name in self._deleting or self.metadata.topics.get(name) != config:
             await self._change(TopicPut(config=config))
+
+    @override
+    async def put_timed_topic(self, config: TopicConfig) -> None:
+        await self._change(TimedTopicPut(config=config))
+
+    async def expire(self, topic: str, settings_index: int, first_offsets: dict[int, int]) -> None:
+        """Raise the first offsets of a topic's queues at every replica; see `TopicExpire`."""
+        for some in slices(list(first_offsets.items())):
+            await self._change(TopicExpire(topic, settings_index, dict(some)))
+
+    async def trim_archive(self, begin_pos: int) -> None:
+        """Record that all archived entries before a log position have expired."""
+        await self._change(ArchiveTrim(begin_pos))
 
     @override
     async def create_topic(self, config: TopicConfig) -> None:

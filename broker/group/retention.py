@@ -35,6 +35,7 @@ class Retention:
     Attributes:
         gauge: whether this node refuses writes, by its own disk only. Followers `measure` too,
             because a new leader must know at once.
+        clock: for the age of messages.
     """
 
     def __init__(
@@ -75,9 +76,7 @@ class Retention:
         self._hour_of = hour_of
         # Until then the reports of followers' disks may be older than the last removal.
         self._reports_count_from_ms = 0
-        self._clock = AgeClock(
-            self._rules.reserved_hours, log_server.wall_ms, log_server.host.mono_ms, last_store_ms
-        )
+        self.clock = AgeClock(log_server.wall_ms, log_server.host.mono_ms, last_store_ms)
         # First index of a complete file -> store time of its last message, and when that was read
         # (steady clock).
         self._last_messages: dict[int, tuple[int, int]] = {}
@@ -109,7 +108,7 @@ class Retention:
         fullest_percent, needed_percent = self._log.disk_percents()
         if self._log.host.mono_ms() < self._reports_count_from_ms:
             needed_percent = 0
-        now_ms = self._clock.now_ms()
+        now_ms = self.clock.now_ms(self._config.file_reserved_hours)
         segments = await self._segments(now_ms)
         self._rules = RetentionRules.of(self._config)
         at_any_hour = self._requested_checks > 0

@@ -1,11 +1,12 @@
 """The interface of both storage engines: a log, and the queues and metadata built from it."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container, Mapping
 from dataclasses import dataclass
 
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
+from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state.metadata import Change, Metadata
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.latency import Histogram
@@ -15,11 +16,17 @@ from .reader import MessageReader
 from .retention_rules import DiskGauge
 
 BeforeRemoval = Callable[[int], Awaitable[bool]]
+NeededOffsets = Callable[[Container[str]], Awaitable[Mapping[QueueKey, int]]]
 
 
 async def keep_nothing(_pos: int) -> bool:
     """Let the log be removed at once."""
     return True
+
+
+async def need_nothing(_topics: Container[str]) -> Mapping[QueueKey, int]:
+    """Let all messages expire."""
+    return {}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,6 +41,8 @@ class EngineEvents:
         on_stop: the broker must stop, for this reason.
         before_removal: is awaited before the log is removed up to a position; messages that must
             be kept can be appended again. With False the removal waits for the next check.
+        needed_offsets: returns the first offset that must not expire, for those queues of some
+            topics that have one. It may raise a `PeerError`; then nothing expires for now.
     """
 
     on_ready: Callable[[bool], None]
@@ -41,6 +50,7 @@ class EngineEvents:
     on_change: Callable[[Change], None]
     on_stop: Callable[[Exception], None]
     before_removal: BeforeRemoval = keep_nothing
+    needed_offsets: NeededOffsets = need_nothing
 
 
 class Engine(ABC):

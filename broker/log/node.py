@@ -224,6 +224,10 @@ class BrokerNode(ABC):
     async def put_topic(self, config: TopicConfig) -> None:
         """Create the topic or replace its settings."""
 
+    async def put_timed_topic(self, config: TopicConfig) -> None:
+        """Do the same as `put_topic`, and apply `reserve.time` from now on; only in a group."""
+        raise NotImplementedError
+
     @abstractmethod
     async def create_topic(self, config: TopicConfig) -> None:
         """Create the topic; an existing one keeps its settings. See `topics.check_new_topic`."""

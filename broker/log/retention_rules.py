@@ -26,6 +26,8 @@ _HOUR_MS = 3_600_000
 REQUESTED_CHECKS = 20
 # A clock that is set by less than this makes no difference to files that are kept for days.
 _STEP_MS = 600_000
+# Further steps of the clock are added to the last one.
+_MAX_STEPS = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,53 +103,52 @@ def local_hour(now_ms: int) -> int:
 
 
 class AgeClock:
-    """The clock for the age of files: the wall clock without its recent steps forward.
+    """The clock for the age of messages: the wall clock without its recent steps forward.
 
-    The clock may have been wrong before such a step, or may be wrong after it. Once the reserved
-    time has passed since the step, files from before it have expired in either case.
+    The clock may have been wrong before such a step, or may be wrong after it. Once a retention
+    time has passed since the step, messages from before it have expired in either case.
     """
 
     def __init__(
-        self,
-        reserved_hours: int,
-        wall_ms: Callable[[], int],
-        mono_ms: Callable[[], int],
-        last_store_ms: int,
+        self, wall_ms: Callable[[], int], mono_ms: Callable[[], int], last_store_ms: int
     ) -> None:
         """`last_store_ms`: time of the last write to the log before this start; 0: not known.
 
         A process cannot distinguish a step of the clock from time that passed while it was down.
         """
-        self._reserved_ms = reserved_hours * _HOUR_MS
         self._wall_ms = wall_ms
         self._mono_ms = mono_ms
         # Wall clock minus steady clock when `now_ms` was called last.
         self._offset_ms = wall_ms() - mono_ms()
-        self._held_ms = self._held_until_ms = 0
-        if last_store_ms:
-            self._hold(wall_ms() - last_store_ms)
+        # (steady clock, size) of each step, the oldest first.
+        self._steps = [(mono_ms(), wall_ms() - last_store_ms)] if last_store_ms else []
 
-    def _hold(self, step_ms: int) -> None:
-        self._held_ms = max(self._held_ms + step_ms, 0)
-        self._held_until_ms = self._mono_ms() + self._reserved_ms
-
-    def now_ms(self) -> int:
-        """Milliseconds since 1970."""
+    def now_ms(self, reserved_hours: int) -> int:
+        """Milliseconds since 1970, for the age of messages that are kept for so long."""
         mono_ms = self._mono_ms()
-        if mono_ms >= self._held_until_ms:
-            self._held_ms = 0
+        self._note_step(mono_ms)
+        held_ms = until_ms = 0
+        for at_ms, step_ms in self._steps:
+            held_ms = max((held_ms if at_ms < until_ms else 0) + step_ms, 0)
+            until_ms = at_ms + reserved_hours * _HOUR_MS
+        return mono_ms + self._offset_ms - (held_ms if mono_ms < until_ms else 0)
+
+    def expired_ms(self, reserved_hours: int) -> int:
+        """The latest store time that has expired after so many hours, ms since 1970."""
+        return self.now_ms(reserved_hours) - reserved_hours * _HOUR_MS
+
+    def _note_step(self, mono_ms: int) -> None:
         before_ms, self._offset_ms = self._offset_ms, self._wall_ms() - mono_ms
         step_ms = self._offset_ms - before_ms
         if abs(step_ms) >= _STEP_MS:
-            self._hold(step_ms)
+            merged_ms = self._steps.pop()[1] if len(self._steps) >= _MAX_STEPS else 0
+            self._steps.append((mono_ms, merged_ms + step_ms))
         if step_ms >= _STEP_MS:
             log.warning(
-                "the clock went %s forward: files do not age by that for the next %d hours"
-                " (fileReservedTime)",
+                "the clock went %s forward: messages do not age by that until their retention time"
+                " (such as fileReservedTime) has passed",
                 timedelta(seconds=step_ms // 1000),
-                self._reserved_ms // _HOUR_MS,
             )
-        return mono_ms + self._offset_ms - self._held_ms
 
 
 def disk_used_ratio(*folders: Path) -> float:

@@ -254,6 +254,10 @@ class ConsumeQueue:
 
     # --- the begin ----------------------------------------------------------------------------
 
+    def raise_begin(self, offset: int) -> None:
+        """Drop the messages below a queue offset; their files stay."""
+        self.min_offset = max(self.min_offset, offset)
+
     async def first_offset_from(self, begin_pos: int) -> int:
         """Return the queue offset of the first message at physical offset `begin_pos` or above.
 
@@ -264,9 +268,9 @@ class ConsumeQueue:
         while low < high:
             middle = (low + high) // 2
             found = await self.read_later(middle, 1)
-            if not found:
-                break  # the topic was deleted during the search
-            if found[0].physical_offset < begin_pos:
+            if self.dropped:
+                break
+            if not found or found[0].physical_offset < begin_pos:  # none: it has just expired
                 low = middle + 1
             else:
                 high = middle

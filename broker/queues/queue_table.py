@@ -92,6 +92,10 @@ class ConsumeQueues:
         """Return the queue, or None if there is none."""
         return self.by_key.get((topic, queue_id))
 
+    def of_topic(self, topic: str) -> list[tuple[int, ConsumeQueue]]:
+        """Return the queues of a topic, each with its id, in the order of the ids."""
+        return [(i, self.by_key[topic, i]) for i in sorted(self._ids.get(topic, ()))]
+
     def _folder_of(self, topic: str, queue_id: int) -> str:
         return f"{self.folder}/{folder_name(topic)}/{queue_id}"
 
@@ -252,7 +256,7 @@ class ConsumeQueues:
                     if not await verify(topic, queue_id, offset, unit) and not queue.dropped:
                         raise StorageError(f"{queue.folder}: unit {offset} is wrong")
             if not queue.dropped:
-                queue.min_offset = low
+                queue.raise_begin(low)
             if count % _SLICE == 0:
                 await asyncio.sleep(0)
 
@@ -295,7 +299,7 @@ class ConsumeQueues:
 
         A topic of that name was deleted there, so no queue has messages on both sides.
         """
-        for queue in [self.by_key[topic, queue_id] for queue_id in self._ids.get(topic, ())]:
+        for _, queue in self.of_topic(topic):
             await queue.read_later(queue.min_offset, 1)
             # It is in the page cache now. Read it again, compare, and empty the queue without a
             # wait in between: the queue may begin again meanwhile.

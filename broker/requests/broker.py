@@ -17,6 +17,7 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.replication import ReplicationInfo
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.message import peek_record
 from ledgermq.remoting.process.values import Address
 
 from .ack_batcher import AckBatcher
@@ -122,6 +123,12 @@ class Broker:
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
         delivery.popped.on_lease_end = self._lease_ended
+
+    def has_expired(self, record: bytes) -> bool:
+        """Whether a message has expired, although the log or the archive still has it."""
+        peek = peek_record(record)
+        first = self.metadata.expiry.first_offset(peek.topic.decode(), peek.queue_id)
+        return peek.queue_offset < first
 
     # --- events -------------------------------------------------------------------------------
 

@@ -66,9 +66,9 @@ async def put_group(
     return response(ResponseCode.SUCCESS)
 
 
-def sets_priority_factor(command: RemotingCommand) -> bool:
-    """Whether a request 200 sets the attribute `priority.factor`."""
-    return f'"+{PRIORITY_FACTOR}"'.encode() in command.body
+def features_of(command: RemotingCommand) -> list[Feature]:
+    """Return the features that a request 200 needs."""
+    return [Feature.PRIORITIES] if f'"+{PRIORITY_FACTOR}"'.encode() in command.body else []
 
 
 async def put_groups(

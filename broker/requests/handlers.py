@@ -4,7 +4,7 @@ A new request is a function in this folder and a row here; `needs.py` and `opera
 `remoting/acl/` say who may send it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from enum import Enum, auto
 from functools import partial
 from typing import Final, NamedTuple
@@ -64,14 +64,14 @@ class Row(NamedTuple):
     Attributes:
         feature: the request is part of it. A follower then checks the feature gate too, because an
             older leader would respond only that it does not know the request.
-        uses_feature: selects the requests that need the feature, if not all do.
+        features_of: returns the features of a request, if they depend on its content.
     """
 
     code: Code
     handle: Callable[[Broker, Connection, RemotingCommand], HandlerResult]
     where: Where
     feature: Feature | None = None
-    uses_feature: Callable[[RemotingCommand], bool] = lambda _command: True
+    features_of: Callable[[RemotingCommand], Iterable[Feature]] | None = None
 
 
 ANY, LEADER, SLAVE = Where.ANY, Where.LEADER, Where.SLAVE
@@ -126,13 +126,7 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.QUERY_CONSUME_QUEUE, queue_info.query_queue, LEADER),
     Row(Code.QUERY_MESSAGE, query.query_message, ANY),
     # Topics
-    Row(
-        Code.UPDATE_AND_CREATE_TOPIC,
-        topics.put_topic,
-        LEADER,
-        Feature.PRIORITIES,
-        topics.sets_priorities,
-    ),
+    Row(Code.UPDATE_AND_CREATE_TOPIC, topics.put_topic, LEADER, features_of=topics.features_of),
     Row(Code.UPDATE_AND_CREATE_TOPIC_LIST, topics.put_topics, LEADER),
     Row(Code.DELETE_TOPIC_IN_BROKER, topics.delete_topic, LEADER),
     Row(Code.GET_TOPIC_CONFIG, topics.topic_config, SLAVE),
@@ -144,8 +138,7 @@ REQUESTS: Final[tuple[Row, ...]] = (
         Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
         groups.put_group,
         LEADER,
-        Feature.PRIORITIES,
-        groups.sets_priority_factor,
+        features_of=groups.features_of,
     ),
     Row(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, groups.put_groups, LEADER),
     Row(Code.DELETE_SUBSCRIPTIONGROUP, groups.delete_group, LEADER),
@@ -214,13 +207,13 @@ def _batched_sends(broker: Broker, gate: Gate) -> FastPath:
 
 
 def _requiring_feature(row: Row, broker: Broker, handler: Handler) -> Handler:
-    feature = row.feature
-    if feature is None:
+    if row.feature is None and row.features_of is None:
         return handler
 
     def checked(connection: Connection, command: RemotingCommand) -> HandlerResult:
-        if row.uses_feature(command) and not feature.is_in_use(broker.metadata):
-            broker.node.require(feature)
+        for feature in row.features_of(command) if row.features_of else [row.feature]:
+            if feature and not feature.is_in_use(broker.metadata):
+                broker.node.require(feature)
         return handler(connection, command)
 
     return checked

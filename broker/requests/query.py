@@ -77,7 +77,7 @@ async def find(broker: Broker, header: QueryMessageRequest) -> tuple[Found, byte
     room = _MAX_ANSWER_BYTES
     for offset in dict.fromkeys(found.offsets):  # a record may contain the key twice
         record = await broker.reader.read_record(offset)
-        if record is None or not _matches(header, record):
+        if record is None or not _matches(header, record) or broker.has_expired(record):
             continue
         room -= len(record)
         if room < 0 and records:

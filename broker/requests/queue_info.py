@@ -81,6 +81,11 @@ async def view_message(
             ResponseCode.NO_PERMISSION,
             f"AclException: No permission to read this message: it needs SUB of topic {topic}",
         )
+    if broker.has_expired(record):
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR,
+            f"the message at commitlog offset {header.offset} has expired in topic {topic}",
+        )
     return response(ResponseCode.SUCCESS, body=record)
 
 

@@ -1,6 +1,8 @@
 """Topics, for operators: 17, 18, 21, 202, 215, 305, 351."""
 
+from collections.abc import Iterator
 from functools import partial
+from typing import NamedTuple
 
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
@@ -11,6 +13,7 @@ from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     MESSAGE_TYPE,
+    RESERVE_TIME,
     TopicConfig,
     TopicConfigList,
     TopicConfigSerializeWrapper,
@@ -29,6 +32,13 @@ from .several import put_several
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
 
 
+class _Settings(NamedTuple):
+    """The checked settings of a topic; `is_timed`: the request sets its retention time."""
+
+    topic: TopicConfig
+    is_timed: bool
+
+
 async def put_topic(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
@@ -43,13 +53,17 @@ async def put_topic(
         topic_sys_flag=header.topic_sys_flag,
         order=header.order,
     )
-    await broker.node.put_topic(_checked(broker, topic, header.attributes or ""))
+    await _put(broker, _checked(broker, topic, header.attributes or ""))
     return response(ResponseCode.SUCCESS)
 
 
-def sets_priorities(command: RemotingCommand) -> bool:
-    """Whether a request 17 gives its topic the type PRIORITY."""
-    return f"+{MESSAGE_TYPE}=PRIORITY" in (command.field("attributes") or "").split(",")
+def features_of(command: RemotingCommand) -> Iterator[Feature]:
+    """Yield the features that a request 17 needs."""
+    changes = command.field("attributes") or ""
+    if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
+        yield Feature.PRIORITIES
+    if attributes.sets_reserve_time(changes):
+        yield Feature.RESERVE_TIME
 
 
 async def put_topics(
@@ -58,17 +72,22 @@ async def put_topics(
     """18: the same for several topics; one that is refused stops no other."""
     topics = TopicConfigList.decode(command.body).topic_config_list
 
-    def checked(topic: TopicConfig) -> TopicConfig:
+    def checked(topic: TopicConfig) -> _Settings:
         return _checked(broker, topic, attributes.as_changes(topic.attributes))
 
     return await put_several(
         ((topic.topic_name, partial(checked, topic)) for topic in topics),
-        broker.node.put_topic,
+        partial(_put, broker),
         connection.limits.iteration,
     )
 
 
-def _checked(broker: Broker, topic: TopicConfig, changes: str) -> TopicConfig:
+async def _put(broker: Broker, settings: _Settings) -> None:
+    put = broker.node.put_timed_topic if settings.is_timed else broker.node.put_topic
+    await put(settings.topic)
+
+
+def _checked(broker: Broker, topic: TopicConfig, changes: str) -> _Settings:
     """The topic with its attributes after the changes; refuses settings that are not possible."""
     _refuse_system_topic(broker, topic.topic_name)
     problem = _settings_problem(topic)
@@ -83,7 +102,32 @@ def _checked(broker: Broker, topic: TopicConfig, changes: str) -> TopicConfig:
     group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
-    return topic
+    is_timed = attributes.sets_reserve_time(changes) and topic.reserve_hours > 0
+    if is_timed:
+        _check_reserve_time(broker, topic)
+    return _Settings(topic, is_timed)
+
+
+def _check_reserve_time(broker: Broker, topic: TopicConfig) -> None:
+    config, hours = broker.config, topic.reserve_hours
+    is_changed = hours != broker.metadata.expiry.hours(topic.topic_name)
+    if not config.in_group:
+        problem = (
+            "a standalone broker keeps all topics for fileReservedTime. Omit the attribute, or use"
+            " a broker group, which may have a single node"
+        )
+    elif is_changed and hours > config.file_reserved_hours and not config.has_archive:
+        problem = (
+            f"log files are removed after {config.file_reserved_hours} hours. Raise"
+            " fileReservedTime, or configure an archive (objectStoreBucket or tieredStoreFilePath)"
+        )
+    else:
+        broker.node.require(Feature.RESERVE_TIME)
+        return
+    raise PeerError(
+        ResponseCode.INVALID_PARAMETER,
+        f"topic {topic.topic_name}: {RESERVE_TIME}={hours}: {problem}",
+    )
 
 
 def _check_priorities(broker: Broker, topic: TopicConfig) -> None:

@@ -114,8 +114,7 @@ class Retention:
         self._log = commit_log
         self._config = config
         self._host = host
-        reserved_hours = self._rules.reserved_hours
-        self._clock = AgeClock(reserved_hours, host.wall_ms, host.mono_ms, last_store_ms)
+        self._clock = AgeClock(host.wall_ms, host.mono_ms, last_store_ms)
         self._dispatched = dispatched
         self._on_begin_moved = on_begin_moved
         self._on_stop = on_stop
@@ -185,7 +184,7 @@ class Retention:
         oldest = segments.bases[:2]
         if len(oldest) < 2 or oldest[1] > dispatched:
             return None
-        now_ms = self._clock.now_ms()
+        now_ms = self._clock.now_ms(self._config.file_reserved_hours)
         # The last file never expires.
         times, used_ratio = [self._mtime_ms(oldest[0]), now_ms], self.gauge.used_ratio
         hour = None if at_any_hour else self._hour_of(self._host.wall_ms())

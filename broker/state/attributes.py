@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, RESERVE_TIME
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.message import whole_number
@@ -22,6 +22,8 @@ _OF_TOPICS: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
     "cleanup.policy": (("DELETE",), ("COMPACTION",)),
 }
 _MAX_FACTOR: Final = 100
+# As for fileReservedTime: 100 years.
+_MAX_HOURS: Final = 24 * 365 * 100
 _SHOWN_CHARS: Final = 300
 
 
@@ -32,6 +34,12 @@ def of_topic(known: Mapping[str, str], changes: str) -> dict[str, str]:
         PeerError: 29, a change is invalid.
     """
     return _changed("topic", known, changes, _topic_problem)
+
+
+def sets_reserve_time(changes: str) -> bool:
+    """Whether changes of a topic's attributes give it a retention time of its own."""
+    values = (change.partition("=") for change in changes.split(","))
+    return any(name == f"+{RESERVE_TIME}" and whole_number(hours) for name, _, hours in values)
 
 
 def of_group(known: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
@@ -81,8 +89,12 @@ def _changed(
 def _topic_problem(name: str, value: str) -> str | None:
     if name == KEEP_UNREAD_FOR:
         return group_name_problem(value)
+    if name == RESERVE_TIME:
+        is_valid = value == "-1" or _is_number_up_to(value, _MAX_HOURS)
+        return None if is_valid else f"use whole hours up to {_MAX_HOURS}, or -1 for the default"
     if name not in _OF_TOPICS:
-        return f"unknown attribute; use one of {', '.join((*_OF_TOPICS, KEEP_UNREAD_FOR))}"
+        names = ", ".join((*_OF_TOPICS, KEEP_UNREAD_FOR, RESERVE_TIME))
+        return f"unknown attribute; use one of {names}"
     served, others = _OF_TOPICS[name]
     if value in others:
         return f"{value} is not served by this broker, only {', '.join(served)}"
@@ -92,5 +104,9 @@ def _topic_problem(name: str, value: str) -> str | None:
 def _group_problem(name: str, value: str) -> str | None:
     if name != PRIORITY_FACTOR:
         return f"a consumer group has no such attribute, only {PRIORITY_FACTOR}"
-    is_valid = value.isascii() and 0 <= whole_number(value, -1) <= _MAX_FACTOR
+    is_valid = _is_number_up_to(value, _MAX_FACTOR)
     return None if is_valid else f"use a whole number from 0 to {_MAX_FACTOR}"
+
+
+def _is_number_up_to(value: str, most: int) -> bool:
+    return value.isascii() and 0 <= whole_number(value, -1) <= most

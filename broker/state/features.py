@@ -46,6 +46,7 @@ class Feature(Enum):
     USERS = "users", "users and rules", lambda m: bool(m.users)
     PRIORITIES = "prio", "priorities", _has_priorities
     ARCHIVE = "archive", "an archive", lambda m: m.archive is not None
+    RESERVE_TIME = "ttl", "retention times of topics", lambda m: bool(m.expiry.topics)
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

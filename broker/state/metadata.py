@@ -23,6 +23,7 @@ from ledgermq.remoting.bodies.registration import (
 )
 
 from .archive_state import ArchiveOp, ArchiveState, apply_archive_op
+from .expiry import Expiry
 from .metadata_dump import (
     MetadataError,
     Offsets,
@@ -33,6 +34,7 @@ from .metadata_dump import (
 )
 from .metadata_ops import (
     PAYLOAD_VERSION,
+    ArchiveTrim,
     GroupCreate,
     GroupDelete,
     GroupPut,
@@ -41,8 +43,10 @@ from .metadata_ops import (
     Noop,
     OffsetsPut,
     Op,
+    TimedTopicPut,
     TopicCreate,
     TopicDelete,
+    TopicExpire,
     TopicPut,
     UserDelete,
     UserPut,
@@ -81,6 +85,7 @@ class ChangeKind(Enum):
     TOPIC_CREATED = "topic created"
     TOPIC_UPDATED = "topic updated"
     TOPIC_DELETED = "topic deleted"
+    TOPIC_EXPIRED = "topic expired"
     GROUP_PUT = "group put"
     GROUP_DELETED = "group deleted"
     OFFSETS = "offsets"
@@ -111,6 +116,7 @@ class Metadata:
         topics: settings by name. Only `apply` may change them.
         groups: settings by name, without the predefined groups. Only `apply` may change them.
         users: by name. The dict is never replaced, because the access guard reads it.
+        expiry: retention times of topics, and what has expired. `restore` replaces the object.
         topic_version: number of changes of topics.
         group_version: number of changes of groups.
         offset_version: number of records that changed offsets.
@@ -129,6 +135,7 @@ class Metadata:
         self.topics: dict[str, TopicConfig] = {}
         self.groups: dict[str, SubscriptionGroupConfig] = {}
         self.users: dict[str, User] = {}
+        self.expiry = Expiry()
         self.topic_version = 0
         self.group_version = 0
         self.offset_version = 0
@@ -152,6 +159,11 @@ class Metadata:
         Earlier messages of that name belong to a topic that was deleted.
         """
         return self._created_at.get(topic)
+
+    def settings_index(self, topic: str) -> int | None:
+        """A record's index that changes with the topic's retention time; None: no such topic."""
+        known = self.expiry.topics.get(topic)
+        return known.settings_index if known else self.creation_index(topic)
 
     def offset(self, group: str, topic: str, queue_id: int) -> int | None:
         """The queue offset that the group reads next; None: unknown."""
@@ -202,13 +214,19 @@ class Metadata:
         self.applied_term = term
         return change
 
-    def _change(self, op: Op, index: int, term: int) -> Change | None:  # noqa: C901, PLR0911
+    def _change(self, op: Op, index: int, term: int) -> Change | None:  # noqa: C901, PLR0911, PLR0912
         match op:
             case Noop():
                 self.leader = op.leader
                 return Change(ChangeKind.NOOP, op.leader)
-            case TopicPut():
+            case TopicPut() | TimedTopicPut():
+                self.expiry.put_topic(op.config, index, is_timed=isinstance(op, TimedTopicPut))
                 return self._put_topic(op.config, index)
+            case TopicExpire():
+                return self._expire(op)
+            case ArchiveTrim():
+                self.expiry.begin_pos = max(self.expiry.begin_pos, op.begin_pos)
+                return Change(ChangeKind.ARCHIVE)
             case TopicCreate():
                 exists = op.config.topic_name in self.topics
                 return None if exists else self._put_topic(op.config, index)
@@ -249,6 +267,12 @@ class Metadata:
         self.topic_version += 1
         return Change(ChangeKind.TOPIC_CREATED if is_new else ChangeKind.TOPIC_UPDATED, name)
 
+    def _expire(self, op: TopicExpire) -> Change | None:
+        if op.settings_index != self.settings_index(op.name):
+            return None
+        self.expiry.expire(op.name, op.settings_index, op.first_offsets)
+        return Change(ChangeKind.TOPIC_EXPIRED, op.name)
+
     def _put_group(self, config: SubscriptionGroupConfig) -> Change:
         self.groups[config.group_name] = config
         self.group_version += 1
@@ -258,6 +282,7 @@ class Metadata:
         if self.topics.pop(name, None) is None:
             return None
         del self._created_at[name]
+        self.expiry.topics.pop(name, None)
         for group in self.groups_with_offsets(name):
             topics = self._offsets.pop(group)
             if len(topics) > 1:
@@ -306,8 +331,8 @@ class Metadata:
     def topic_made_by(self, payload: bytes) -> str | None:
         """Name of the topic that a record will create when it is applied; None: none."""
         op = decode_op(self.applied_index, payload)
-        if isinstance(op, TopicPut | TopicCreate) and op.config.topic_name not in self.topics:
-            return op.config.topic_name
+        if isinstance(op, TopicPut | TimedTopicPut | TopicCreate):
+            return None if op.config.topic_name in self.topics else op.config.topic_name
         return None
 
     # --- the whole state ----------------------------------------------------------------------
@@ -332,6 +357,7 @@ class Metadata:
             log_begin=self.log_begin,
             members=self.members,
             users=list(self.users.values()),
+            expiry=self.expiry.copy() if self.expiry != Expiry() else None,
             archive=self.archive,
         )
 
@@ -350,6 +376,7 @@ class Metadata:
         self.log_begin = state.log_begin
         self.members = state.members
         self.archive = state.archive
+        self.expiry = state.expiry or Expiry()
         self.users.clear()
         self.users.update((user.name, user) for user in state.users)
         self._created_at = {config.topic_name: created for created, config in state.topics}

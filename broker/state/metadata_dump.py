@@ -18,6 +18,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import StorageError
 
 from .archive_state import ArchiveState
+from .expiry import Expiry
 
 DUMP_VERSION: Final = 1
 # Most topics, groups, users, or topics with offsets in one part.
@@ -46,6 +47,7 @@ class State(NamedTuple):
     members: MemberList | None
     users: Sequence[User] = ()
     archive: ArchiveState | None = None
+    expiry: Expiry | None = None
 
 
 class _Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -88,9 +90,15 @@ class _Archive(_Part, frozen=True, tag="archive"):
     state: ArchiveState
 
 
+class _Expiry(_Part, frozen=True, tag="expiry"):
+    """Only present if a topic has a retention time, or the archive was trimmed."""
+
+    expiry: Expiry
+
+
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(
-    list[_Head | _Topics | _Groups | _Offsets | _Members | _Users | _Archive]
+    list[_Head | _Topics | _Groups | _Offsets | _Members | _Users | _Archive | _Expiry]
 )
 
 
@@ -103,13 +111,15 @@ def encode_state(state: State) -> Iterator[bytes]:
         *map(len, state.offsets.values()),
     ]
     parts = 1 + sum(-(-count // _SLICE) for count in counts) + (state.members is not None)
-    parts += state.archive is not None
+    parts += (state.archive is not None) + (state.expiry is not None)
     yield bytes((DUMP_VERSION,)) + array_head(parts)
     yield _encoder.encode(_Head(state.versions, state.applied, state.leader, state.log_begin))
     if state.members is not None:
         yield _encoder.encode(_Members(state.members))
     if state.archive is not None:
         yield _encoder.encode(_Archive(state.archive))
+    if state.expiry is not None:
+        yield _encoder.encode(_Expiry(state.expiry))
     for topics in slices(state.topics):
         yield _encoder.encode(_Topics(topics))
     for groups in slices(state.groups):
@@ -153,6 +163,7 @@ def decode_state(data: bytes) -> State:
         members,
         users,
         archive,
+        next((part.expiry for part in parts if isinstance(part, _Expiry)), None),
     )
     for part in parts:
         if isinstance(part, _Topics):
@@ -176,7 +187,7 @@ def state_hash(state: State) -> str:
         (*state.applied, state.leader, state.log_begin),
         state.members,
         *sorted(state.users, key=lambda user: user.name),
-        *([state.archive] if state.archive else []),
+        *filter(None, (state.archive, state.expiry)),
     )
     return hashlib.sha256(_encoder.encode(content)).hexdigest()
 

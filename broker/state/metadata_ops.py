@@ -36,6 +36,26 @@ class TopicPut(_Op, frozen=True, tag="topic.put"):
     config: TopicConfig
 
 
+class TimedTopicPut(_Op, frozen=True, tag="topic.timed"):
+    """A `TopicPut` from which on the topic's `reserve.time` counts; see `Feature.RESERVE_TIME`."""
+
+    config: TopicConfig
+
+
+class TopicExpire(_Op, frozen=True, tag="topic.expire"):
+    """Raise the first offsets of queues, unless `Metadata.settings_index` has changed meanwhile."""
+
+    name: str
+    settings_index: int
+    first_offsets: dict[int, int]
+
+
+class ArchiveTrim(_Op, frozen=True, tag="archive.trim"):
+    """All archived entries before this log position have expired."""
+
+    begin_pos: int
+
+
 class TopicCreate(_Op, frozen=True, tag="topic.create"):
     """Create a topic unless it exists: an operator may have created it a moment ago."""
 
@@ -100,6 +120,9 @@ class UserDelete(_Op, frozen=True, tag="user.delete"):
 Op = (
     Noop
     | TopicPut
+    | TimedTopicPut
+    | TopicExpire
+    | ArchiveTrim
     | TopicCreate
     | TopicDelete
     | GroupPut

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.interop
 FIRST_USES: dict[str, Callable[[], RemotingCommand]] = {
     "users and rules": partial(create_user, SHOP),
     "priorities": partial(topic_request, "Jobs", 4, attributes="+message.type=PRIORITY"),
+    "retention times of topics": partial(topic_request, "Logs", 1, attributes="+reserve.time=1"),
 }
 
 

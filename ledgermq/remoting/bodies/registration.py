@@ -11,6 +11,7 @@ from typing import Final, Self
 import msgspec
 
 from ledgermq.remoting.errors import shortened
+from ledgermq.remoting.message import whole_number
 
 from .base import Body, refusal
 from .layout import TopicLayout
@@ -42,6 +43,8 @@ class DataVersion(Body):
 # A topic attribute of ledgermq: retention keeps the messages that this consumer group has not read.
 KEEP_UNREAD_FOR: Final = "keep.unread.for"
 MESSAGE_TYPE: Final = "message.type"
+# How many hours the messages of a topic are kept; -1 and 0 stand for the broker's default.
+RESERVE_TIME: Final = "reserve.time"
 
 
 class TopicConfig(Body):
@@ -72,6 +75,11 @@ class TopicConfig(Body):
     def has_priorities(self) -> bool:
         """Whether each queue stores the messages of one priority level."""
         return self.attributes.get(MESSAGE_TYPE) == "PRIORITY"
+
+    @property
+    def reserve_hours(self) -> int:
+        """The value of `reserve.time`; 0 unless that is a positive number of hours."""
+        return whole_number(self.attributes.get(RESERVE_TIME, ""))
 
     @classmethod
     def from_text(cls, text: str) -> Self:

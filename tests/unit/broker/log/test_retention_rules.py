@@ -117,13 +117,13 @@ def test_files_do_not_age_by_a_step_of_the_clock(
     """`age_h`: of a file of the clock's first moment."""
     now = {"wall": NOW_MS, "mono": 0}
     last_ms = NOW_MS - stored_before_h * HOUR_MS
-    clock = AgeClock(72, lambda: now["wall"], lambda: now["mono"], last_ms)
-    first_ms = clock.now_ms()
+    clock = AgeClock(lambda: now["wall"], lambda: now["mono"], last_ms)
+    first_ms = clock.now_ms(72)
     for what, hours in moves:
         now["wall"] += hours * HOUR_MS
         now["mono"] += hours * HOUR_MS if what == "pass" else 0
-        clock.now_ms()
-    assert clock.now_ms() - first_ms == age_h * HOUR_MS
+        clock.now_ms(72)
+    assert clock.now_ms(72) - first_ms == age_h * HOUR_MS
 
 
 # --- how full ---------------------------------------------------------------------------------
