@@ -233,7 +233,7 @@ class DelayedMessages(LeaderService):
         if batch:
             makes_room = found[0].pos < self._removal_pos
             if makes_room:
-                self._queues.check_room()
+                self._queues.check_room(batch)
             await self._queues.append(batch, reserve=makes_room)
         if offset > found[0].offset:
             self._queues.store(queue, offset)

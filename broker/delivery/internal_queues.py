@@ -8,7 +8,7 @@ renews the position often enough that the scan never reads more than `SCAN_BYTES
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from typing import Final
 
@@ -115,17 +115,24 @@ class InternalQueues:
         records = self._reader.read_nowait(*queue, found) or await self._reader.read(*queue, found)
         return unpack_messages(records) if records else []
 
-    def check_room(self) -> None:
+    def check_room(self, rescued: Sequence[OutgoingRecord] = ()) -> None:
         """Measure the disk before messages are copied into its reserve.
+
+        Args:
+            rescued: the copies, if their log file is removed next; see `DiskGauge.rescue_bytes`.
 
         Raises:
             NoRoomError: the reserve is used up.
         """
-        if self.gauge.measure() > _MAX_USED_RATIO:
+        if self.gauge.measure() <= _MAX_USED_RATIO:
+            return
+        size = sum(self._node.records.sizes(rescued))
+        if not 0 < size <= self.gauge.rescue_bytes:
             raise NoRoomError(
                 f"the disk is more than {_MAX_USED_RATIO:.0%} full. Free some space there, or let"
                 f" the consumers read the messages that {KEEP_UNREAD_FOR} keeps for them"
             )
+        self.gauge.rescue_bytes -= size
 
     async def append(self, batch: list[OutgoingRecord], *, reserve: bool = False) -> None:
         """Append messages, all or none, and wait until they can be read.

@@ -113,13 +113,15 @@ class OpenTransactions:
 
     # --- ending -------------------------------------------------------------------------------
 
-    def check_room(self, transaction: Transaction) -> None:
+    def check_room(self, transaction: Transaction, copy: OutgoingRecord) -> None:
         """Check the disk's reserve if the disk is full or the half message's file must be removed.
 
         Raises:
             NoRoomError: the reserve is used up.
         """
-        if self._queues.gauge.is_full or transaction.pos < self.removal_pos:
+        if transaction.pos < self.removal_pos:
+            self._queues.check_room([copy])
+        elif self._queues.gauge.is_full:
             self._queues.check_room()
 
     async def finish(self, outcomes: Sequence[Outcome], *, reserve: bool = True) -> None:

@@ -54,9 +54,11 @@ class Redelivery:
             writes: list[asyncio.Future[None]] = []
             for invisible in due[start : start + _MAX_BATCH]:
                 try:
-                    if invisible.note.offsets:
-                        self._check_room(reserve=reserve)
+                    if invisible.note.offsets and not reserve:
+                        self._check_disk()
                     copies = await self._copies(invisible)
+                    if copies and reserve:
+                        self._queues.check_room(list(copies.values()))
                 except (PeerError, NotStoredError) as e:
                     problem = e  # redeliver the other messages first
                 else:
@@ -65,10 +67,8 @@ class Redelivery:
         if problem is not None:
             raise problem
 
-    def _check_room(self, *, reserve: bool) -> None:
-        if reserve:
-            self._queues.check_room()
-        elif reason := self._queues.gauge.refusal():
+    def _check_disk(self) -> None:
+        if reason := self._queues.gauge.refusal():
             raise NotStoredError(reason)
 
     async def _copies(self, invisible: Invisible) -> dict[int, OutgoingRecord]:

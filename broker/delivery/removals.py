@@ -1,9 +1,9 @@
 """Permits the removal of a log file once all needed messages in it have been copied.
 
 The copies use disk space before the removal frees any. So the next file waits until the files that
-were copied are removed, and no copy is made on a disk that has no room for it. A file whose
-messages cannot be copied stays. Producers are then rejected, until consumers or an operator make
-room.
+were copied are removed, and only a few copies are made on a disk without a reserve. A file
+whose messages cannot be copied stays. Producers are then rejected, until consumers or an operator
+make room.
 """
 
 import asyncio
@@ -21,6 +21,8 @@ log = logging.getLogger(__name__)
 # `_MOST` of a file is copied, its removal frees almost nothing.
 _FEW: Final = 1 / 8
 _MOST: Final = 7 / 8
+# So much may be copied for each removal when the disk's reserve is used up.
+_RESCUED: Final = 1 / 16
 # Pause before each further file, after the whole log was copied without freeing space.
 _FUTILE_PAUSE_S: Final = 60.0
 
@@ -43,6 +45,7 @@ class Removals:
         self._futile_bytes = 0
         self._resume_s = -math.inf
         self._problem = ""
+        engine.gauge.rescue_bytes = int(_RESCUED * file_bytes)
 
     async def prepare(self, pos: int) -> bool:
         """Copy the needed messages before a position; False: the log must not be removed yet."""
@@ -77,5 +80,6 @@ class Removals:
             return
         self._futile_bytes = self._futile_bytes + self._file_bytes if self._has_copied(_MOST) else 0
         self._begin_pos, self._copied_bytes = begin_pos, 0
+        self._engine.gauge.rescue_bytes = int(_RESCUED * self._file_bytes)
         if self._futile_bytes > self._engine.end_pos - begin_pos:
             self._resume_s = asyncio.get_running_loop().time() + _FUTILE_PAUSE_S

@@ -221,7 +221,7 @@ class TransactionEnds:
         if topic := node.metadata.topics.get(message.topic):
             message.queue_id = queue_now(topic, message.queue_id, message.properties)
         message = self._hold(message)
-        self._table.check_room(transaction)
+        self._table.check_room(transaction, message)
         if rejection := node.refuse_topic(message.topic) or node.records.misfit(message):
             raise rejection  # not SYSTEM_BUSY: its retries would block the connection
         return transaction, message

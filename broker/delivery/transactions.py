@@ -186,8 +186,9 @@ class TransactionService(LeaderService):
             await self._node.create_topic(new_one_queue_topic(CHECK_MAX_TIME_TOPIC))
         await self._queues.keep_position()
         if transaction in self._open:
-            self._open.check_room(transaction)
-            await self._open.finish([(transaction, copy_to(half, CHECK_MAX_TIME_TOPIC, 0))])
+            copy = copy_to(half, CHECK_MAX_TIME_TOPIC, 0)
+            self._open.check_room(transaction, copy)
+            await self._open.finish([(transaction, copy)])
 
     def _drop_lost(self, transaction: Transaction) -> None:
         log.error(
@@ -227,7 +228,7 @@ class TransactionService(LeaderService):
         copy = copy_to(half, *HALVES, properties)
         if self._node.records.misfit(copy) is None:
             if must_move:
-                self._open.check_room(transaction)
+                self._open.check_room(transaction, copy)
             await self._open.finish([(transaction, copy)], reserve=must_move)
         elif must_move:
             await self._abandon(transaction, half)

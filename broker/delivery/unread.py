@@ -91,7 +91,6 @@ class UnreadMessages:
         await popped.ready()
         if not popped.has_unread(queue) or not await self._unread(queue, pos, 1):
             return False
-        self._queues.check_room()
         async with popped.moving(queue):
             offset = popped.position(queue)
             if old := await self._unread(queue, pos, _MAX_MOVED):
@@ -100,6 +99,8 @@ class UnreadMessages:
                 copies = await self._copies(topic, note, old)
                 await popped.ready()
                 if popped.position(queue) == offset:  # else a consumer has received some meanwhile
+                    if copies:
+                        self._queues.check_room(copies)
                     await popped.pop(note, old[-1].offset + 1, copies)
         return True
 

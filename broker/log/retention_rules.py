@@ -178,6 +178,8 @@ class DiskGauge:
     Attributes:
         used_ratio: 0 to 1.
         is_full: whether writes are to be refused.
+        rescue_bytes: how much may still be copied out of old log files on a disk without any
+            reserve. Otherwise a single waiting message would keep the disk full.
     """
 
     def __init__(self, used_ratio: Callable[[], float], full_ratio: float) -> None:
@@ -186,6 +188,7 @@ class DiskGauge:
         self._full_ratio = full_ratio
         self.used_ratio = 0.0
         self.is_full = False
+        self.rescue_bytes = 0
         self._uses_reserve = False
 
     @contextmanager

@@ -67,7 +67,8 @@ async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
         app = await broker.leader() if kind is Brokers else broker.app
         await create(broker, app, "T", KEEP)
         await broker.create_topic("Other")
-        await broker.send("T", b"task")
+        task = bytes(FILE_BYTES // 8)
+        await broker.send("T", task)
         for _ in range(3):
             await broker.send("Other", bytes(40_000))
         set_disk(app, 0.99)
@@ -81,8 +82,31 @@ async def test_file_stays_on_a_full_disk_until_consumers_have_read_it(
         popped = await ask(pop_request())
         (message,) = decode_records(popped.body)
         assert not await app.delivery.store_again(FILE_BYTES)  # it is not acknowledged
-        assert (message.body, (await ask(ack_request(popped, message))).code) == (b"task", 0)
+        assert (message.body, (await ask(ack_request(popped, message))).code) == (task, 0)
         await until(lambda: app.engine.begin_pos > 0, what="the removal")
+
+
+async def let_wait(broker: StandaloneBroker, producer: Any, waits_as: str, body: bytes) -> Any:
+    """Store a message that its log file must keep; return it if it is a half message."""
+    await create(broker, broker.app, "T", KEEP if waits_as == "unread" else "")
+    if waits_as == "half":
+        return await producer.half(broker.app, body, UNIQ_KEY="k")
+    await broker.send("T", body, properties="DELAY\x0118\x02" if waits_as == "delayed" else "")
+    if waits_as == "popped":
+        await broker.ask(pop_request())
+    return None
+
+
+@pytest.mark.parametrize("waits_as", ["delayed", "half", "popped", "unread"])
+async def test_one_small_waiting_message_does_not_keep_the_disk_full(
+    tmp_path: Path, waits_as: str
+) -> None:
+    async with StandaloneBroker(tmp_path) as broker, producing() as producer:
+        await let_wait(broker, producer, waits_as, b"x")
+        end_pos = broker.app.engine.end_pos
+        set_disk(broker.app, 0.99)
+        assert await broker.app.delivery.store_again(end_pos)
+        assert broker.app.engine.end_pos > end_pos
 
 
 @pytest.mark.parametrize("waits_as", ["delayed", "half", "popped"])
@@ -91,12 +115,9 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
 ) -> None:
     """At once after a start, when the services have not read their state yet."""
     async with StandaloneBroker(tmp_path) as broker, producing() as producer:
-        await broker.create_topic("T")
-        if waits_as == "half":
-            half = await producer.half(broker.app, b"x")
-        else:
-            await broker.send("T", properties="DELAY\x0118\x02" if waits_as == "delayed" else "")
-            await broker.ask(pop_request())
+        half = await let_wait(
+            broker, producer, waits_as, bytes(broker.app.config.mapped_file_size_commit_log // 8)
+        )
         app = await broker.restart()
         end_pos = app.engine.end_pos
         set_disk(app, 0.99)
@@ -154,7 +175,7 @@ async def test_other_tasks_run_while_many_kept_queues_are_searched(tmp_path: Pat
 
 
 async def test_copying_pauses_when_the_whole_log_is_needed() -> None:
-    log: Any = SimpleNamespace(begin_pos=0, end_pos=500)
+    log: Any = SimpleNamespace(gauge=SimpleNamespace(), begin_pos=0, end_pos=500)
 
     async def copy_a_file(_pos: int) -> bool:
         log.end_pos += 100

@@ -74,12 +74,12 @@ class Producer:
         command = send_request("T", body, queue_id, properties=encode_properties(names), sys_flag=4)
         reply = await self.ask(app, command)
         assert reply.code == 0, reply.remark
-        assert reply.ext["transactionId"] == body.decode()
+        assert reply.ext["transactionId"] == names["UNIQ_KEY"]
         return {
             "producerGroup": "PG",
             "tranStateTableOffset": reply.ext["queueOffset"],
             "commitLogOffset": str(parse_offset_msg_id(reply.ext["msgId"]).offset),
-            "msgId": body.decode(),
+            "msgId": names["UNIQ_KEY"],
         }
 
     async def end(self, app: BrokerApp, half: dict[str, str], outcome: int) -> int:
