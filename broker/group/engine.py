@@ -33,6 +33,7 @@ from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import Snapshot
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
+    IGNORED_RESERVE_TIMES,
     LAST_INDEX,
     LEADER,
     LEARNERS,
@@ -183,7 +184,7 @@ class Replica(Engine):
             self.node,
             self._config,
             self.archive_store,
-            hours_of=lambda topic: self.metadata.expiry.hours(topic),  # noqa: PLW0108 - replaced
+            hours_of=self.metadata.expiry.hours,
             on_damage=self._stop,
         )
 
@@ -312,7 +313,7 @@ class Replica(Engine):
         matches = [f"{p}:{core.match_of(p)}" for p in peers if p != self._config.dleger_self_id]
         _, learners = core.group
         away = self.log.members.unreachable
-        leader = self.node.leader_address
+        leader, ignored = self.node.leader_address, self._expirer.ignored
         return {
             NODE: self._config.dleger_self_id,
             ROLE: core.role.name,
@@ -323,6 +324,7 @@ class Replica(Engine):
             **({MATCH_INDEXES: " ".join(matches)} if self.log.is_leader else {}),
             **({LEARNERS: " ".join(learners)} if self.log.is_leader and learners else {}),
             **({UNREACHABLE: ", ".join(away)} if self.log.is_leader and away else {}),
+            **({IGNORED_RESERVE_TIMES: " ".join(ignored)} if ignored else {}),
         }
 
     @override

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 # A round searches every queue of these topics, so it runs less often than the check of old files.
 _CHECKS_PER_ROUND: Final = 6
-_NAMED_TOPICS: Final = 10
+_NAMED_TOPICS: Final = 100
 
 
 class TopicExpirer:
@@ -41,7 +41,14 @@ class TopicExpirer:
         self._clock = clock
         self._needed = needed
         self._checks = 0
-        self._has_warned = False
+        # Some topics whose `reserve.time` had no effect at the first check; no more can follow.
+        self._ignored: list[str] | None = None
+
+    @property
+    def ignored(self) -> list[str]:
+        """Some topics whose `reserve.time` has no effect; only a leader knows them."""
+        topics, expiry = self._metadata.topics, self._metadata.expiry
+        return [n for n in self._ignored or () if n in topics and expiry.ignores(topics[n])]
 
     def run_soon(self) -> None:
         """Let the next check run a round."""
@@ -53,9 +60,8 @@ class TopicExpirer:
         Raises:
             StorageError: the log or a queue cannot be read.
         """
-        if not self._has_warned:
-            self._has_warned = True
-            self._warn_of_ignored_times()
+        if self._ignored is None:
+            self._ignored = self._find_ignored()
         is_due, self._checks = not self._checks, (self._checks + 1) % _CHECKS_PER_ROUND
         if is_due and self._metadata.expiry.topics:
             try:
@@ -63,7 +69,7 @@ class TopicExpirer:
             except PeerError as e:
                 log.info("messages expire by %s in a later round: %s", RESERVE_TIME, e.remark)
 
-    def _warn_of_ignored_times(self) -> None:
+    def _find_ignored(self) -> list[str]:
         metadata = self._metadata
         if names := [name for name, t in metadata.topics.items() if metadata.expiry.ignores(t)]:
             log.warning(
@@ -74,6 +80,7 @@ class TopicExpirer:
                 ", ".join(names[:_NAMED_TOPICS]),
                 RESERVE_TIME,
             )
+        return names[:_NAMED_TOPICS]
 
     async def _round(self) -> None:
         term = self._node.log.core.term

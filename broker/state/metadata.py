@@ -116,7 +116,7 @@ class Metadata:
         topics: settings by name. Only `apply` may change them.
         groups: settings by name, without the predefined groups. Only `apply` may change them.
         users: by name. The dict is never replaced, because the access guard reads it.
-        expiry: retention times of topics, and what has expired. `restore` replaces the object.
+        expiry: retention times of topics, and what has expired. The object is never replaced.
         topic_version: number of changes of topics.
         group_version: number of changes of groups.
         offset_version: number of records that changed offsets.
@@ -376,7 +376,8 @@ class Metadata:
         self.log_begin = state.log_begin
         self.members = state.members
         self.archive = state.archive
-        self.expiry = state.expiry or Expiry()
+        expiry = state.expiry or Expiry()
+        self.expiry.topics, self.expiry.begin_pos = expiry.topics, expiry.begin_pos
         self.users.clear()
         self.users.update((user.name, user) for user in state.users)
         self._created_at = {config.topic_name: created for created, config in state.topics}

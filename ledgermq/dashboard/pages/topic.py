@@ -21,7 +21,8 @@ from ledgermq.dashboard.view import (
     Table,
     url,
 )
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
+from ledgermq.remoting.bodies.route import IGNORED_RESERVE_TIMES
 
 from .consumer_actions import topic_forms as consumer_forms
 from .topic_actions import READ, WRITE, closing_queues, topic_forms
@@ -65,6 +66,7 @@ async def topic(ask: Ask) -> Page:
         Figure(t("last_24_hours"), today, t("messages_stored")),
         Figure(t("permission"), permission(ask, config.perm)),
         Figure(t("type"), config.attributes.get("message.type", "NORMAL")),
+        _retention(ask, config),
     ]  # fmt: skip
     forms = topic_forms(ask, name, config) if ask.operates and name not in system else []
     return Page(
@@ -79,6 +81,16 @@ async def topic(ask: Ask) -> Page:
         [Link(t("show_messages"), url("/messages", topic=name)), *forms],
         above=Link(t("topics"), "/topics"),
     )
+
+
+def _retention(ask: Ask, config: TopicConfig) -> Figure:
+    t, name, hours = ask.t, config.topic_name, config.reserve_hours
+    if not hours:
+        return Figure(t("retention"), t("retention_default"))
+    brokers = ask.watch.brokers.values()
+    if any(name in b.info.get(IGNORED_RESERVE_TIMES, "").split() for b in brokers):
+        return Figure(t("retention"), f"{hours} h", t("retention_ignored"), "warn")
+    return Figure(t("retention"), f"{hours} h", RESERVE_TIME)
 
 
 def _consumers(ask: Ask, name: str, lags: Mapping[str, Sequence[QueueLag]]) -> Table:

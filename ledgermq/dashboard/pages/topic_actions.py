@@ -10,7 +10,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.questions import all_leaders, settings_of
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Card, Column, Field, Form, Table, hidden, url
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import PropertyName
@@ -82,11 +82,13 @@ def topic_forms(ask: Ask, name: str, config: TopicConfig) -> list[Form]:
         Field("tag", t("tag"), required=False),
         Field("keys", t("keys"), required=False),
     ]
+    hours = Field("hours", t("hours"), config.reserve_hours or "", "number", required=False)
     of = hidden(name=name)
     changes = [*of, queues, permission, _reordering_field(ask)]
     return [
         Form(t("send_message"), "/topic/send", [*of, *body]),
         Form(t("change"), "/topic/change", changes, t("change_hint")),
+        Form(t("retention"), "/topic/retention", [*of, hours], t("retention_hint")),
         Form(t("delete"), "/topic/delete", of, t("delete_topic_hint", name=name), danger=True),
     ]
 
@@ -121,6 +123,19 @@ async def change(ask: Ask) -> Done:
     return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
 
 
+@action("/topic/retention")
+async def set_retention(ask: Ask) -> Done:
+    """Set how long messages are kept; no hours stand for the brokers' default."""
+    name, hours = ask.value("name"), ask.value("hours") or "-1"
+    if not hours.removeprefix("-").isdecimal():
+        raise AdminError(f"{hours!r} is no number of hours", "Give a whole number, or nothing")
+    leaders = await all_leaders(ask.session)
+    for broker, c in (await settings_of(ask.session, name)).items():
+        queues = c.write_queue_nums, c.read_queue_nums
+        await _store(ask, leaders[broker], c, *queues, c.perm, changes=f"+{RESERVE_TIME}={hours}")
+    return Done(ask.t("topic_changed", name=name))
+
+
 @action("/topic/delete")
 async def delete(ask: Ask) -> Done:
     """Delete a topic with its messages."""
@@ -131,9 +146,16 @@ async def delete(ask: Ask) -> Done:
 
 
 async def _store(
-    ask: Ask, leader: str, config: TopicConfig, writes: int, reads: int, permission: int
+    ask: Ask,
+    leader: str,
+    config: TopicConfig,
+    writes: int,
+    reads: int,
+    permission: int,
+    *,
+    changes: str | None = None,
 ) -> None:
-    """Store a topic's settings at the leader of a group (17)."""
+    """Store a topic's settings at the leader of a group (17); `changes` are of attributes."""
     header = CreateTopicRequest(
         topic=config.topic_name,
         read_queue_nums=reads,
@@ -142,6 +164,7 @@ async def _store(
         topic_filter_type=config.topic_filter_type,
         topic_sys_flag=config.topic_sys_flag,
         order=config.order,
+        attributes=changes,
     )
     await ask.session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 

@@ -70,6 +70,8 @@ LEARNERS = "dLegerLearners"
 UNREACHABLE = "dLegerUnreachable"
 # At a leader, or at a node without a majority: a sentence about the nodes that it cannot reach.
 MISSING_COPIES = "missingCopies"
+# At a group's leader: "Logs Clicks", some topics whose `reserve.time` has no effect.
+IGNORED_RESERVE_TIMES = "ignoredReserveTimes"
 # At a broker of ledgermq: "delayed messages, open transactions", what it must deliver before it may
 # stop for good; "" if nothing waits.
 UNDELIVERED = "undelivered"

@@ -155,6 +155,7 @@ async def test_attribute_from_an_older_release_expires_nothing_until_it_is_set_a
         assert "which has no effect: T, Long. To apply it" in caplog.text
         await put(group, "T", "+reserve.time=1")
         await until(lambda: first(app) == 2, what="the expiry")
+        assert app.replica.node_state()["ignoredReserveTimes"] == "Long"
 
 
 @pytest.mark.thorough
