@@ -1,18 +1,27 @@
 """Reads committed entries of this node's log for the archive, in a thread of its own."""
 
 import asyncio
-from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeVar
 
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
+from ledgermq.compiled import IS_COMPILED
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
+from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.remoting.errors import LedgerMQError, StorageError
 
 from .format import Encoded, Mark, Span, Tail, encode_tail
 from .names import Name
 from .pieces import Piece, build_piece
+from .sorting import sort_entries
 
+# A piece or a tail takes no further entry once it has this size.
+PIECE_BYTES: Final = 16 << 20
+TAIL_BYTES: Final = 4 << 20
+# The thread releases the GIL after each chunk, that is, within about a millisecond.
+_CHUNK_BYTES: Final = 512 << 10 if IS_COMPILED else 64 << 10
 T = TypeVar("T")
 
 
@@ -21,11 +30,32 @@ class LogMovedError(LedgerMQError):
 
 
 class Place(NamedTuple):
-    """An entry, its position in the log, and its store time in ms since 1970."""
+    """An entry, its bounds in the log, and its store time in ms since 1970."""
 
     mark: Mark
     pos: int
+    end_pos: int
     store_ms: int
+
+
+@dataclass(slots=True)
+class _Chunks:
+    """Yields the same checked entries of one file each time; then `last` is the last of them."""
+
+    ledger: Ledger
+    first: int
+    last: int
+    max_bytes: int
+
+    def __iter__(self) -> Iterator[bytes]:
+        reached, room = self.first - 1, self.max_bytes
+        while reached < self.last and room > 0:
+            chunk, reached = self.ledger.read_entries(
+                reached + 1, self.last, min(room, _CHUNK_BYTES)
+            )
+            room -= len(chunk)
+            yield chunk
+        self.last = reached
 
 
 class LocalLog:
@@ -48,29 +78,33 @@ class LocalLog:
         first = min(name.last_index for name in names)
         return await self._in_thread(first, lambda: next(filter(is_foreign, names), None))
 
-    async def tail(self, generation: str, first: int, last: int, size: int) -> tuple[Span, Encoded]:
-        """Encode entries from `first` up to `last`: at least one, and else at most `size` bytes."""
+    async def tail(self, generation: str, first: int, last: int) -> tuple[Span, Encoded]:
+        """Encode the entries from `first` on, up to `last`, the file's end or `TAIL_BYTES`."""
+        chunks = self._chunks(first, last, TAIL_BYTES)
 
         def make() -> tuple[Span, Encoded]:
-            tail = self._read(first, last, size)
-            return tail.span, encode_tail(generation, tail)
+            entries = b"".join(chunks)
+            span = self._span(chunks)
+            return span, encode_tail(generation, Tail(span, entries))
 
         return await self._in_thread(first, make)
 
     async def piece(
-        self,
-        generation: str,
-        previous: str,
-        bounds: tuple[int, int, int],
-        hours_of: Callable[[str], int],
+        self, generation: str, previous: str, first: int, last: int, hours_of: Callable[[str], int]
     ) -> Piece:
-        """Build a piece; `bounds` are `first`, `last` and `size` as for `tail`."""
+        """Sort the entries from `first` on, up to `last`, the file's end or `PIECE_BYTES`."""
+        chunks = self._chunks(first, last, PIECE_BYTES)
 
         def make() -> Piece:
-            span, entries = self._read(*bounds)
-            return build_piece(generation, previous, span, bytes(entries), hours_of)
+            contents = sort_entries(chunks, hours_of)
+            return build_piece(generation, previous, self._span(chunks), contents)
 
-        return await self._in_thread(bounds[0], make)
+        return await self._in_thread(first, make)
+
+    async def fills_piece(self, first: int, end_pos: int) -> bool:
+        """Return whether the entries from `first` up to byte `end_pos` make a full piece."""
+        pos, file_bytes = (await self.place(first)).pos, self._ledger.data.segment_bytes
+        return end_pos - pos >= PIECE_BYTES or pos // file_bytes < end_pos // file_bytes
 
     def close(self) -> None:
         """Wait for the running read."""
@@ -90,7 +124,7 @@ class LocalLog:
         header = self._ledger.header_of(index)
         head = self._ledger.data.read(header.pos + entry.HEADER_BYTES, HEAD_BYTES)
         mark = Mark(index, header.term, header.chain_crc)
-        return Place(mark, header.pos, store_time_ms(head) or 0)
+        return Place(mark, header.pos, header.pos + header.size, store_time_ms(head) or 0)
 
     def _mark_before(self, index: int) -> Mark:
         begin = self._ledger.begin
@@ -98,12 +132,11 @@ class LocalLog:
             return Mark(index - 1, begin.term, begin.chain)
         return self._place(index - 1).mark
 
-    def _read(self, first: int, last: int, size: int) -> Tail:
-        before, start = self._mark_before(first), self._place(first)
-        size = min(size, self._ledger.end_before(last + 1)[0] - start.pos)
-        entries, reached = self._ledger.read_entries(first, last, size)
-        end = self._place(reached)
-        end_pos = start.pos + len(entries)
-        return Tail(
-            Span(before, end.mark, start.pos, end_pos, start.store_ms, end.store_ms), entries
-        )
+    def _chunks(self, first: int, last: int, size: int) -> _Chunks:
+        file_ends = [index - 1 for _, index in self._ledger.segment_begins() if index > first]
+        return _Chunks(self._ledger, first, min([last, *file_ends]), size)
+
+    def _span(self, chunks: _Chunks) -> Span:
+        first, last = self._place(chunks.first), self._place(chunks.last)
+        before = self._mark_before(chunks.first)
+        return Span(before, last.mark, first.pos, last.end_pos, first.store_ms, last.store_ms)

@@ -1,7 +1,7 @@
 """Builds a piece from entries of the log, and reads its data objects. No I/O."""
 
 from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 import msgspec
@@ -22,7 +22,7 @@ from .format import (
     span_name,
 )
 from .names import Kind
-from .sorting import ROW, sort_entries
+from .sorting import ROW, SortedObject
 
 _PAGE_BYTES: Final = 1024 * ROW.size
 
@@ -35,20 +35,10 @@ class Piece(NamedTuple):
     encoded: Encoded
 
 
-def build_piece(
-    generation: str, previous: str, span: Span, entries: bytes, hours_of: Callable[[str], int]
-) -> Piece:
-    """Build a piece.
-
-    Args:
-        generation: prefix of its objects.
-        previous: see `Directory`.
-        span: describes `entries`.
-        entries: as in the log.
-        hours_of: topic -> its retention class.
-    """
+def build_piece(generation: str, previous: str, span: Span, contents: list[SortedObject]) -> Piece:
+    """Name and describe the sorted entries of `span`; for `previous` see `Directory`."""
     described, objects = [], []
-    for hours, blocks, data in sort_entries(entries, hours_of):
+    for hours, blocks, data in contents:
         pages = _pages(memoryview(data), blocks[-1].at + blocks[-1].size, span.pos)
         crc = crc32(msgspec.msgpack.encode((blocks, pages)))
         name = str(span_name(generation, Kind.DATA, span, hours, crc))

@@ -1,10 +1,17 @@
-"""Sorts the entries of a piece by queue. No I/O."""
+"""Sorts the entries of a piece by queue. No I/O.
+
+The entries are read twice, in chunks: first to measure the blocks, then to fill them. So only the
+result is in memory as a whole, and no step holds the GIL for long.
+"""
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
+from dataclasses import astuple, dataclass
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from ledgermq.broker.queues.tags_codes import is_queued
+from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.message.record import peek_record
@@ -15,58 +22,119 @@ from .format import Block
 BLOCK_BYTES: Final = 128 << 10
 # A row of the position table: an entry's byte in the piece's span, and in the data object.
 ROW: Final = struct.Struct(">II")
+# The fields of a `Block` before `at`, and its size.
+Measured = tuple[str, int, int, int, int, int, int, int]
 
 
-class _Entry(NamedTuple):
-    at: int
+class SortedObject(NamedTuple):
+    """A data object: its class, its blocks, and its content with the position table."""
+
+    hours: int
+    blocks: list[Block]
+    data: bytes
+
+
+def sort_entries(chunks: Iterable[bytes], hours_of: Callable[[str], int]) -> list[SortedObject]:
+    """Return the data objects for consecutive entries; `chunks` yields the same ones twice."""
+    sorter = EntrySorter(BLOCK_BYTES)
+    for chunk in chunks:
+        sorter.measure(chunk)
+    measured = sorter.blocks()
+    hours = {topic: hours_of(topic) if topic else 0 for topic in {block[0] for block in measured}}
+    order = sorted((hours[block[0]], block[0], block[1], n) for n, block in enumerate(measured))
+    classes = {h: [row[3] for row in rows] for h, rows in groupby(order, key=lambda row: row[0])}
+    sorter.allocate(list(classes.values()))
+    for chunk in chunks:
+        sorter.fill(chunk)
+    places, contents = sorter.finish()
+    return [
+        SortedObject(h, [Block(*measured[n][:7], *places[n]) for n in numbers], data)
+        for (h, numbers), data in zip(classes.items(), contents, strict=True)
+    ]
+
+
+@dataclass(slots=True)
+class _Measure:
+    topic: str
+    queue_id: int
+    first_offset: int
+    count: int
+    first_index: int
+    first_ms: int
+    last_ms: int
     size: int
-    log_index: int
-    queue_offset: int
-    store_ms: int
 
 
-def sort_entries(
-    data: bytes, hours_of: Callable[[str], int]
-) -> list[tuple[int, list[Block], bytes]]:
-    """Return class, blocks and content of each data object for the whole entries in `data`."""
-    queues: dict[tuple[str, int], list[_Entry]] = {}
-    for at, header in entry.walk(data):
-        peek = peek_record(data, at + entry.HEADER_BYTES)
-        key = (peek.topic.decode(), peek.queue_id) if is_queued(peek.sys_flag) else ("", 0)
-        offset = peek.queue_offset if key[0] else 0
-        found = _Entry(at, header.size, header.log_index, offset, peek.store_timestamp_ms)
-        queues.setdefault(key, []).append(found)
-    classes: dict[int, dict[tuple[str, int], list[_Entry]]] = {}
-    for key in sorted(queues):
-        classes.setdefault(hours_of(key[0]) if key[0] else 0, {})[key] = queues[key]
-    return [(hours, *_fill(memoryview(data), classes[hours])) for hours in sorted(classes)]
+@dataclass(slots=True)
+class _Target:
+    data: bytearray
+    table: bytearray
+    at: int
+    size: int = 0
+    crc: int = 0
 
 
-def _fill(
-    data: memoryview, queues: dict[tuple[str, int], list[_Entry]]
-) -> tuple[list[Block], bytes]:
-    blocks, parts, rows, size = [], [], [], 0
-    for (topic, queue_id), entries in queues.items():
-        for run in _runs(entries, is_queue=bool(topic)):
-            first, at, crc = run[0], size, 0
-            for e in run:
-                rows.append((e.at, size))
-                parts.append(data[e.at : e.at + e.size])
-                crc, size = crc32(parts[-1], crc), size + e.size
-            place = (topic, queue_id, first.queue_offset, len(run), first.log_index)
-            blocks.append(Block(*place, first.store_ms, run[-1].store_ms, at, size - at, crc))
-    return blocks, b"".join([*parts, *(ROW.pack(*row) for row in sorted(rows))])
+@twin_in("_sorting")
+class EntrySorter:
+    """Call `measure` for each chunk, `allocate`, `fill` for each chunk, and `finish`."""
 
+    def __init__(self, block_bytes: int) -> None:
+        self._block_bytes = block_bytes
+        self._blocks: list[_Measure] = []
+        # Topic and queue id -> number of the queue's last block.
+        self._open: dict[tuple[str, int], int] = {}
+        # The block number of each entry.
+        self._numbers: list[int] = []
+        self._targets: dict[int, _Target] = {}
+        self._objects: list[tuple[bytearray, bytearray]] = []
+        self._filled_entries = self._filled_bytes = 0
 
-def _runs(entries: list[_Entry], *, is_queue: bool) -> Iterator[list[_Entry]]:
-    """Split a queue into blocks. The offsets of a topic that was created again restart at 0."""
-    run: list[_Entry] = []
-    size = 0
-    for e in entries:
-        breaks = is_queue and run and e.queue_offset != run[-1].queue_offset + 1
-        if breaks or size >= BLOCK_BYTES:
-            yield run
-            run, size = [], 0
-        run.append(e)
-        size += e.size
-    yield run
+    def measure(self, chunk: bytes) -> None:
+        """Assign whole, checked entries to blocks."""
+        for at, header in entry.walk(chunk):
+            peek = peek_record(chunk, at + entry.HEADER_BYTES)
+            topic = peek.topic.decode() if is_queued(peek.sys_flag) else ""
+            queue_id, offset = (peek.queue_id, peek.queue_offset) if topic else (0, 0)
+            number, store_ms = self._open.get((topic, queue_id)), peek.store_timestamp_ms
+            if number is None or not self._continues(self._blocks[number], offset):
+                number = self._open[topic, queue_id] = len(self._blocks)
+                block = _Measure(topic, queue_id, offset, 0, header.log_index, store_ms, 0, 0)
+                self._blocks.append(block)
+            block = self._blocks[number]
+            block.count, block.size = block.count + 1, block.size + header.size
+            block.last_ms = store_ms
+            self._numbers.append(number)
+
+    def _continues(self, block: _Measure, offset: int) -> bool:
+        """The offsets of a topic that was created again restart at 0, in a new block."""
+        is_next = not block.topic or offset == block.first_offset + block.count
+        return is_next and block.size < self._block_bytes
+
+    def blocks(self) -> list[Measured]:
+        """Return the blocks by number."""
+        return [astuple(block) for block in self._blocks]
+
+    def allocate(self, objects: list[list[int]]) -> None:
+        """Create the objects; each lists the numbers of its blocks, in their order."""
+        for numbers in objects:
+            data, table, at = bytearray(sum(self._blocks[n].size for n in numbers)), bytearray(), 0
+            self._objects.append((data, table))
+            for number in numbers:
+                self._targets[number] = _Target(data, table, at)
+                at += self._blocks[number].size
+
+    def fill(self, chunk: bytes) -> None:
+        """Copy the next entries into their blocks."""
+        for at, header in entry.walk(chunk):
+            target = self._targets[self._numbers[self._filled_entries]]
+            start, data = target.at + target.size, chunk[at : at + header.size]
+            target.data[start : start + header.size] = data
+            target.table += ROW.pack(self._filled_bytes, start)
+            target.size, target.crc = target.size + header.size, crc32(data, target.crc)
+            self._filled_entries += 1
+            self._filled_bytes += header.size
+
+    def finish(self) -> tuple[list[tuple[int, int, int]], list[bytes]]:
+        """Return `at`, `size` and `crc` of each block, and the content of each object."""
+        targets = (self._targets[number] for number in range(len(self._blocks)))
+        return [(t.at, t.size, t.crc) for t in targets], [b"".join(o) for o in self._objects]

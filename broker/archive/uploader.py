@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-PIECE_BYTES: Final = 16 << 20
 # A group with little traffic makes a smaller piece of this many tails.
 MAX_TAILS: Final = 240
 SNAPSHOT_MS: Final = 3_600_000
@@ -190,7 +189,7 @@ class Uploader(LeaderTask):
             return True
         first, dispatcher = self._ownership.state.next_index, self._node.dispatcher
         has_news = max(self._progress.next_index, first) <= dispatcher.applied
-        return has_news and await self._fills_piece(first, dispatcher.end_pos)
+        return has_news and await self._local.fills_piece(first, dispatcher.end_pos)
 
     def _must_flush(self) -> bool:
         """Whether a round must upload all entries. Half of the timeout is left for the upload."""
@@ -201,10 +200,6 @@ class Uploader(LeaderTask):
         if progress.next_index > self._node.dispatcher.applied:
             return waited_ms >= _SURVEY_MS
         return waited_ms >= self._config.tiered_store_group_commit_timeout_ms / 2
-
-    async def _fills_piece(self, first: int, end_pos: int) -> bool:
-        pos, file_bytes = (await self._local.place(first)).pos, self._log.config.segment_bytes
-        return end_pos - pos >= PIECE_BYTES or pos // file_bytes < end_pos // file_bytes
 
     def _restore_begin(self) -> tuple[int, int]:
         """Index and position from which the log is both needed and archived without a gap."""
@@ -285,13 +280,12 @@ class Uploader(LeaderTask):
         while (state := self._ownership.state).next_index <= last:
             first = state.next_index
             is_crowded = sum(tail.first_index >= first for tail in tails) >= MAX_TAILS
-            if not is_crowded and not await self._fills_piece(first, end_pos):
+            if not is_crowded and not await self._local.fills_piece(first, end_pos):
                 return
             await self._put_piece(state.generation, state.directory, first, last)
 
     async def _put_piece(self, generation: str, previous: str, first: int, last: int) -> None:
-        bounds = (first, last, PIECE_BYTES)
-        piece = await self._local.piece(generation, previous, bounds, self._hours_of)
+        piece = await self._local.piece(generation, previous, first, last, self._hours_of)
         for encoded in (*piece.objects, piece.encoded):
             await self._put(encoded)
         # The log drops these entries after the commit, so they must be in the right store.
@@ -307,7 +301,7 @@ class Uploader(LeaderTask):
     async def _put_tails(self, last: int) -> None:
         progress = self._progress
         while (first := progress.next_index) <= last:
-            span, encoded = await self._local.tail(progress.generation, first, last, PIECE_BYTES)
+            span, encoded = await self._local.tail(progress.generation, first, last)
             await self._put(encoded)
             await self._continue_at(span.last.index + 1)
 

@@ -12,6 +12,7 @@ from ledgermq.broker.archive import open_store
 from ledgermq.broker.archive.names import Kind, Name, parse_name
 from ledgermq.broker.archive.pieces import join_piece
 from ledgermq.broker.archive.store import ObjectStore
+from ledgermq.broker.group import keeper
 from ledgermq.broker.state.archive_state import ArchiveState
 from ledgermq.dledger.store import entry
 from tests.support import until
@@ -28,8 +29,11 @@ ARCHIVED: dict[str, Any] = {
 
 @contextmanager
 def using(store: ObjectStore) -> Iterator[None]:
-    """Give this store to the brokers that start meanwhile."""
-    with patch.object(open_store, "open_store", lambda _config: store):
+    """Give this store to the brokers that start meanwhile; they take a snapshot at once."""
+    with (
+        patch.object(open_store, "open_store", lambda _config: store),
+        patch.object(keeper, "_FIRST_SNAPSHOT_S", 0.0),
+    ):
         yield
 
 

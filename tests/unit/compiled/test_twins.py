@@ -13,6 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from ledgermq.broker.archive import sorting
 from ledgermq.broker.group import member_changes
 from ledgermq.broker.group.record_check import count_usual_entries
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -32,6 +33,7 @@ from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
 from tests.support.fuzz import fuzzing
+from tests.unit.broker.archive.entries import make_entries
 
 pytestmark = pytest.mark.compiled
 
@@ -69,7 +71,7 @@ def same(chosen: object, *args: Any, **kwargs: Any) -> Any:
 def test_every_twin_is_built() -> None:
     names = {getattr(pair.twin, "__name__", "") for pair in PAIRS}
     assert names == {
-        "ForwardedSends", "SendEncoder",
+        "EntrySorter", "ForwardedSends", "SendEncoder",
         "EntryBatch", "chain_entries", "count_usual_entries", "count_usual_records", "crc32",
         "encode", "encode_record", "encode_records", "encode_entries", "gather_cached", "lease_ms",
         "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
@@ -489,3 +491,37 @@ def test_decoded_messages_are_the_same(values, flips, cut, at) -> None:
         for check_crc in (True, False):
             same(decode, memoryview(b"x" + data), 1, check_crc=check_crc)
         same(decode, bytearray(data), at, check_crc=True)
+
+
+ARCHIVED = st.tuples(
+    st.sampled_from(["", "A", "B", "键"]), st.integers(0, 1), st.integers(0, 2), BODY
+)
+
+
+@fuzzing(100)
+@given(st.lists(ARCHIVED, min_size=1, max_size=30), st.integers(0, 30), st.integers(1, 3))
+def test_sorted_entries_are_the_same(rows, cut, objects) -> None:
+    _, data = make_entries(rows)
+    at = entry_batch.EntryBatch(data).end_of(cut)
+
+    def sort(kind: Any) -> object:
+        sorter = kind(400)
+        sorter.measure(data[:at])
+        sorter.measure(data[at:])
+        numbers = range(len(sorter.blocks()))
+        sorter.allocate([list(numbers[n::objects])[::-1] for n in range(objects)])
+        sorter.fill(data)
+        return sorter.blocks(), sorter.finish()
+
+    pure, twin = pair_of(sorting.EntrySorter)
+    assert sort(twin) == sort(pure)
+
+
+def test_sorter_refuses_entries_that_it_has_not_measured() -> None:
+    sorter = sorting.EntrySorter(400)
+    sorter.measure(make_entries([("A", 0, 0, b"x")])[1])
+    sorter.allocate([[0]])
+    with pytest.raises(ValueError, match="not the measured entries"):
+        sorter.fill(make_entries([("A", 0, 0, b"longer")])[1])
+    with pytest.raises(ValueError, match="not the measured entries"):
+        sorter.finish()

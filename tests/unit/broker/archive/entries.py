@@ -1,8 +1,10 @@
 """Makes entries of a log for tests of the archive's format."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from ledgermq.broker.archive.format import Mark, Span
+from ledgermq.broker.archive.pieces import Piece, build_piece
+from ledgermq.broker.archive.sorting import sort_entries
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import encode_record
 
@@ -36,3 +38,9 @@ def make_entries(rows: Iterable[Row], before: Mark = START, pos: int = 0) -> tup
         header, chain = entry.encode(index, 1, at, record, last.chain)
         data, last = data + header + record, Mark(index, 1, chain)
     return Span(before, last, pos, pos + len(data), 1001 + before.index, 1000 + last.index), data
+
+
+def make_piece(
+    span: Span, entries: bytes, hours_of: Callable[[str], int] = lambda _: 0, previous: str = ""
+) -> Piece:
+    return build_piece(GENERATION, previous, span, sort_entries([entries], hours_of))

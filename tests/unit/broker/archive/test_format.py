@@ -6,11 +6,11 @@ from ledgermq.broker.archive.names import Kind, generation_name, parse_name
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.checksum import crc32
 
-from .entries import GENERATION, make_entries
+from .entries import GENERATION, make_entries, make_piece
 
 ROWS = [("", 0, 0, b"x")] + [(t, n % 2, n // 2, bytes(300)) for n in range(1100) for t in "AB"]
 SPAN, ENTRIES = make_entries(ROWS, fmt.Mark(9, 1, 77), 4096)
-PIECE = pieces.build_piece(GENERATION, "", SPAN, ENTRIES, {"A": 0, "B": 720}.__getitem__)
+PIECE = make_piece(SPAN, ENTRIES, {"A": 0, "B": 720}.__getitem__)
 OBJECTS = dict(PIECE.objects)
 
 
@@ -37,7 +37,7 @@ def test_entry_is_found_by_position_in_its_object_only() -> None:
 
 def test_block_ends_where_a_topic_was_created_again() -> None:
     span, data = make_entries([("A", 0, offset, b"x") for offset in (5, 6, 0, 1, 0)])
-    blocks = pieces.build_piece(GENERATION, "", span, data, len).directory.objects[0].blocks
+    blocks = make_piece(span, data, len).directory.objects[0].blocks
     assert [(b.first_offset, b.count, b.first_index) for b in blocks] == [
         (5, 2, 0),
         (0, 2, 2),
@@ -54,7 +54,7 @@ def test_damaged_data_object_is_named(at: int) -> None:
 
 
 def test_other_classes_give_other_names() -> None:
-    other = pieces.build_piece(GENERATION, "", SPAN, ENTRIES, {"A": 720, "B": 0}.__getitem__)
+    other = make_piece(SPAN, ENTRIES, {"A": 720, "B": 0}.__getitem__)
     assert not {other.encoded.name, *dict(other.objects)} & {PIECE.encoded.name, *OBJECTS}
 
 
