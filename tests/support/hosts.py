@@ -87,6 +87,12 @@ class Hosts:
                 ["ip", "netns", "del", self.namespace(name)], check=False, capture_output=True
             )
 
+    def add(self, name: str) -> str:
+        """Connect one more host; return its address."""
+        self.addresses[name] = f"{_NETWORK}.{len(self.addresses) + 1}"
+        self._add(name)
+        return self.addresses[name]
+
     def _add(self, name: str) -> None:
         host = self.namespace(name)
         _ip("netns", "add", host)

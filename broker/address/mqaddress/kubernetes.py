@@ -19,8 +19,8 @@ _TIMEOUT_S = 3.0
 _MAX_RESPONSE_BYTES = 1 << 16
 _ADVICE: dict[int, str] = {
     HTTPStatus.UNAUTHORIZED: "Check the pod's ServiceAccount",
-    HTTPStatus.FORBIDDEN: "Give the pod's ServiceAccount the Role of kubernetes.yaml",
-    HTTPStatus.NOT_FOUND: "Create the EndpointSlice as in kubernetes.yaml",
+    HTTPStatus.FORBIDDEN: "Give the pod's ServiceAccount the Role of the Helm chart",
+    HTTPStatus.NOT_FOUND: "Create the EndpointSlice as the Helm chart does",
     HTTPStatus.UNPROCESSABLE_ENTITY: "Check that POD_IP fits the slice's addressType",
 }
 

@@ -1,0 +1,98 @@
+"""Write the configuration file of a pod's server from the environment, then run the server.
+
+    python start.py mqbroker /run/ledgermq/broker.conf
+
+Each variable SETTING_<key> becomes a line. This script adds what a template cannot know: the
+identity and addresses of a broker, and the credentials in a Secret. It uses only the standard
+library, so that it works with the image of any release.
+"""
+
+# ruff: noqa: INP001 (a script of the chart, in no package)
+
+import json
+import os
+import sys
+from pathlib import Path
+
+_PREFIX = "SETTING_"
+_PEER_PORT = 40911
+_ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", "\r": r"\r"})
+
+
+def _given_settings() -> dict[str, str]:
+    """Return the SETTING_ variables. A Secret that was made from a file often ends in a newline."""
+    return {
+        name.removeprefix(_PREFIX): value.rstrip("\r\n")
+        for name, value in os.environ.items()
+        if name.startswith(_PREFIX)
+    }
+
+
+def _service_ip(service: str) -> str:
+    variable = f"{service.upper().replace('-', '_')}_SERVICE_HOST"
+    if variable not in os.environ:
+        sys.exit(
+            f"{variable} is not set: the Service {service} did not exist when this container"
+            " started. If the next start fails too, run `helm upgrade` to create it"
+        )
+    return os.environ[variable]
+
+
+def _node_settings(port: str) -> dict[str, str]:
+    """Return the identity and the addresses of this broker."""
+    pod = os.environ["POD_NAME"]
+    group, _, ordinal = pod.rpartition("-")
+    # A node that joins later lists itself too.
+    peers = sorted({*range(int(os.environ["INITIAL_REPLICAS"])), int(ordinal)})
+    machine_ip = os.environ.get("BROKER_IP")
+    settings = {
+        "dLegerSelfId": f"n{ordinal}",
+        "dLegerPeers": ";".join(f"n{n}-{group}-{n}.{group}:{_PEER_PORT}" for n in peers),
+        "brokerIP1": machine_ip or _service_ip(pod),
+    }
+    # Clients outside the cluster cannot reach the address of a Service.
+    if (service := os.environ.get("LEADER_SERVICE")) and not machine_ip:
+        ip = _service_ip(service)
+        settings["groupAddress"] = f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+        settings["groupAddressCommand"] = f"mqaddress service {service}"
+    return settings
+
+
+def _credential(variable: str, key: str) -> str:
+    value = os.environ[variable]
+    if not value or not value.isprintable():
+        sys.exit(
+            f"the key {key} of the Secret accounts.secretName is empty, or has a newline or"
+            " another control character. Create it with `kubectl create secret --from-literal`"
+        )
+    return value
+
+
+def _account_settings() -> dict[str, str]:
+    settings = {}
+    if "SERVER_PASSWORD" in os.environ:
+        password = _credential("SERVER_PASSWORD", "serverPassword")
+        inner = {"accessKey": "ledgermq-servers", "secretKey": password}
+        settings["innerClientAuthenticationCredentials"] = json.dumps(inner)
+        if "LEDGERMQ_ACCESS_KEY" in os.environ:
+            admin = {
+                "username": _credential("LEDGERMQ_ACCESS_KEY", "adminUser"),
+                "password": _credential("LEDGERMQ_SECRET_KEY", "adminPassword"),
+            }
+            settings["initAuthenticationUser"] = json.dumps(admin)
+    return settings
+
+
+def main(program: str, file: str) -> None:
+    """Write `file`, and replace this process with `program`."""
+    settings = _given_settings() | _account_settings()
+    if program == "mqbroker":
+        settings |= _node_settings(settings["listenPort"])
+    lines = (f"{key}={value.translate(_ESCAPES)}\n" for key, value in settings.items())
+    Path(file).touch(mode=0o600)
+    Path(file).write_text("".join(lines), "utf-8")
+    os.execvp(program, [program, "-c", file])
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,113 @@
+{{- include "ledgermq.checkGroups" . }}
+{{- include "ledgermq.checkExistingGroups" . }}
+{{- range $group := include "ledgermq.groups" . | fromJsonArray }}
+{{- $name := $group.name }}
+{{- $workload := dict "root" $ "name" $name "component" "broker" "values" $group.values "group" $group.id "port" $group.port }}
+{{- $ports := list (dict "name" "main" "port" $group.port) (dict "name" "fast" "port" (sub $group.port 2)) | toJson }}
+---
+{{ include "ledgermq.headlessService" (list $workload 40911) }}
+{{- range until (int $group.values.replicas) }}
+---
+# Clients connect to each node here. A pod's address changes with each update, which Java clients notice up to 30 s later.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "ledgermq.metadata" (list $workload (printf "%s-%d" $name .)) | nindent 2 }}
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }}}
+  ports: {{ $ports }}
+{{- end }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "ledgermq.metadata" (list $workload $name) | nindent 2 }}
+  {{- with $group.values.serviceAccountAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- if $.Values.groupAddress.enabled }}
+---
+{{ include "ledgermq.groupAddress" (list $workload $ports) }}
+{{- end }}
+---
+{{ include "ledgermq.disruptionBudget" $workload }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "ledgermq.metadata" (list $workload $name) | nindent 2 }}
+  annotations:
+    ledgermq/fixed-values: {{ quote $group.fixed }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ $group.values.replicas }}
+  # A new group starts when all its nodes are up.
+  podManagementPolicy: Parallel
+  minReadySeconds: {{ $group.values.minReadySeconds }}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
+  {{- include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge $workload) | nindent 2 }}
+  volumeClaimTemplates:
+    - metadata:
+        name: store
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $group.values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ $group.values.storage.size }}}
+{{- end }}
+
+{{- define "ledgermq.brokerPod" }}
+{{- $all := .root.Values }}
+{{- $movesAddress := and $all.groupAddress.enabled (not $all.outside.enabled) }}
+container: broker
+program: mqbroker
+spec:
+  serviceAccountName: {{ .name }}
+  automountServiceAccountToken: {{ $movesAddress }}
+  # start.py reads the addresses of the Services from these variables.
+  enableServiceLinks: true
+settings:
+  brokerClusterName: {{ quote $all.clusterName }}
+  enableDLegerCommitLog: true
+  dLegerGroup: {{ .group }}
+  listenPort: {{ .port }}
+  storePathRootDir: /home/rocketmq/store
+  {{- if $all.metrics.enabled }}
+  metricsExporterType: PROM
+  {{- end }}
+  {{- if $all.peerAuth.secretName }}
+  peerSecretFile: /etc/ledgermq-peer/peer.secret
+  peerAuthMode: {{ $all.peerAuth.mode }}
+  {{- end }}
+accounts: {LEDGERMQ_ACCESS_KEY: adminUser, LEDGERMQ_SECRET_KEY: adminPassword, SERVER_PASSWORD: serverPassword}
+env:
+  - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+  - {name: INITIAL_REPLICAS, value: {{ quote .values.initialReplicas }}}
+  {{- if $movesAddress }}
+  - {name: LEADER_SERVICE, value: {{ .name }}-leader}
+  {{- end }}
+  {{- if $all.outside.enabled }}
+  - {name: BROKER_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+  {{- end }}
+ports:
+  {{- range $name, $port := dict "main" .port "fast" (sub .port 2) }}
+  - name: {{ $name }}
+    containerPort: {{ $port }}
+    {{- if $all.outside.enabled }}
+    hostPort: {{ $port }}
+    {{- end }}
+  {{- end }}
+  - {name: raft, containerPort: 40911}
+mounts:
+  - {name: store, mountPath: /home/rocketmq/store}
+{{- with $all.peerAuth.secretName }}
+  - {name: peer, mountPath: /etc/ledgermq-peer}
+volumes:
+  - name: peer
+    secret: {secretName: {{ quote . }}, defaultMode: 0440, items: [{key: peer.secret, path: peer.secret}]}
+{{- end }}
+{{- end }}

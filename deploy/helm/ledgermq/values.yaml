@@ -1,0 +1,182 @@
+# docs/containers.md describes the procedures. Secrets are referenced by name; the chart creates none.
+
+image:
+  # Build deploy/container/Dockerfile, and push it to your registry.
+  repository: ledgermq
+  # Default: the chart's appVersion. A digest (sha256:…) overrides the tag.
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Starts the name of every object, such as "shop-". Needed for a second release in one namespace.
+namePrefix: ""
+clusterName: RaftCluster
+
+# Number of broker groups, retired ones included: RaftNode00, RaftNode01, …
+groups: 1
+# Groups for which `mqadmin retireGroup` has finished, such as [RaftNode00]. Their pods are removed; their volumes stay.
+retiredGroups: []
+# Values of `broker` for single groups, such as {RaftNode01: {storage: {size: 100Gi}}}.
+groupOverrides: {}
+
+broker:
+  # Nodes of each group. Those beyond initialReplicas become members by `mqadmin addPeer`.
+  replicas: 3
+  # Nodes that create a group. This value and `storage` are fixed once the group exists.
+  initialReplicas: 3
+  storage:
+    size: 20Gi
+    # Default: the cluster's default StorageClass.
+    className: ""
+  # Keys of docs/config.md.
+  settings:
+    flushDiskType: SYNC_FLUSH
+  # Keys whose values are in Secrets, such as {objectStoreSecretKey: {name: archive, key: secretKey}}.
+  secretSettings: {}
+  # For a cloud role, with which the brokers reach the archive's bucket.
+  serviceAccountAnnotations: {}
+  # A broker uses about one core. A CPU limit can delay heartbeats, which causes elections.
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+  # Keeps the nodes of one group apart: required, preferred or none. Different groups may share machines.
+  antiAffinity: {host: required, zone: preferred}
+  disruptionBudget: {enabled: true, maxUnavailable: 1}
+  # Java clients refresh their routes every 30 s.
+  minReadySeconds: 30
+  # Time to transfer leadership and to flush.
+  terminationGracePeriodSeconds: 60
+  # The port opens when the store has been read.
+  startupProbe:
+    tcpSocket: {port: main}
+    periodSeconds: 5
+    failureThreshold: 360
+  # Ready when the node has everything that its leader has committed. A rolling update waits for that.
+  readinessProbe:
+    exec: {command: [ledgermq, ready]}
+    timeoutSeconds: 10
+  livenessProbe:
+    exec: {command: [ledgermq, ready, --alive]}
+    periodSeconds: 30
+    timeoutSeconds: 10
+    failureThreshold: 6
+  # `namesrv`, `proxy` and `dashboard` accept the following values too.
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  nodeAffinity: {}
+  tolerations: []
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+# A Service for each group that follows its leader. The leader writes the EndpointSlice, so the user who installs the chart
+# needs that right too.
+groupAddress:
+  enabled: true
+  # The cluster's primary IP family: IPv4 or IPv6.
+  addressType: IPv4
+
+# For clients outside the cluster. Brokers announce the addresses of their machines and use host ports, which Pod Security
+# `baseline` and `restricted` forbid. The group address is not used.
+outside:
+  enabled: false
+  namesrvNodePort: 30876
+
+namesrv:
+  replicas: 2
+  settings: {}
+  secretSettings: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  antiAffinity: {host: preferred, zone: preferred}
+  disruptionBudget: {enabled: true, maxUnavailable: 1}
+  # Brokers register at least every 30 s.
+  minReadySeconds: 30
+  readinessProbe:
+    tcpSocket: {port: main}
+  livenessProbe:
+    exec: {command: [ledgermq, ready]}
+    periodSeconds: 30
+    timeoutSeconds: 10
+
+# mqproxy, the endpoint for gRPC clients.
+proxy:
+  enabled: true
+  replicas: 2
+  service: {type: ClusterIP, annotations: {}}
+  # Keys of docs/clients.md, "mqproxy configuration".
+  settings: {}
+  secretSettings: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  antiAffinity: {host: preferred, zone: preferred}
+  disruptionBudget: {enabled: true, maxUnavailable: 1}
+  # Time to finish calls.
+  terminationGracePeriodSeconds: 60
+  readinessProbe:
+    tcpSocket: {port: grpc}
+  livenessProbe:
+    exec: {command: [ledgermq, ready]}
+    periodSeconds: 30
+    timeoutSeconds: 10
+
+dashboard:
+  enabled: false
+  # Secret with the key users.properties, a file that `ledgermq dashboard --add-user` writes.
+  usersSecretName: ""
+  # The dashboard serves plain HTTP.
+  service: {type: ClusterIP, annotations: {}}
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+  readinessProbe:
+    httpGet: {path: /login, port: http}
+  livenessProbe:
+    httpGet: {path: /login, port: http}
+    periodSeconds: 30
+    timeoutSeconds: 10
+
+tls:
+  # Secret with the keys tls.crt, tls.key and ca.crt. It turns TLS on for all servers.
+  secretName: ""
+  # enforcing, or permissive: clients without TLS are served too.
+  mode: enforcing
+  # require: clients need a certificate of the same CA.
+  clientAuth: none
+
+accounts:
+  # Secret with the keys adminUser and adminPassword (the first Super user), and serverPassword (for the servers' own requests).
+  secretName: ""
+  # false: servers sign their requests, but check none. This is the first step in a running cluster.
+  enforce: true
+
+peerAuth:
+  # Secret with the key peer.secret: at least 32 characters that the nodes of a group must know.
+  secretName: ""
+  # enforcing, or permissive: the first step in a running cluster.
+  mode: enforcing
+
+metrics:
+  # Name servers, brokers and mqproxy serve /metrics on port 5557, without authentication.
+  enabled: false
+  # Needs the Prometheus Operator.
+  serviceMonitor:
+    enabled: false
+    labels: {}
+    interval: 15s
+
+# These defaults meet Pod Security `restricted`.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 3000
+  runAsGroup: 3000
+  fsGroup: 3000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}

@@ -1,0 +1,334 @@
+"""The chart's pods as real processes, while an operator follows docs/containers.md."""
+
+import itertools
+import re
+import ssl
+import subprocess
+import threading
+import urllib.request
+from contextlib import contextmanager
+from functools import partial
+from ipaddress import ip_network
+from urllib.parse import urlencode
+
+import pytest
+
+from ledgermq import sync
+from ledgermq.dashboard.users import OPERATE, Users
+from ledgermq.remoting.acl.credentials import Credentials
+from tests.drill.kubernetes import CONTROL_PLANE, needs
+from tests.drill.kubernetes.control_plane import MACHINES, SERVICE_RANGE, control_plane
+from tests.drill.kubernetes.kubelet import Kubelet
+from tests.interop.grpc_clients import PYTHON, grpc_client
+from tests.interop.old_clients import python_package
+from tests.support import wait_until
+from tests.support.certificates import Authority
+from tests.support.cluster import ROOT
+
+pytestmark = needs(*CONTROL_PLANE, "setpriv", "unshare", "nsenter")
+
+# Commits with manifests instead of the chart: a release, and the last one, with a group address.
+RELEASED, WITH_GROUP_ADDRESS = "b96b76e8", "dc3f2440"
+QUICK = {
+    "broker": {"minReadySeconds": 0},
+    "namesrv": {"minReadySeconds": 0},
+    "proxy": {"enabled": False},
+}
+# With characters that JSON, properties files, shells and Kubernetes treat specially.
+PASSWORD = 'a "long" \\ $(HOME) $$ pässword'
+APP = Credentials("orders-app", "another long password")
+TOPIC, KEYS = "Orders", 8
+
+
+@pytest.fixture
+def plane(tmp_path):
+    with control_plane(tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def kubelet(plane):
+    with Kubelet(plane) as running:
+        yield running
+
+
+def address(plane, service):
+    spec = plane.get("service", service)["spec"]
+    return f"{spec['clusterIP']}:{spec['ports'][0]['port']}"
+
+
+def mqadmin(kubelet, line, pod="broker-0"):
+    return kubelet.exec(pod, "mqadmin", *line.split())
+
+
+class Orders:
+    """Sends numbered messages with keys, and checks what an ordered consumer gets."""
+
+    def __init__(self, plane, **options):
+        self._hosts = plane.hosts
+        self._options = {"nameserver": address(plane, "ledgermq")} | options
+        self._numbers = itertools.count()
+        self._sent = []
+
+    @contextmanager
+    def sending(self):
+        """Send before, during and after the block; no send may fail."""
+        is_over, failures = threading.Event(), []
+
+        def send():
+            try:
+                with sync.Producer("shop", **self._options) as producer:
+                    while not is_over.wait(0.05):
+                        number = next(self._numbers)
+                        producer.send(TOPIC, str(number), key=str(number % KEYS), timeout=60)
+                        self._sent.append(number)
+            except Exception as e:  # noqa: BLE001 (the test's thread asserts that there is none)
+                failures.append(e)
+
+        def wait_for_sends():
+            enough = len(self._sent) + 2 * KEYS
+            wait_until(lambda: failures or len(self._sent) >= enough, 120, "more sends")
+            assert not failures
+
+        sender = threading.Thread(target=send)
+        with self._hosts.inside("client"):
+            sender.start()
+        try:
+            wait_for_sends()
+            yield
+            wait_for_sends()
+        finally:
+            is_over.set()
+            sender.join()
+
+    def check(self):
+        """Consume what was sent since the last check: nothing is missing or out of order."""
+        missing, got = set(self._sent), []
+        options = self._options | {"start": "earliest", "ordered": True}
+        with self._hosts.inside("client"), sync.Consumer("stock", TOPIC, **options) as consumer:
+            for message in consumer:
+                if (number := int(message.body)) in missing:
+                    missing.remove(number)
+                    got.append(number)
+                if not missing:
+                    break
+        assert sorted(got, key=lambda n: n % KEYS) == sorted(self._sent, key=lambda n: n % KEYS)
+        self._sent.clear()
+
+
+def create_secrets(plane):
+    """Return the values that use the Secrets, and the TLS context of a client."""
+    authority = Authority(plane.folder)
+    certificate = authority.issue("servers", tuple(map(str, ip_network(SERVICE_RANGE))))
+    files = {"ca.crt": authority.path, "tls.crt": certificate}
+    files["tls.key"] = certificate.with_suffix(".key")
+    plane.create_secret("tls", {key: path.read_text() for key, path in files.items()})
+    accounts = {"adminUser": "operator", "adminPassword": PASSWORD}
+    plane.create_secret("accounts", accounts | {"serverPassword": PASSWORD[::-1]})
+    plane.create_secret("peer", {"peer.secret": "0123456789abcdef" * 4})
+    users = Users(plane.folder / "users.properties")
+    users.add("anna", PASSWORD, OPERATE)
+    plane.create_secret("users", {"users.properties": users.path.read_text()})
+    values = {
+        "tls": {"secretName": "tls"},
+        "accounts": {"secretName": "accounts"},
+        "peerAuth": {"secretName": "peer"},
+    }
+    return values, ssl.create_default_context(cafile=authority.path)
+
+
+def create_app_user(kubelet):
+    user = ("-u", APP.access_key, "-p", APP.secret_key)
+    kubelet.exec("broker-0", "mqadmin", "createUser", "-c", "RaftCluster", *user)
+    rule = f"-s User:{APP.access_key} -r Topic:*,Group:* -a Pub,Sub -d Allow"
+    mqadmin(kubelet, f"createAcl -c RaftCluster {rule}")
+    return {"access_key": APP.access_key, "secret_key": APP.secret_key}
+
+
+def check_dashboard(plane):
+    url = f"http://{address(plane, 'ledgermq-dashboard')}"
+    no_proxy = urllib.request.ProxyHandler({})
+    browser = urllib.request.build_opener(no_proxy, urllib.request.HTTPCookieProcessor())
+
+    def page(path, form=None):
+        with browser.open(url + path, form and urlencode(form).encode()) as response:
+            return response.read().decode()
+
+    with plane.hosts.inside("client"):
+        login = page("/")
+        assert "RaftNode00" not in login
+        token = login.partition('name="token" value="')[2].partition('"')[0]
+        page("/login", {"name": "anna", "password": PASSWORD, "token": token})
+        wait_until(lambda: "RaftNode01" in page("/"), what="both groups in the dashboard")
+        assert APP.access_key in page("/users")
+
+
+def check_grpc(plane):
+    python_package(PYTHON, with_dependencies=True)  # fetched here: the hosts have no way out
+    trust = {"GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(plane.folder / "ca.pem")}
+    endpoint, home = address(plane, "mqproxy"), plane.folder / "grpc"
+    with (
+        plane.hosts.inside("client"),
+        grpc_client("python", endpoint, home, tls=True, keys=APP, variables=trust) as session,
+    ):
+        session.run("receive,topic=Bills,group=billing")
+        session.run("send,topic=Bills,kind=normal,bodies=a b c")
+        session.until(lambda: len(session.report.of("received", "receive")) >= 3, 120, "messages")
+        assert set(session.report.bodies("received", "receive")) == {"a", "b", "c"}
+
+
+def scrape(plane):
+    """Return pod name -> metrics, from the targets that the ServiceMonitor's Service has."""
+    browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    query = "endpointslices?labelSelector=kubernetes.io/service-name=ledgermq-metrics"
+    found = {}
+    with plane.hosts.inside("client"):
+        for each in plane.request("GET", query, api="apis/discovery.k8s.io/v1")["items"]:
+            for port, endpoint in itertools.product(each["ports"] or [], each["endpoints"] or []):
+                url = f"http://{endpoint['addresses'][0]}:{port['port']}/metrics"
+                with browser.open(url) as response:
+                    found[endpoint["targetRef"]["name"]] = response.read().decode()
+    return found
+
+
+def test_from_one_group_to_two_with_everything_enabled(plane, kubelet):
+    values, tls = create_secrets(plane)
+    plane.create_secret("more", {"hours": "123\n"})
+    secret_setting = {"fileReservedTime": {"name": "more", "key": "hours"}}
+    values |= QUICK | {
+        "broker": QUICK["broker"] | {"secretSettings": secret_setting},
+        "proxy": {"replicas": 1},
+        "dashboard": {"enabled": True, "usersSecretName": "users"},
+        "metrics": {"enabled": True},
+    }
+    assert "WARNING" not in plane.upgrade(values)
+    kubelet.wait_for_rollout()
+    config = mqadmin(kubelet, "getBrokerConfig -b localhost:10911")
+    assert ["fileReservedTime", "=", "123"] in [line.split() for line in config.splitlines()]
+    mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+    orders = Orders(plane, tls=tls, **create_app_user(kubelet))
+    for variables, error in (("LEDGERMQ_SECRET_KEY=wrong", "signature"), ("JAVA_OPT=", "TLS")):
+        words = ("env", variables, "mqadmin", "listUser", "-b", "localhost:10911")
+        assert error in kubelet.containers["broker-0"].run(*words).stderr
+
+    pods = plane.uids("pods")
+    with orders.sending():
+        plane.upgrade(values | {"groups": 2})
+        kubelet.wait_for_rollout()
+        assert pods.items() < plane.uids("pods").items()
+        groups = "-f broker-leader:10911 -t broker-g1-leader:10921"
+        mqadmin(kubelet, f"copyUser {groups}")
+        mqadmin(kubelet, f"copyAcl {groups}")
+    orders.check()
+    mqadmin(kubelet, "updateTopic -c RaftCluster -t Bills")
+    mqadmin(kubelet, "updateSubGroup -c RaftCluster -g billing")
+    check_grpc(plane)
+    check_dashboard(plane)
+    metrics = scrape(plane)
+    assert metrics.keys() == {name for name in plane.uids("pods") if "dashboard" not in name}
+    assert all("process_cpu_seconds_total" in text for text in metrics.values())
+    for container in kubelet.containers.values():
+        assert "ssword" not in container.log.read_text()
+
+
+def test_security_is_enabled_in_a_running_cluster(plane, kubelet):
+    secure, tls = create_secrets(plane)
+    plane.upgrade(QUICK)
+    kubelet.wait_for_rollout()
+    mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+    first_step = {
+        "tls": secure["tls"] | {"mode": "permissive"},
+        "accounts": secure["accounts"] | {"enforce": False},
+        "peerAuth": secure["peerAuth"] | {"mode": "permissive"},
+    }
+    orders = Orders(plane)
+    with orders.sending():
+        assert "WARNING" in plane.upgrade(QUICK | first_step)
+        kubelet.wait_for_rollout()
+    orders.check()
+    tls.load_cert_chain(plane.folder / "servers.pem", plane.folder / "servers.key")
+    secure["tls"]["clientAuth"] = "require"
+    orders = Orders(plane, tls=tls, **create_app_user(kubelet))
+    with orders.sending():
+        plane.upgrade(QUICK | secure)
+        kubelet.wait_for_rollout()
+    orders.check()
+
+
+def test_nodes_and_volumes_change_under_load(plane, kubelet):
+    def upgrade(**broker):
+        return plane.upgrade(QUICK | {"broker": QUICK["broker"] | broker})
+
+    upgrade()
+    kubelet.wait_for_rollout()
+    mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+    orders, pods = Orders(plane), plane.uids("pods")
+    with orders.sending():
+        commands = re.findall(r"mqadmin (addPeer .*)", upgrade(replicas=5))
+        assert len(commands) == 2
+        for number, command in enumerate(commands, 3):
+            wait_until(partial(is_alive, kubelet, f"broker-{number}"), 120, "the new broker")
+            mqadmin(kubelet, command)
+        kubelet.wait_for_rollout()
+        for node in ("n4", "n3"):
+            mqadmin(kubelet, f"removePeer -b RaftNode00 -i {node}")
+        upgrade()
+        kubelet.wait_for_rollout()
+        plane.kubectl("delete", "pvc", "store-broker-3", "store-broker-4")
+
+        plane.kubectl("delete", "statefulset", "broker", "--cascade=orphan")
+        upgrade(storage={"size": "50Gi"})
+        kubelet.wait_for_rollout()
+        assert plane.uids("pods") == pods
+
+        plane.kubectl("delete", "pvc", "store-broker-1", "--wait=false")
+        plane.kubectl("delete", "pod", "broker-1")
+        kubelet.wait_for_rollout()
+    assert plane.get("pvc", "store-broker-1")["spec"]["resources"]["requests"]["storage"] == "50Gi"
+    orders.check()
+
+
+def is_alive(kubelet, pod):
+    container = kubelet.containers.get(pod)
+    return container and not container.run("ledgermq", "ready", "--alive").returncode
+
+
+def apply_manifests(plane, commit, *, outside):
+    def file(name):
+        words = ["git", "show", f"{commit}:deploy/container/{name}"]
+        return subprocess.check_output(words, cwd=ROOT, text=True)
+
+    plane.kubectl("apply", "--filename=-", stdin=file("kubernetes.yaml"))
+    if outside:
+        plane.kubectl("patch", "statefulset", "broker", "-p", file("kubernetes-outside.yaml"))
+        patch = '{"spec": {"type": "NodePort", "ports": [{"port": 9876, "nodePort": 30876}]}}'
+        plane.kubectl("patch", "service", "ledgermq", "-p", patch)
+    plane.kubectl("patch", "statefulset", "broker", "-p", '{"spec": {"minReadySeconds": 0}}')
+
+
+@pytest.mark.parametrize(
+    ("commit", "outside"), [(RELEASED, False), (RELEASED, True), (WITH_GROUP_ADDRESS, False)]
+)
+def test_chart_takes_over_the_manifests_under_load(plane, commit, outside):
+    if outside:
+        plane.enforce("privileged")
+    apply_manifests(plane, commit, outside=outside)
+    with Kubelet(plane) as kubelet:
+        kubelet.wait_for_rollout()
+        mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+        entry = {"nameserver": f"{MACHINES['machine-0']}:30876"} if outside else {}
+        orders = Orders(plane, **entry)
+        pods, volumes, services = map(plane.uids, ("pods", "pvc", "services"))
+        values = QUICK | {"proxy": {}, "outside": {"enabled": outside}}
+        is_helm_3 = plane.output("helm", "version", "--short").startswith("v3")
+        with orders.sending():
+            plane.upgrade(values, "--take-ownership", *([] if is_helm_3 else ["--force-conflicts"]))
+            kubelet.wait_for_rollout()
+        plane.kubectl("delete", "configmap", "ledgermq")
+        assert not pods.items() & plane.uids("pods").items()
+        assert plane.uids("pvc") == volumes
+        assert plane.uids("services").items() >= services.items()
+        assert len(plane.endpoints("broker-leader")) == (0 if outside else 1)
+        orders.check()
+        brokers = mqadmin(kubelet, "clusterList")
+        assert sum(f"{ip}:10911" in brokers for ip in MACHINES.values()) == (3 if outside else 0)

@@ -1,0 +1,174 @@
+"""What `helm template` renders, and which values it rejects."""
+
+import json
+import os
+import subprocess
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from tests.drill.kubernetes import CHART, needs
+
+pytestmark = needs()
+
+POD_VALUES = {
+    "podLabels": {"team": "shop"},
+    "podAnnotations": {"note": "a: b"},
+    "nodeSelector": {"disk": "ssd"},
+    "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []},
+    "tolerations": [{"key": "mq", "operator": "Exists"}],
+    "topologySpreadConstraints": [
+        {"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "ScheduleAnyway"}
+    ],
+    "priorityClassName": "high",
+    "extraEnv": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}],
+    "extraEnvFrom": [{"secretRef": {"name": "archive"}}],
+    "extraVolumes": [{"name": "backup", "persistentVolumeClaim": {"claimName": "backup"}}],
+    "extraVolumeMounts": [{"name": "backup", "mountPath": "/backup"}],
+}
+EVERYTHING = {
+    "groups": 2,
+    "image": {"digest": "sha256:" + "0" * 64},
+    "imagePullSecrets": [{"name": "registry"}],
+    "broker": POD_VALUES | {"serviceAccountAnnotations": {"role": "archive"}},
+    "namesrv": POD_VALUES,
+    "proxy": POD_VALUES | {"service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
+    "dashboard": POD_VALUES | {"enabled": True, "usersSecretName": "users"},
+    "tls": {"secretName": "tls"},
+    "accounts": {"secretName": "accounts"},
+    "peerAuth": {"secretName": "peer"},
+    "outside": {"enabled": True},
+    "metrics": {"enabled": True, "serviceMonitor": {"enabled": True, "labels": {"release": "p"}}},
+}
+
+
+@pytest.fixture
+def helm(tmp_path):
+    def run(*words, values):
+        (tmp_path / "values.json").write_text(json.dumps(values))
+        return subprocess.run(
+            ["helm", *words, CHART, "--values=values.json"], cwd=tmp_path,
+            env={"PATH": os.environ["PATH"], "HOME": str(tmp_path)},
+            capture_output=True, text=True, check=False,
+        )  # fmt: skip
+
+    return run
+
+
+@pytest.fixture
+def render(helm):
+    def objects(values):
+        done = helm("template", "mq", values=values)
+        assert done.returncode == 0, done.stderr
+        found = filter(None, yaml.safe_load_all(done.stdout))
+        return {(each["kind"], each["metadata"]["name"]): each for each in found}
+
+    return objects
+
+
+def pod_of(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+def variables_of(workload):
+    return {v["name"]: v.get("value") for v in pod_of(workload)["containers"][0]["env"]}
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
+def test_objects_fit_the_schemas_of_kubernetes(helm, render, values):
+    assert helm("lint", "--strict", values=values).returncode == 0
+    for (kind, _), found in render(values).items():
+        # The schema requires `endpoints`; the API server does not.
+        more = {"endpoints": []} if kind == "EndpointSlice" else {}
+        if kind != "ServiceMonitor":
+            kubernetes_validate.validate(found | more, "1.31", strict=True)
+
+
+def test_every_workload_gets_the_pod_values(render):
+    workloads = [each for each in render(EVERYTHING).values() if "template" in each.get("spec", {})]
+    assert len(workloads) == 5
+    for workload in workloads:
+        template = json.dumps(workload["spec"]["template"], sort_keys=True)
+        for name, value in POD_VALUES.items():
+            part = value[0] if isinstance(value, list) else value
+            assert json.dumps(part, sort_keys=True).strip("{}") in template, name
+
+
+def test_other_groups_do_not_change_when_one_is_added_or_retired(render):
+    two, three = render(EVERYTHING), render(EVERYTHING | {"groups": 3})
+    without_first = render(EVERYTHING | {"groups": 3, "retiredGroups": ["RaftNode00"]})
+    assert two == {key: three[key] for key in two}
+    group = "ledgermq/group"
+    kept = {k: v for k, v in three.items() if v["metadata"]["labels"].get(group) != "RaftNode00"}
+    assert without_first == kept
+
+
+def test_overrides_change_one_group(render):
+    own = {"storage": {"size": "1Ti"}, "disruptionBudget": {"enabled": False}}
+    own["settings"] = {"fileReservedTime": 1}
+    plain = render({"groups": 3})
+    found = render({"groups": 3, "groupOverrides": {"RaftNode01": own}})
+    changed = {key for key in plain if plain[key] != found.get(key)}
+    assert changed == {("StatefulSet", "broker-g1"), ("PodDisruptionBudget", "broker-g1")}
+    variables = variables_of(found["StatefulSet", "broker-g1"])
+    assert variables["SETTING_flushDiskType"] == "SYNC_FLUSH"
+    assert variables["SETTING_fileReservedTime"] == "1"
+
+
+def test_settings_keep_their_values(render):
+    settings = {"mappedFileSizeCommitLog": 1 << 30, "traceOn": False, "regionId": 'a: "$(B)" #c'}
+    found = variables_of(render({"broker": {"settings": settings}})["StatefulSet", "broker"])
+    assert [found[f"SETTING_{key}"] for key in settings] == ["1073741824", "false", 'a: "$$(B)" #c']
+
+
+def test_without_a_group_address_pods_have_no_rights(render):
+    found = render({"groupAddress": {"enabled": False}})
+    assert not {"Role", "RoleBinding", "EndpointSlice"} & {kind for kind, _ in found}
+    assert pod_of(found["StatefulSet", "broker"])["automountServiceAccountToken"] is False
+    assert "LEADER_SERVICE" not in variables_of(found["StatefulSet", "broker"])
+
+
+def test_service_monitor_selects_the_metrics_as_the_job_of_the_alerts(render):
+    found = render(EVERYTHING)
+    monitor = found["ServiceMonitor", "ledgermq-metrics"]["spec"]
+    wanted = monitor["selector"]["matchLabels"].items()
+    [service] = [
+        each
+        for (kind, _), each in found.items()
+        if kind == "Service" and wanted <= each["metadata"]["labels"].items()
+    ]
+    assert service["metadata"]["labels"][monitor["jobLabel"]] == "ledgermq"
+    assert [e["port"] for e in monitor["endpoints"]] == [service["spec"]["ports"][0]["name"]]
+
+
+SECRET = {"name": "s", "key": "k"}
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"group": 2}, "'group' not allowed"),
+        ({"groups": 0}, "/groups"),
+        ({"broker": {"replica": 5}}, "'replica' not allowed"),
+        ({"broker": {"storage": {"size": "20GB"}}}, "/broker/storage/size"),
+        ({"proxy": {"antiAffinity": {"host": "hard"}}}, "'required', 'preferred', 'none'"),
+        ({"broker": {"secretSettings": {"a": "text"}}}, "/broker/secretSettings/a"),
+        ({"retiredGroups": ["broker-g1"]}, "RaftNode"),
+        ({"retiredGroups": ["RaftNode00"]}, "names every group"),
+        ({"retiredGroups": ["RaftNode01"]}, "groups counts retired groups too"),
+        ({"groupOverrides": {"RaftNode08": {}}}, "names RaftNode08"),
+        ({"broker": {"replicas": 1}}, "below broker.initialReplicas"),
+        ({"broker": {"disruptionBudget": {"maxUnavailable": 2}}}, "at most 1"),
+        ({"broker": {"settings": {"dLegerPeers": "n0-a:1"}}}, "manages the key dLegerPeers"),
+        ({"proxy": {"settings": {"grpcServerPort": 1}}}, "manages the key grpcServerPort"),
+        ({"broker": {"secretSettings": {"flushDiskType": SECRET}}}, "in both broker.settings"),
+        ({"dashboard": {"enabled": True}}, "Set dashboard.usersSecretName"),
+        ({"metrics": {"serviceMonitor": {"enabled": True}}}, "Set metrics.enabled=true"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_wrong_values_are_rejected_with_their_place(helm, values, error):
+    done = helm("template", "mq", values=values)
+    assert done.returncode
+    assert error in done.stderr

@@ -1,0 +1,99 @@
+"""The parts of the Helm chart that need no helm; tests/drill/kubernetes has the rest."""
+
+import json
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import jsonschema
+import pytest
+import yaml
+
+from ledgermq.broker.config.load import BrokerConfig, read_config
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.process.values import Secret
+
+ROOT = Path(__file__).resolve().parents[3]
+CHART = ROOT / "deploy/helm/ledgermq"
+POD = {
+    "NAMESRV_ADDR": "namesrv-0.namesrv:9876",
+    "SETTING_enableDLegerCommitLog": "true",
+    "SETTING_dLegerGroup": "RaftNode01",
+    "SETTING_listenPort": "10921",
+    "INITIAL_REPLICAS": "3",
+    "POD_NAME": "broker-g1-1",
+    "LEADER_SERVICE": "broker-g1-leader",
+    "BROKER_G1_1_SERVICE_HOST": "10.0.0.7",
+    "BROKER_G1_LEADER_SERVICE_HOST": "10.0.0.9",
+}
+
+
+def start(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run start.py with an `mqbroker` that only prints its arguments."""
+    (folder / "mqbroker").write_text('#!/bin/sh\necho "$@"\n')
+    (folder / "mqbroker").chmod(0o755)
+    words = [sys.executable, "-S", CHART / "files/start.py", "mqbroker", "broker.conf"]
+    env = POD | variables | {"PATH": str(folder)}
+    return subprocess.run(words, cwd=folder, env=env, capture_output=True, text=True, check=False)
+
+
+def started(folder: Path, **variables: str) -> BrokerConfig:
+    assert start(folder, **variables).stdout == "-c broker.conf\n"
+    reading = read_config(folder / "broker.conf", {}, POD)
+    assert (reading.problems, reading.warnings) == ([], [])
+    return reading.config
+
+
+def test_values_fit_their_schema_and_the_version_is_the_packages() -> None:
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    jsonschema.validate(yaml.safe_load((CHART / "values.yaml").read_text()), schema)
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
+
+
+def test_broker_knows_itself_its_peers_and_its_addresses(tmp_path: Path) -> None:
+    config = started(tmp_path)
+    assert (config.dleger_self_id, config.broker_ip1) == ("n1", "10.0.0.7")
+    assert config.dleger_peers == {f"n{n}": (f"broker-g1-{n}.broker-g1", 40911) for n in range(3)}
+    assert config.group_address == "10.0.0.9:10921"
+    assert config.group_address_command == "mqaddress service broker-g1-leader"
+
+
+def test_added_node_lists_itself_too(tmp_path: Path) -> None:
+    config = started(tmp_path, POD_NAME="broker-g1-4", BROKER_G1_4_SERVICE_HOST="10.0.0.8")
+    assert list(config.dleger_peers) == ["n0", "n1", "n2", "n4"]
+
+
+def test_ipv6_services(tmp_path: Path) -> None:
+    services = {"BROKER_G1_1_SERVICE_HOST": "fd00::7", "BROKER_G1_LEADER_SERVICE_HOST": "fd00::9"}
+    config = started(tmp_path, **services)
+    assert (config.broker_ip1, config.group_address) == ("fd00::7", "[fd00::9]:10921")
+
+
+def test_clients_outside_get_the_machine_and_no_group_address(tmp_path: Path) -> None:
+    config = started(tmp_path, BROKER_IP="192.168.0.11")
+    assert (config.broker_ip1, config.has_group_address) == ("192.168.0.11", False)
+
+
+def test_values_of_secrets_stay_text(tmp_path: Path) -> None:
+    secret = 'a "b" \\n $(c) ä  # default'
+    archive = {"Bucket": "mq", "AccessKey": "mq", "SecretKey": "a\\b\nlistenPort=1\n"}
+    settings = {f"SETTING_objectStore{key}": value for key, value in archive.items()}
+    config = started(tmp_path, SERVER_PASSWORD=secret, **settings)
+    assert config.inner_client_authentication_credentials == Credentials("ledgermq-servers", secret)
+    assert config.object_store_secret_key == Secret("a\\b\nlistenPort=1")
+    assert (tmp_path / "broker.conf").stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("variables", "error"),
+    [
+        ({"POD_NAME": "broker-g1-2"}, "the Service broker-g1-2 did not exist"),
+        ({"SERVER_PASSWORD": "from a file\n"}, "the key serverPassword of the Secret"),
+    ],
+)
+def test_errors_name_the_cause(tmp_path: Path, variables: dict[str, str], error: str) -> None:
+    done = start(tmp_path, **variables)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert error in done.stderr
