@@ -46,6 +46,7 @@ from ledgermq.remoting.bodies.route import (
 from ledgermq.remoting.errors import CallerError, LedgerMQError
 from ledgermq.remoting.override import override
 
+from .archive_figures import archive_figures
 from .dispatch import DispatchCallbacks, Dispatcher
 from .feed import GroupFeed
 from .member_changes import members_in
@@ -56,7 +57,8 @@ from .topic_expiry import TopicExpirer
 from .unanswered import UnansweredRecords
 
 if TYPE_CHECKING:
-    from ledgermq.broker.archive.store import ObjectStore
+    from ledgermq.broker.archive.counted_store import CountedStore
+    from ledgermq.broker.archive.sweeper import Sweeper
     from ledgermq.broker.archive.uploader import Uploader
 
 log = logging.getLogger(__name__)
@@ -87,6 +89,7 @@ class Replica(Engine):
         unanswered: records whose senders an earlier leader may not have answered.
         archive_store: the bucket or folder; None if this node's configuration has no archive.
         uploader: writes the archive while this node leads; None likewise.
+        sweeper: deletes expired objects while this node leads; None likewise.
         is_clean: always true; the next start rebuilds from the log what a stop left undone.
     """
 
@@ -150,12 +153,14 @@ class Replica(Engine):
             applied=lambda: self.dispatcher.applied,
             disk_used_ratio=disk_used_ratio,
             append=self.node.forget_before,
+            record_gap=self.node.change_archive,
             before_removal=events.before_removal,
             last_store_ms=self.dispatcher.last_store_ms,
         )
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
         self.uploader = self._make_uploader()
+        self.sweeper = self._make_sweeper()
         self._expirer = TopicExpirer(
             self.node, self.reader, self._retention.clock, events.needed_offsets
         )
@@ -186,6 +191,20 @@ class Replica(Engine):
             self.archive_store,
             hours_of=self.metadata.expiry.hours,
             on_damage=self._stop,
+        )
+
+    def _make_sweeper(self) -> "Sweeper | None":
+        if self.archive_store is None or self.uploader is None:
+            return None
+        from ledgermq.broker.archive.sweeper import Sweeper  # noqa: PLC0415
+
+        return Sweeper(
+            self.node,
+            self._config,
+            self.archive_store,
+            clock=self._retention.clock,
+            needed=self._events.needed_offsets,
+            check_owner=self.uploader.check_owner,
         )
 
     def _log_callbacks(self) -> ServerCallbacks:
@@ -325,20 +344,23 @@ class Replica(Engine):
             **({LEARNERS: " ".join(learners)} if self.log.is_leader and learners else {}),
             **({UNREACHABLE: ", ".join(away)} if self.log.is_leader and away else {}),
             **({IGNORED_RESERVE_TIMES: " ".join(ignored)} if ignored else {}),
+            **archive_figures(self),
         }
 
     @override
     def remove_expired(self) -> None:
         self._retention.remove_expired()
         self._expirer.run_soon()
+        if self.sweeper is not None:
+            self.sweeper.run_soon()
 
     @override
     async def close(self) -> None:
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
-        if self.uploader is not None:
-            await self.uploader.close()
+        for task in filter(None, (self.sweeper, self.uploader)):
+            await task.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
         if self._retaining is not None:
@@ -371,9 +393,9 @@ class Replica(Engine):
         self._events.on_role(role, term, leader)
 
     def _on_ready(self, ready: bool) -> None:
-        if self.uploader is not None:
-            self.uploader.lead(ready)
-        elif ready:
+        for task in filter(None, (self.uploader, self.sweeper)):
+            task.lead(ready)
+        if ready and self.uploader is None:
             self.node.lead_without_archive()
         self._events.on_ready(ready)
 
@@ -422,13 +444,14 @@ class Replica(Engine):
         self._events.on_applied(index, arrivals)
 
 
-def _open_archive_store(config: BrokerConfig) -> "ObjectStore | None":
+def _open_archive_store(config: BrokerConfig) -> "CountedStore | None":
     if not config.has_archive:
         return None
     # Imported here, so that other brokers need no memory for the archive.
+    from ledgermq.broker.archive.counted_store import CountedStore  # noqa: PLC0415
     from ledgermq.broker.archive.open_store import open_store  # noqa: PLC0415
 
-    return open_store(config)
+    return CountedStore(open_store(config))
 
 
 def _server_config(config: BrokerConfig, *, bootstrap: bool) -> ServerConfig:

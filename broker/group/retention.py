@@ -5,10 +5,13 @@ by the store time in the log, because the files' own times differ between nodes.
 than `fileReservedTime` are removed only for the leader's own disk, or for one that a majority
 needs: while enough other followers have room, a follower without room falls behind until it has
 some.
+
+A file that the archive lacks stays, unless the disk forces its removal. That leaves a gap.
 """
 
+import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from itertools import pairwise
 
 from ledgermq.broker.config.fields import BrokerConfig
@@ -20,10 +23,14 @@ from ledgermq.broker.log.retention_rules import (
     RetentionRules,
     local_hour,
 )
+from ledgermq.broker.state.archive_state import ArchiveGap
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
+from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record
+
+log = logging.getLogger(__name__)
 
 # After this time all nodes have removed the files, and have reported their disks again.
 _REPORTS_AGAIN_MS = 30_000
@@ -47,6 +54,7 @@ class Retention:
         applied: Callable[[], int],
         disk_used_ratio: Callable[[], float],
         append: Callable[[int], None],
+        record_gap: Callable[[ArchiveGap], Awaitable[None]],
         before_removal: BeforeRemoval = keep_nothing,
         last_store_ms: int = 0,
         hour_of: Callable[[int], int] = local_hour,
@@ -60,6 +68,7 @@ class Retention:
             applied: returns the highest index dispatched here.
             disk_used_ratio: returns the use of this node's fullest disk, 0 to 1.
             append: appends a `LogBegin` with this index.
+            record_gap: appends the gap, and waits for its commit.
             before_removal: see `EngineEvents`.
             last_store_ms: see `AgeClock`.
             hour_of: ms since 1970 -> hour of the day, local.
@@ -72,6 +81,8 @@ class Retention:
         self._metadata = metadata
         self._applied = applied
         self._append = append
+        self._record_gap = record_gap
+        self._waits_for_archive = False
         self._before_removal = before_removal
         self._hour_of = hour_of
         # Until then the reports of followers' disks may be older than the last removal.
@@ -113,24 +124,74 @@ class Retention:
         self._rules = RetentionRules.of(self._config)
         at_any_hour = self._requested_checks > 0
         self._requested_checks = max(self._requested_checks - 1, 0)
+        vital_ratio = max(self.gauge.used_ratio, needed_percent / 100)
         count = self._rules.count_expired(
             [last_ms for _, last_ms in segments],
             now_ms,
             None if at_any_hour else self._hour_of(self._log.wall_ms()),
             used_ratio=fullest_percent / 100,
-            vital_ratio=max(self.gauge.used_ratio, needed_percent / 100),
+            vital_ratio=vital_ratio,
         )
+        count = self._limit_to_archive(segments, count, vital_ratio)
         starts = {first: start for start, first in self._log.ledger.segment_begins()}
         decided = begin = self._metadata.log_begin
-        for following, _ in segments[1 : count + 1]:
+        for (_, last_ms), (following, _) in pairwise(segments[: count + 1]):
             if following > decided:
-                if not await self._before_removal(starts.get(following, 0)):
+                if not await self._prepare_removal(following, starts.get(following, 0), last_ms):
                     break
                 begin = following
         if begin > decided:
             self._reports_count_from_ms = self._log.host.mono_ms() + _REPORTS_AGAIN_MS
             self._append(begin)
         return count > 0 and segments[0][0] < begin < segments[count][0]
+
+    def _archived_index(self) -> float:
+        """The entries below this index do not wait for the archive.
+
+        The replicated state decides, so a leader without the archive's keys keeps the files too.
+        """
+        state = self._metadata.archive
+        if not self._config.has_archive and (state is None or state.is_stopped):
+            return math.inf
+        return state.next_index if state else 0
+
+    def _limit_to_archive(
+        self, segments: list[tuple[int, int]], count: int, vital_ratio: float
+    ) -> int:
+        """Return how many of `count` expired files may be removed; at most one unarchived one."""
+        end = self._archived_index()
+        archived = sum(following <= end for following, _ in segments[1 : count + 1])
+        if archived or not count:
+            self._waits_for_archive = False
+            return archived
+        # A file that has just been completed is probably being uploaded.
+        age_ms = segments[-1][1] - segments[0][1]
+        is_overdue = age_ms >= self._config.tiered_store_group_commit_timeout_ms
+        if self._rules.is_forced(vital_ratio) and (is_overdue or self.gauge.is_full):
+            return 1
+        if is_overdue and not self._waits_for_archive:
+            self._waits_for_archive = True
+            log.warning("old log files stay until they are archived; see mqadmin doctor")
+        return 0
+
+    async def _prepare_removal(self, index: int, pos: int, last_ms: int) -> bool:
+        """Prepare a log that begins at this entry and position; False: the file stays for now."""
+        if not await self._before_removal(pos):
+            return False
+        if index <= self._archived_index():
+            return True
+        if (state := self._metadata.archive) is not None:
+            try:
+                await self._record_gap(ArchiveGap(state.generation, index, pos, last_ms))
+            except PeerError:
+                return False
+        log.error(
+            "the disk is fuller than diskSpaceCleanForciblyRatio: the log file before byte %d is"
+            " removed although the archive lacks it. To reject sends instead, set"
+            " cleanFileForciblyEnable=false",
+            pos,
+        )
+        return True
 
     async def _segments(self, now_ms: int) -> list[tuple[int, int]]:
         """First index of each file and time of its last message; `now_ms` for the last file."""

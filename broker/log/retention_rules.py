@@ -65,6 +65,10 @@ class RetentionRules:
             max_files=config.delete_file_batch_max,
         )
 
+    def is_forced(self, vital_ratio: float) -> bool:
+        """Whether files are removed however young they are; see `count_expired`."""
+        return self.force_enable and vital_ratio > self.force_ratio
+
     def count_expired(
         self,
         last_ms: Sequence[int],
@@ -83,7 +87,7 @@ class RetentionRules:
             vital_ratio: use of the fullest disk that the service needs, 0 to 1.
         """
         candidates = last_ms[: min(self.max_files, len(last_ms) - 1)] if last_ms else ()
-        if self.force_enable and vital_ratio > self.force_ratio:
+        if self.is_forced(vital_ratio):
             return len(candidates)
         if hour is not None and hour not in self.delete_when and used_ratio <= self.max_used_ratio:
             return 0

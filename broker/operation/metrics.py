@@ -21,6 +21,7 @@ from ledgermq.broker.state.topics import (
     is_system,
     system_groups,
 )
+from ledgermq.remoting.bodies import route
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
     LAST_INDEX,
@@ -41,6 +42,15 @@ _Program = tuple[str, int]
 _MODES = {"CONSUME_ACTIVELY": "pull", "CONSUME_POP": "pop"}
 _DISK = {"storage_type": "local", "storage_medium": "disk"}
 _SYSTEM_GROUPS = frozenset(group.group_name for group in system_groups())
+# Key of a node's figures -> the name of its metric after `ledgermq_archive_`, and the meaning.
+_ARCHIVE = {
+    route.ARCHIVE_BEHIND_SECONDS: ("behind_seconds", "Age of the oldest entry not archived"),
+    route.ARCHIVE_BEHIND_BYTES: ("behind_bytes", "Committed bytes of the log not archived"),
+    route.ARCHIVE_GAPS: ("gaps", "Ranges of the log that were removed before they were archived"),
+    route.ARCHIVE_GAP_BYTES: ("gap_bytes", "Bytes of the log in the archive's gaps"),
+    route.ARCHIVE_FAILURES: ("failures_total", "Failed rounds of uploads or deletions"),
+    route.ARCHIVE_UPLOADED_BYTES: ("uploaded_bytes_total", "Bytes put into the archive"),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +81,9 @@ class BrokerMetrics:
         await self._add_clients(figures)
         await asyncio.sleep(0)
         self._add_store(figures, await self.store_info())
-        self._add_raft(figures, self.node_state())
+        state = self.node_state()
+        self._add_raft(figures, state)
+        _add_archive(figures, state)
         if self.engine.node.ready:
             await self._add_lags(figures)
         return figures
@@ -247,6 +259,24 @@ class BrokerMetrics:
                 inflight += min(behind, max(0, pulled))
             await self.iteration.pause()
         return lag, inflight
+
+
+def _add_archive(figures: Figures, state: Mapping[str, str]) -> None:
+    for key, (name, meaning) in _ARCHIVE.items():
+        if key in state:
+            add = figures.counter if name.endswith("_total") else figures.gauge
+            add(f"ledgermq_archive_{name}", meaning, int(state[key]))
+    if (problem := state.get(route.ARCHIVE_PROBLEM)) is not None:
+        figures.gauge(
+            "ledgermq_archive_failing", "1: uploads or deletions fail", int(bool(problem))
+        )
+    if requests := state.get(route.ARCHIVE_REQUESTS):
+        pairs = (pair.split(":") for pair in requests.split())
+        figures.counter(
+            "ledgermq_archive_requests_total",
+            "Requests to the bucket or the folder",
+            [({"operation": operation}, int(count)) for operation, count in pairs],
+        )
 
 
 def _samples(

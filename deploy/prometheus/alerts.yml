@@ -54,3 +54,26 @@ groups:
         annotations:
           summary: "{{ $labels.consumer_group }} has given up messages"
           description: "Read and resend them on the page Dead letters of the dashboard."
+
+      - alert: LedgermqArchiveBehind
+        expr: max by (cluster, node_id) (ledgermq_archive_behind_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The archive of {{ $labels.node_id }} is {{ $value | humanizeDuration }} behind"
+          description: "A restore would lack the newer messages, and the disks fill up. See the cause: mqadmin doctor"
+
+      - alert: LedgermqArchiveFailing
+        expr: max by (cluster, node_id) (ledgermq_archive_failing) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node_id }} cannot write to its archive, or delete from it"
+          description: "See the cause: mqadmin doctor"
+
+      - alert: LedgermqArchiveGap
+        expr: delta(max by (cluster, node_id) (ledgermq_archive_gap_bytes)[1h:1m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node_id }} has removed messages that its archive lacks"
+          description: "Its disk is full. Repair the archive, or set cleanFileForciblyEnable=false to reject sends instead."

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -38,7 +39,10 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(on_free_ports(tmp_path_factory.mktemp("cluster"))) as running:
+    settings = on_free_ports(tmp_path_factory.mktemp("cluster"))
+    archive = f"tieredStoreFilePath={tmp_path_factory.mktemp('archive', numbered=False)}\n"
+    archive += "tieredStoreGroupCommitTimeout=1000\n"
+    with Cluster(replace(settings, extra_conf=archive)) as running:
         yield running
 
 
@@ -166,6 +170,21 @@ def test_topics_by_clicks(page: Page) -> None:
     press(page, "Delete")
     expect(page.get_by_role("heading", level=1)).to_have_text("Topics")
     expect(page.get_by_role("link", name="Payments")).to_have_count(0)
+
+
+def test_archive_that_falls_behind(page: Page, tmp_path_factory: pytest.TempPathFactory) -> None:
+    folder = tmp_path_factory.getbasetemp() / "archive"
+    notice = page.get_by_text("The archive of ")
+    away = folder.rename(folder.with_name("away"))
+    try:
+        expect(notice).to_contain_text(str(folder))
+        page.get_by_role("link", name="Raft groups").click()
+        expect(page.get_by_text(re.compile(r"^[0-9.]+ s behind"))).to_be_visible()
+    finally:
+        away.rename(folder)
+    page.get_by_role("link", name="Cluster").first.click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Cluster")
+    expect(notice).to_have_count(0)
 
 
 def test_dead_letters_by_clicks(page: Page, cluster: Cluster) -> None:

@@ -27,7 +27,12 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.dashboard.watch import number
-from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR
+from ledgermq.remoting.bodies.route import (
+    ARCHIVE_GAP_BYTES,
+    ARCHIVE_PROBLEM,
+    MISSING_COPIES,
+    WAITING_FOR,
+)
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 
@@ -99,6 +104,10 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
             found.append(Notice(ask.t("waiting_for", group=broker.group, nodes=missing)))
         elif missing := broker.info.get(MISSING_COPIES):
             found.append(Notice(missing))
+        if problem := broker.info.get(ARCHIVE_PROBLEM):
+            found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
+        if gap_bytes := number(broker.info, ARCHIVE_GAP_BYTES):
+            found.append(Notice(ask.t("archive_gaps", group=broker.group, size=size(gap_bytes))))
     return list(dict.fromkeys(found))
 
 

@@ -1,10 +1,10 @@
 """The Raft groups live: who leads, how far each node is, and the elections of the last minutes."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import pairwise
 
 from ledgermq.dashboard.charts import growth_per_second
-from ledgermq.dashboard.formats import duration, moment
+from ledgermq.dashboard.formats import duration, moment, size
 from ledgermq.dashboard.history import DOWN, Broker, Election, elections, leader_of, voters_of
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
@@ -23,7 +23,14 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.dashboard.watch import POLL_S, SHOWN_MS
-from ledgermq.remoting.bodies.route import COMMIT_INDEX, LAST_INDEX, match_indexes
+from ledgermq.remoting.bodies.route import (
+    ARCHIVE_BEHIND_BYTES,
+    ARCHIVE_BEHIND_SECONDS,
+    ARCHIVE_PROBLEM,
+    COMMIT_INDEX,
+    LAST_INDEX,
+    match_indexes,
+)
 from ledgermq.remoting.clock import wall_ms
 
 from .cluster import TONES, role_badge
@@ -64,12 +71,27 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
                    else "bad"),
             Figure(t("last_election"), moment(found[0].at_ms)[11:] if found else None,
                    _without(ask, found[0]) if found else ""),
+            *(_archive(ask, leader.info) if leader else []),
         ]
     )  # fmt: skip
     return Card(
         name,
         [figures, _timeline(ask, brokers), _nodes(ask, brokers, leader), _elections(ask, found)],
     )
+
+
+def _archive(ask: Ask, info: Mapping[str, str]) -> list[Figure]:
+    """Return how far the archive is behind, from a leader's figures; nothing without an archive."""
+    if ARCHIVE_BEHIND_BYTES not in info:
+        return []
+    t, behind_bytes = ask.t, int(info[ARCHIVE_BEHIND_BYTES])
+    behind_s = int(info[ARCHIVE_BEHIND_SECONDS])
+    behind = t("archive_behind", time=duration(behind_s * 1000) if behind_s else "< 1 s")
+    return [
+        Figure(t("archive"), behind if behind_bytes else t("archive_complete"),
+               size(behind_bytes) if behind_bytes else "",
+               "bad" if info[ARCHIVE_PROBLEM] else "good")
+    ]  # fmt: skip
 
 
 def time_without_leader(election: Election) -> str | None:

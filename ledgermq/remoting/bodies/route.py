@@ -72,6 +72,15 @@ UNREACHABLE = "dLegerUnreachable"
 MISSING_COPIES = "missingCopies"
 # At a group's leader: "Logs Clicks", some topics whose `reserve.time` has no effect.
 IGNORED_RESERVE_TIMES = "ignoredReserveTimes"
+# At the leader of a group with an archive: age and size of the committed entries that the archive
+# lacks, both 0 in an idle group; why uploads or deletions fail, else ""; the ranges of the log that
+# were removed before they were archived.
+ARCHIVE_BEHIND_SECONDS, ARCHIVE_BEHIND_BYTES = "archiveBehindSeconds", "archiveBehindBytes"
+ARCHIVE_PROBLEM = "archiveProblem"
+ARCHIVE_GAPS, ARCHIVE_GAP_BYTES = "archiveGaps", "archiveGapBytes"
+# At each node with an archive, since its start; the requests as "get:7 put:12 list:3 delete:0".
+ARCHIVE_REQUESTS, ARCHIVE_FAILURES = "archiveRequests", "archiveFailures"
+ARCHIVE_UPLOADED_BYTES = "archiveUploadedBytes"
 # At a broker of ledgermq: "delayed messages, open transactions", what it must deliver before it may
 # stop for good; "" if nothing waits.
 UNDELIVERED = "undelivered"

@@ -56,6 +56,8 @@ def used_names() -> set[str]:
 async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> None:
     port, name_server_port = free_ports(2)
     how = {"metrics_exporter_type": "PROM", "metrics_prom_exporter_port": port}
+    how |= {"tiered_store_file_path": tmp_path / "archive"}
+    (tmp_path / "archive").mkdir()
     async with Brokers(tmp_path, name_servers=1, **how) as group:
         await group.leader()
         [server] = group.name_servers
@@ -80,6 +82,7 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
             return {s["consumer_group"]: value for s, value in samples if s["topic"] == "Orders"}
 
         await until(lag, what="the committed offsets of the group")
+        await until(lambda: group.apps["n0"].metadata.archive, what="the archive's start")
         found = await scrape(port)
         stored = {s["topic"]: value for s, value in found["rocketmq_messages_in_total"]}
         assert stored["Orders"] == 3
@@ -91,6 +94,9 @@ async def test_figures_of_messages_consumers_and_the_group(tmp_path: Path) -> No
             assert found[f"rocketmq_storage_{name}"], "older boards ask for it"
         common = {"cluster": "RaftCluster", "node_type": "broker", "node_id": "RaftNode00"}
         assert found["ledgermq_raft_is_leader"] == [({**common, "node": "n0"}, 1)]
+        requests = {s["operation"]: n for s, n in found["ledgermq_archive_requests_total"]}
+        assert (requests["put"] > 0, requests["delete"]) == (True, 0)
+        assert found["ledgermq_archive_failing"] == found["ledgermq_archive_gaps"] == [(common, 0)]
         known = set(found) | set(await scrape(name_server_port))
         assert used_names() - known == set()
 

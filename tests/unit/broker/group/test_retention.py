@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -32,6 +33,7 @@ class Group:
             applied=lambda: self.applied,
             disk_used_ratio=lambda: self.used_ratio,
             append=self.asked.append,
+            record_gap=AsyncMock(),
             hour_of=lambda _: self.hour,
         )
 

@@ -1,0 +1,280 @@
+"""The leader expires old messages in the archive, and deletes the objects that nothing needs.
+
+A daily sweep follows the committed directories from the newest to the oldest, a batch at a time. It
+commits the queues' new first offsets, and only then deletes objects. First offsets never fall, so a
+deposed leader deletes nothing that its successor needs. Only the group's own generation is listed:
+an ancestor may belong to a group that still runs.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache
+from typing import TYPE_CHECKING, Final
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import not_leader
+from ledgermq.broker.log.engine import NeededOffsets
+from ledgermq.broker.log.leader_task import LeaderTask
+from ledgermq.broker.log.retention_rules import AgeClock
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.override import override
+
+from . import names
+from .expiry_rules import ExpiryRules
+from .format import DamagedObjectError, Directory, Span, decode_directory
+from .names import Kind, Name
+from .store import PAGE, MissingError, ObjectStore, StoreError, UnavailableError, list_all
+
+if TYPE_CHECKING:
+    from ledgermq.broker.group.node import Node
+
+log = logging.getLogger(__name__)
+
+# Every point in time of so many hours stays restorable, even if messages of then have expired.
+RESTORE_HOURS: Final = 24
+_HOUR_MS = 3_600_000
+_SWEEP_HOURS: Final = 24
+# Pause after an election, and after a failure that may pass.
+_PAUSE_HOURS: Final = 1 / 6
+# A batch ends with the directory that reaches one of these limits.
+_BATCH_DIRECTORIES, _BATCH_BLOCKS = 256, 10_000
+
+
+@dataclass(slots=True)
+class _Sweep:
+    """The progress of one sweep.
+
+    Attributes:
+        generation: the only one in which objects are deleted.
+        directory: name of the next directory to read; "" after the last.
+        end_index: the objects from this entry on are done, or are not committed yet.
+        restore_index: the restore points that must stay need the entries from this one on.
+        expired: of the newest piece that has expired together with all older ones read so far.
+        deleted: number of deleted objects.
+    """
+
+    generation: str
+    directory: str
+    end_index: int
+    restore_index: int = 0
+    expired: Span | None = None
+    deleted: int = 0
+
+
+class Sweeper(LeaderTask):
+    """Sweeps the archive once a day while this node leads.
+
+    Attributes:
+        problem: why the last sweep failed; "" after a success, and at a follower.
+        failures: number of failures.
+        sweeps: number of completed sweeps.
+    """
+
+    def __init__(
+        self,
+        node: "Node",
+        config: BrokerConfig,
+        store: ObjectStore,
+        *,
+        clock: AgeClock,
+        needed: NeededOffsets,
+        check_owner: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Create the sweeper; `lead` starts it.
+
+        Args:
+            node: appends what has expired.
+            config: of this broker.
+            store: the bucket or folder.
+            clock: for the age of messages.
+            needed: see `EngineEvents.needed_offsets`.
+            check_owner: see `Uploader.check_owner`.
+        """
+        super().__init__()
+        self._node = node
+        self._metadata = node.metadata
+        self._config = config
+        self._store = store
+        self._clock = clock
+        self._needed = needed
+        self._check_owner = check_owner
+        self._is_requested = asyncio.Event()
+        self.problem = ""
+        self.failures = self.sweeps = 0
+
+    def run_soon(self) -> None:
+        """Sweep now, or after the running sweep."""
+        self._is_requested.set()
+
+    @override
+    def lead(self, ready: bool) -> None:
+        self.problem = ""
+        self._is_requested.clear()
+        super().lead(ready)
+
+    @override
+    async def _run(self) -> None:
+        sweep: _Sweep | None = None
+        hours: float = _PAUSE_HOURS
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(hours * _HOUR_MS / 1000):
+                    await self._is_requested.wait()
+            self._is_requested.clear()
+            state, hours = self._metadata.archive, _PAUSE_HOURS
+            if state is None or state.is_stopped:
+                continue
+            if sweep is None or sweep.generation != state.generation:
+                sweep = _Sweep(state.generation, state.directory, state.next_index)
+            try:
+                await self._continue(sweep)
+            except (UnavailableError, PeerError) as e:
+                self._failed(e)
+                continue
+            except (StoreError, LedgerMQError) as e:
+                self._failed(e)
+            sweep, hours = None, _SWEEP_HOURS
+
+    def _failed(self, error: Exception) -> None:
+        problem = f"expired objects are not deleted: {error}"
+        if problem != self.problem:
+            log.warning("%s", problem)
+        self.problem = problem
+        self.failures += 1
+
+    async def _continue(self, sweep: _Sweep) -> None:
+        """Run a sweep to its end; after an error it can continue with the batch that failed."""
+        await self._sweep_snapshots(sweep)
+        while sweep.directory:
+            try:
+                batch = await self._read_batch(sweep.directory)
+            except MissingError:
+                if sweep.directory.startswith(f"{sweep.generation}/"):
+                    raise
+                break  # the owner of an ancestor, or an operator, has deleted the rest
+            await self._sweep_batch(sweep, batch)
+        if sweep.expired is not None:
+            if sweep.expired.end_pos > self._metadata.expiry.begin_pos:
+                await self._node.trim_archive(sweep.expired.end_pos)
+            sweep.end_index = sweep.expired.first_index  # readers stop at this directory
+        for kind in (Kind.DIRECTORY, Kind.DATA):
+            await self._delete(sweep, kind, range(sweep.end_index))
+        if sweep.deleted:
+            log.info("%d expired or unused objects of the archive are deleted", sweep.deleted)
+        self.problem = ""
+        self.sweeps += 1
+
+    def _expired_ms(self, hours: int) -> int:
+        return self._clock.expired_ms(hours or self._config.tiered_store_file_reserved_hours)
+
+    # --- snapshots ----------------------------------------------------------------------------
+
+    async def _sweep_snapshots(self, sweep: _Sweep) -> None:
+        """Find the restore points that must stay whole, and delete the expired snapshots."""
+        hours = self._config.tiered_store_file_reserved_hours
+        promised = await self._snapshot_for(sweep, self._expired_ms(min(hours, RESTORE_HOURS)))
+        oldest = await self._snapshot_for(sweep, self._expired_ms(hours))
+        if promised is not None and oldest is not None:
+            sweep.restore_index = promised.first_index
+            first = min(oldest, promised)
+            indexes = range(first.first_index + 1)
+            await self._delete(sweep, Kind.SNAPSHOT, indexes, lambda name: name >= first)
+
+    async def _snapshot_for(self, sweep: _Sweep, time_ms: int) -> Name | None:
+        """Return the snapshot that a restore to this time starts from; else the oldest one."""
+        found = None
+        async for listed in list_all(self._store, names.folder(sweep.generation, Kind.SNAPSHOT)):
+            if (name := names.parse_name(listed.name)) is None:
+                continue
+            if found is not None and name.detail > time_ms:
+                break
+            found = name
+        return found
+
+    # --- pieces -------------------------------------------------------------------------------
+
+    async def _read_batch(self, name: str) -> dict[str, Directory]:
+        """Read directories from `name` on, the newest first."""
+        batch: dict[str, Directory] = {}
+        blocks = 0
+        while name and len(batch) < _BATCH_DIRECTORIES and blocks < _BATCH_BLOCKS:
+            try:
+                directory = decode_directory(name, await self._store.get(name))
+            except (MissingError, DamagedObjectError):
+                if batch:
+                    break  # sweep the newer ones first
+                raise
+            batch[name] = directory
+            blocks += sum(len(data.blocks) for data in directory.objects)
+            name = self._previous(directory)
+        return batch
+
+    def _previous(self, directory: Directory) -> str:
+        return "" if self._is_trimmed(directory) else directory.previous
+
+    def _is_trimmed(self, directory: Directory) -> bool:
+        return directory.span.end_pos <= self._metadata.expiry.begin_pos
+
+    async def _sweep_batch(self, sweep: _Sweep, batch: dict[str, Directory]) -> None:
+        """Expire the batch's old messages; then delete all in its range that is not needed."""
+        rules = ExpiryRules(self._metadata, cache(self._expired_ms))
+        await self._expire(rules, batch)
+        kept, expired, whole_index = set(batch), sweep.expired, 0
+        for directory in batch.values():
+            span = directory.span
+            needed = [
+                data.name
+                for data in directory.objects
+                if not self._is_trimmed(directory)
+                and (span.last.index >= sweep.restore_index or not rules.has_expired(data))
+            ]
+            kept.update(needed)
+            expired = None if needed else expired or span
+            if len(needed) < len(directory.objects):
+                whole_index = max(whole_index, span.last.index + 1)
+        oldest = next(reversed(batch.values()))
+        indexes = range(oldest.span.first_index, sweep.end_index)
+        # Snapshots first: each one that exists can be restored.
+        await self._delete(sweep, Kind.SNAPSHOT, range(min(whole_index, sweep.restore_index)))
+        for kind in (Kind.DIRECTORY, Kind.DATA):
+            await self._delete(sweep, kind, indexes, lambda name: str(name) in kept)
+        sweep.directory, sweep.end_index = self._previous(oldest), indexes.start
+        sweep.expired = expired
+
+    async def _expire(self, rules: ExpiryRules, batch: dict[str, Directory]) -> None:
+        raised = rules.raised_offsets(batch.values(), await self._needed(self._metadata.topics))
+        settings = {topic: self._metadata.settings_index(topic) for topic in raised}
+        for topic, index in settings.items():
+            if index is not None:
+                await self._node.expire(topic, index, raised[topic])
+
+    async def _delete(
+        self,
+        sweep: _Sweep,
+        kind: Kind,
+        first_indexes: range,
+        is_kept: Callable[[Name], bool] = lambda _name: False,
+    ) -> None:
+        """Delete the objects of a kind whose first index is in a range, unless they are kept."""
+        prefix = names.folder(sweep.generation, kind)
+        after = names.before_index(sweep.generation, kind, first_indexes.start)
+        end = names.before_index(sweep.generation, kind, first_indexes.stop)
+        while after < end:
+            page = await self._store.list(prefix, after, PAGE)
+            found = (names.parse_name(listed.name) for listed in page if listed.name < end)
+            if unused := [name for name in found if name is not None and not is_kept(name)]:
+                await self._check_generation(sweep.generation)
+            for name in unused:
+                await self._store.delete(str(name))
+                sweep.deleted += 1
+            after = page[-1].name if len(page) == PAGE else end
+
+    async def _check_generation(self, generation: str) -> None:
+        """Check that this group still owns the generation, and that the store has it."""
+        await self._check_owner()
+        state = self._metadata.archive
+        if state is None or state.generation != generation:
+            raise not_leader()

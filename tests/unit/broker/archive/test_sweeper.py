@@ -1,0 +1,223 @@
+"""Expiry in the archive of a real group."""
+
+import shutil
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from ledgermq.broker.app import BrokerApp
+from ledgermq.broker.archive import format as fmt
+from ledgermq.broker.archive import sweeper, uploader
+from ledgermq.broker.archive.names import Kind, Name
+from ledgermq.broker.log.retention_rules import AgeClock
+from ledgermq.broker.operation import backup
+from ledgermq.remoting.clock import wall_ms
+from tests.support import until
+from tests.support.archives import ARCHIVED, names_of, uploaded, using
+from tests.support.brokers import Brokers
+from tests.support.memory_store import MemoryStore
+from tests.support.requests import topic_request
+
+SETTINGS = ARCHIVED | {"file_reserved_hours": 0, "clean_resource_interval_ms": 10}
+SETTINGS |= {"delete_when": (), "disk_max_used_percent": 100}
+SHORT, RESTORE, DEFAULT, LONG = 1, sweeper.RESTORE_HOURS, 72, 720
+ATTRIBUTES = {"Short": f"+reserve.time={SHORT}", "Plain": "", "Long": f"+reserve.time={LONG}"}
+COUNT = 15
+
+
+@dataclass
+class Scene:
+    """A group, its archive, and the latest expired store time for each number of hours."""
+
+    group: Brokers
+    store: MemoryStore
+    expired_ms: dict[int, int]
+
+    @property
+    def app(self) -> BrokerApp:
+        return self.group.apps["n0"]
+
+    async def put(self, topic: str, attributes: str) -> None:
+        command = topic_request(topic, 1, attributes=attributes)
+        assert (await self.group.ask(await self.group.leader(), command)).code == 0
+
+    async def fill(self) -> None:
+        """Send to all topics, and push these messages out of the local log."""
+        for _ in range(COUNT):
+            for topic in ATTRIBUTES:
+                await self.group.send(topic, bytes(3000))
+        end_pos = self.app.engine.end_pos
+        for _ in range(5):
+            await self.group.send("Filler", bytes(15_000))
+        self.app.engine.remove_expired()
+        await until(lambda: self.app.engine.begin_pos >= end_pos, what="the local removal")
+        await self.group.send("Filler")
+        await self.group.stop()  # saves a snapshot
+        await self.group.start()
+        begin = self.app.log.begin.index
+        await until(lambda: any(s.first_index == begin for s in self.names(Kind.SNAPSHOT)))
+        await uploaded(self.group)
+
+    def age(self, hours: int) -> None:
+        """All that is stored becomes so many hours old."""
+        self.expired_ms.update(
+            (h, wall_ms()) for h in (SHORT, RESTORE, DEFAULT, LONG) if h <= hours
+        )
+
+    async def sweep(self) -> str:
+        """Run a sweep; return its problem."""
+        its = self.app.replica.sweeper
+        assert its is not None
+        before = its.sweeps + its.failures
+        its.run_soon()
+        await until(lambda: its.sweeps + its.failures > before, what="a sweep")
+        return its.problem
+
+    def names(self, kind: Kind) -> list[Name]:
+        assert self.app.metadata.archive is not None
+        return names_of(self.store.objects, self.app.metadata.archive.generation, kind)
+
+    def old_classes(self) -> set[int]:
+        """The retention classes of the objects before the local log."""
+        return {n.detail for n in self.names(Kind.DATA) if n.last_index < self.app.log.begin.index}
+
+    def first_offsets(self) -> list[int]:
+        return [self.app.metadata.expiry.first_offset(topic, 0) for topic in ATTRIBUTES]
+
+    def check_restore_points(self) -> None:
+        """The archive has all objects from the begin of each snapshot on."""
+        state, objects = self.app.metadata.archive, self.store.objects
+        assert state is not None
+        name, first = state.directory, state.next_index
+        while first > self.names(Kind.SNAPSHOT)[0].first_index:
+            directory = fmt.decode_directory(name, objects[name])
+            assert all(data.name in objects for data in directory.objects)
+            name, first = directory.previous, directory.span.first_index
+
+
+@pytest.fixture
+async def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
+    expired_ms: dict[int, int] = {}
+    monkeypatch.setattr(AgeClock, "expired_ms", lambda _self, hours: expired_ms.get(hours, 0))
+    monkeypatch.setattr(uploader, "SNAPSHOT_MS", 0)
+    with using(store := MemoryStore()):
+        async with Brokers(tmp_path / "group", **SETTINGS) as group:
+            made = Scene(group, store, expired_ms)
+            for topic, attributes in (*ATTRIBUTES.items(), ("Filler", "")):
+                await made.put(topic, attributes)
+            await until(lambda: any("/snapshot/" in name for name in store.objects))
+            await made.fill()
+            yield made
+
+
+async def test_each_topic_expires_after_its_own_time(scene: Scene) -> None:
+    for hours, first_offsets, classes in (
+        (0, [0, 0, 0], {0, SHORT, LONG}),
+        (SHORT, [COUNT, 0, 0], {0, SHORT, LONG}),  # a restore to an hour ago needs them
+        (RESTORE, [COUNT, 0, 0], {0, LONG}),
+        (DEFAULT, [COUNT, COUNT, 0], {LONG}),
+        (LONG, [COUNT, COUNT, COUNT], set()),
+    ):
+        scene.age(hours)
+        assert await scene.sweep() == ""
+        assert (scene.first_offsets(), scene.old_classes()) == (first_offsets, classes)
+        scene.check_restore_points()
+    assert await scene.sweep() == ""
+    oldest = str(scene.names(Kind.DIRECTORY)[0])
+    span = fmt.decode_directory(oldest, scene.store.objects[oldest]).span
+    assert span.end_pos == scene.app.metadata.expiry.begin_pos
+    assert span.last.index + 1 == scene.app.log.begin.index
+    assert len(scene.names(Kind.SNAPSHOT)) == 1
+
+
+@pytest.mark.thorough
+async def test_present_attributes_decide_and_deleted_topics_keep_their_time(scene: Scene) -> None:
+    await scene.put("Plain", f"+reserve.time={LONG}")
+    await scene.put("Short", f"+reserve.time={LONG}")
+    await scene.group.delete_topic("Long")
+    await scene.put("Long", f"+reserve.time={SHORT}")
+    scene.age(DEFAULT)
+    assert await scene.sweep() == ""
+    assert (scene.first_offsets(), scene.old_classes()) == ([0, 0, 0], {0, SHORT, LONG})
+    await scene.put("Plain", f"+reserve.time={SHORT}")
+    assert await scene.sweep() == ""
+    assert (scene.first_offsets(), scene.old_classes()) == ([0, COUNT, 0], {SHORT, LONG})
+
+
+@pytest.mark.thorough
+async def test_newest_restore_point_stays_whole(scene: Scene) -> None:
+    for name in scene.names(Kind.SNAPSHOT):
+        if name.first_index:
+            del scene.store.objects[str(name)]
+    scene.age(LONG)
+    assert await scene.sweep() == ""
+    assert (scene.first_offsets(), scene.old_classes()) == ([COUNT] * 3, {0, SHORT, LONG})
+    scene.check_restore_points()
+
+
+@pytest.mark.thorough
+async def test_unread_messages_that_are_kept_stay(scene: Scene) -> None:
+    await scene.put("Short", "+keep.unread.for=CG")
+    await scene.app.node.put_offsets({("CG", "Short", 0): 1})
+    scene.age(LONG)
+    assert await scene.sweep() == ""
+    assert (scene.first_offsets(), scene.old_classes()) == ([1, COUNT, COUNT], {SHORT})
+
+
+@pytest.mark.thorough
+async def test_only_orphans_of_the_own_generation_are_deleted(scene: Scene) -> None:
+    objects, last = scene.store.objects, scene.names(Kind.DATA)[-1]
+    assert scene.app.metadata.archive is not None
+    others = [
+        last._replace(first_index=scene.app.metadata.archive.next_index),  # may still be committed
+        last._replace(generation=f"{last.generation}0"),
+        f"{last.generation}/data/{0:020d}-notes",
+    ]
+    objects.update(dict.fromkeys(map(str, others), b""))
+    kept = {name for name in objects if "/tail/" not in name}
+    for kind in (Kind.DIRECTORY, Kind.DATA):
+        objects.update(
+            (str(name._replace(crc=name.crc ^ 1)), b"") for name in scene.names(kind)[:2]
+        )
+    assert await scene.sweep() == ""
+    assert {name for name in objects if "/tail/" not in name} == kept
+
+
+@pytest.mark.thorough
+async def test_failures_are_reported_and_a_later_sweep_goes_on(scene: Scene) -> None:
+    store = scene.store
+    scene.age(LONG)
+    lost = str(scene.names(Kind.DIRECTORY)[1])
+    content = store.objects.pop(lost)
+    assert f"{lost}: the object is missing" in await scene.sweep()
+    assert scene.names(Kind.DATA)[0].first_index == 0
+    store.objects[lost], store.denied = content, {"delete"}
+    assert "delete is denied" in await scene.sweep()
+    assert "delete is denied" in scene.app.replica.node_state()["archiveProblem"]
+    store.denied, store.failure_rate = set(), 0.03
+    await until(lambda: _succeeds(scene), what="a whole sweep")
+    assert scene.old_classes() == set()
+
+
+async def _succeeds(scene: Scene) -> bool:
+    return not await scene.sweep()
+
+
+@pytest.mark.thorough
+async def test_restored_group_deletes_nothing_of_its_ancestor(scene: Scene, tmp_path: Path) -> None:
+    group, config = scene.group, scene.app.config
+    state = await uploaded(group)
+    await group.stop()
+    backup.back_up(config, tmp_path / "backup", lambda _: None)
+    shutil.rmtree(config.store_path_root_dir)
+    backup.restore(config, tmp_path / "backup", lambda _: None)
+    ancestor = dict(scene.store.objects)
+    await group.start()
+    assert (await uploaded(group)).generation != state.generation
+    await scene.fill()
+    scene.age(LONG)
+    assert await scene.sweep() == ""
+    assert (scene.first_offsets(), scene.old_classes()) == ([2 * COUNT] * 3, set())
+    assert ancestor.items() <= scene.store.objects.items()
