@@ -56,10 +56,12 @@ def names_of(objects: Mapping[str, bytes], generation: str, kind: Kind) -> list[
     return [name for name in found if name and name[:2] == (generation, kind)]
 
 
-def archived_entries(objects: Mapping[str, bytes], state: ArchiveState) -> dict[int, bytes]:
-    """Return the entries of the committed pieces and of the tails, by index."""
+def archived_entries(
+    objects: Mapping[str, bytes], state: ArchiveState, first: int = 0
+) -> dict[int, bytes]:
+    """Return the entries of the committed pieces and of the tails, at least from `first` on."""
     parts, name = [], state.directory
-    while name:
+    while (parsed := parse_name(name)) and parsed.last_index >= first:
         directory = fmt.decode_directory(name, objects[name])
         parts.append(bytes(join_piece(directory, objects)))
         name = directory.previous

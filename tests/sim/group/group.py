@@ -22,6 +22,7 @@ from ledgermq.remoting.errors import LedgerMQError
 from tests.sim.invariants import ViolationError
 from tests.sim.world import World
 
+from . import archive
 from .broker import simulated_globals
 from .deliveries import Deliveries
 from .knowledge import Written
@@ -64,6 +65,7 @@ class Group:
         self.operations: Counter[str] = Counter()
         self.looks: Counter[str] = Counter()
         self.truth = Truth(self._on_topic)
+        self.archive = archive.SimArchive(self, patches) if settings.archive else None
         self.members = self._make_members()
         witnesses = [m.witness for m in self.members.values()]
         self.rules = Rules(witnesses, self.truth, self._on_disk)
@@ -86,6 +88,7 @@ class Group:
             "preferred_leader_id": ("n0",) if c.preferred else (),
             "max_pending_send_bytes": 8 << 20,
             "clean_file_forcibly_enable": c.clean_forcibly,
+            **(archive.CONFIG if c.archive else {}),
         }
         for machine in machines:
             machine.disk.miss_chance = c.miss_chance
@@ -171,25 +174,26 @@ class Group:
         """A member became the ready leader, or no longer is."""
         self.tell(member.name, "ready to lead" if ready else "no longer ready")
         if ready and not self.settings.may_void:
-            self._checked(lambda: self.promises.leads(member))
+            self.checked(lambda: self.promises.leads(member))
 
     def opened(self, member: Member) -> None:
         """A replica has restored its state and is about to join the group."""
         replica = member.replica
         assert replica is not None
-        self._checked(lambda: self.promises.opened(member, replica))
+        self.checked(lambda: self.promises.opened(member, replica))
 
     def applied(self, member: Member, index: int, arrivals: Arrivals) -> None:
         """A member has applied up to `index`."""
-        self._checked(lambda: self.promises.applied(member, index, arrivals))
+        self.checked(lambda: self.promises.applied(member, index, arrivals))
 
     def changed(self, member: Member, change: Change) -> None:
         """A member's metadata changed."""
         replica = member.replica
         if replica is not None and not self.rules.void:
-            self._checked(lambda: self.truth.check_metadata(member.name, replica.metadata))
+            self.checked(lambda: self.truth.check_metadata(member.name, replica.metadata))
 
-    def _checked(self, check: Callable[[], None]) -> None:
+    def checked(self, check: Callable[[], None]) -> None:
+        """Run a check; a violation ends the run even if the product catches it."""
         try:
             check()
         except ViolationError as e:
@@ -216,7 +220,7 @@ class Group:
         """Compare the queues of a node with the committed log."""
         replica = member.replica
         if replica is not None and not self.rules.void:
-            self._checked(lambda: member.call(self.promises.check_queues, member, replica))
+            self.checked(lambda: member.call(self.promises.check_queues, member, replica))
 
     def admitted(self, name: NodeId, before: Standing) -> None:
         """A node was admitted as a member again."""
@@ -234,7 +238,7 @@ class Group:
     def flushed(self, member: Member) -> None:
         """Check that the log has the consumer offsets, unless the disk is full."""
         if member.machine.disk.room is None:
-            self._checked(lambda: self.promises.flushed(member))
+            self.checked(lambda: self.promises.flushed(member))
 
     # --- processes ----------------------------------------------------------------------------
 

@@ -24,6 +24,8 @@ class Mark(Enum):
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"
     TRANSACTION_CHECKED = "a transaction check"
+    LATE_UPLOAD = "an upload that arrives after its leader stepped down"
+    ARCHIVE_GAP = "a gap in the archive"
 
 
 # Minimum number of seeds of a CI run in which each must occur.

@@ -36,6 +36,8 @@ WORK_US = 3 * S
 # The longest delay, and the work of a new leader.
 DELIVER_US = 5 * S
 READ_US = 20 * S
+# After a gap the archive waits for the next snapshot.
+ARCHIVE_US = 25 * S
 # Attempts to read everything; each may find another damaged entry of a node.
 _REPAIRS = 5
 
@@ -174,7 +176,11 @@ class Run:
         self.work.start()
         self.operator.start()
         self.user_admin.start()
+        if archive := self.group.archive:
+            archive.start()
         self.suffer(trouble_us, enough_faults)
+        if archive:
+            archive.heal()
         self.nemesis.stop()
         self.operator.stop()
         self.user_admin.stop()
@@ -190,6 +196,11 @@ class Run:
         self.converge()
         self.user_admin.check_end()
         self.read_everything()
+        if archive:
+            self._await(
+                archive.is_complete, ARCHIVE_US, "archive_catches_up", "entries are missing"
+            )
+            archive.check_end()
 
     def suffer(self, trouble_us: int, enough_faults: int) -> None:
         """Run clients and faults until there were enough faults."""
@@ -198,6 +209,8 @@ class Run:
         while group.faults.total() < enough_faults and group.world.now_us < end_us:
             group.world.run(min(_LOOK_US, end_us - group.world.now_us))
             self.full_disk_rule.check()
+            if group.archive:
+                group.archive.check_pieces()
 
     def start(self) -> None:
         """Start all nodes."""

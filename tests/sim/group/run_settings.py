@@ -3,6 +3,8 @@
 from dataclasses import dataclass, replace
 from random import Random
 
+from .found import FOUND
+
 KIB = 1 << 10
 
 # Kinds of faults; those of one kind are more frequent in a run.
@@ -36,6 +38,7 @@ class RunSettings:
         clients: the nodes are whole brokers with small disks, and clients send them requests.
         backlog_ratio: share of the disk that unread messages fill before the faults start.
         clean_forcibly: remove files of any age from a disk that is almost full.
+        archive: the group has an archive.
     """
 
     nodes: int
@@ -58,6 +61,7 @@ class RunSettings:
     clients: bool = False
     backlog_ratio: float = 0.0
     clean_forcibly: bool = False
+    archive: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -65,10 +69,18 @@ def has_clients(seed: int) -> bool:
     return seed % 16 in (0x0, 0x9, 0xF)
 
 
+def has_archive(seed: int) -> bool:
+    """Return whether the run of a seed has an archive: 16 seeds in each 64.
+
+    The seeds that found other failures keep their runs.
+    """
+    return seed // 16 % 4 == 3 and all(seed != found.seed for found in FOUND)
+
+
 def settings_of(seed: int) -> RunSettings:
     """Return the settings of a seed's run."""
     rng = Random(seed)
-    settings = _draw(rng)
+    settings = replace(_draw(rng), archive=has_archive(seed))
     if not has_clients(seed):
         return settings
     return replace(
