@@ -203,11 +203,28 @@ pip_install() (
     unset PIP_TARGET PIP_PREFIX PIP_ROOT PYTHONHOME
     # Hatchling's switch that disables hatch_build.py.
     if [ "$2" = pure ]; then export HATCH_BUILD_NO_HOOKS=true; fi
-    pinned=
-    if [ "$1" = test ]; then pinned=--constraint=$constraints; fi
-    PIP_USER=0 "$python" -m pip install --quiet --disable-pip-version-check ${pinned:+"$pinned"} \
-        ".${1:+[$1]}"
+    export PIP_USER=0 PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+    if [ "$1" = test ]; then
+        install_with_test_tools
+    else
+        "$python" -m pip install ".${1:+[$1]}"
+    fi
 )
+
+# The test tools take as long as the build, so both run at the same time. Only one pip at a time
+# changes the environment. The tests import a small part of the tools: no bytecode in advance.
+install_with_test_tools() {
+    "$python" -m pip install --no-compile --requirement "$constraints" &
+    tools_pid=$!
+    trap 'kill "$tools_pid" 2>/dev/null; rm -rf "$venv/wheel"' EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
+    rm -rf "$venv/wheel"
+    "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || return
+    wait "$tools_pid" || return
+    tools_pid=
+    "$python" -m pip install --no-deps --force-reinstall "$venv"/wheel/*.whl
+}
 
 has_compiled_functions() {
     [ -n "$(find "$venv/lib" -path '*/ledgermq/compiled/*.so' 2>/dev/null)" ]

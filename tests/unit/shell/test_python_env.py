@@ -1,7 +1,9 @@
 """bin/python-env.sh: choice of the Python, installation and its lock."""
 
 import os
+import re
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -111,7 +113,10 @@ def asked(venv: Path) -> list[str]:
 
 
 def installs(venv: Path) -> list[str]:
-    return [line.split()[-1] for line in asked(venv) if " install " in line]
+    return [line.split()[-1].split("/")[-1] for line in asked(venv) if " install " in line]
+
+
+WITH_TEST_TOOLS = ["constraints.txt", "*.whl"]
 
 
 def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -> None:
@@ -141,22 +146,33 @@ def test_ignores_bytecode(checkout: Path, fake_venv: Path) -> None:
 def test_keeps_the_test_packages_after_a_change(checkout: Path, fake_venv: Path) -> None:
     sh.call("ensure_venv test", root=checkout)
     sh.call("ensure_venv", root=checkout)
-    assert installs(fake_venv) == [".[test]"]
+    assert installs(fake_venv) == WITH_TEST_TOOLS
     (checkout / "broker" / "b.py").touch()
     sh.call("ensure_venv", root=checkout)
-    assert installs(fake_venv) == [".[test]", ".[test]"]
+    assert installs(fake_venv) == WITH_TEST_TOOLS * 2
 
 
 def test_pins_only_the_test_packages_and_follows_their_lock_file(checkout, fake_venv) -> None:
     sh.call("ensure_venv; ensure_venv test", root=checkout)
     (checkout / "tests" / "constraints.txt").write_text("pytest==8.3.0\n")
     sh.call("ensure_venv test", root=checkout)
-    commands = [line for line in asked(fake_venv) if " install " in line]
-    assert ["--constraint=tests/constraints.txt" in line for line in commands] == [
-        False,
-        True,
-        True,
-    ]
+    assert installs(fake_venv) == [".", *WITH_TEST_TOOLS * 2]
+
+
+def test_lock_file_has_every_package_that_the_tests_need() -> None:
+    def names(lines: list[str]) -> set[str]:
+        return {re.split(r"[^\w-]", line)[0].lower() for line in lines}
+
+    project = tomllib.loads((sh.ROOT / "pyproject.toml").read_text())["project"]
+    needed = names(project["dependencies"] + project["optional-dependencies"]["test"])
+    locked = names((sh.ROOT / "tests" / "constraints.txt").read_text().splitlines())
+    assert not needed - locked, "run ./test.sh lock"
+
+
+@pytest.mark.parametrize("step", ["--requirement", "--wheel-dir", "--force-reinstall"])
+def test_installation_with_the_test_tools_fails_with_any_step(checkout: Path, step: str) -> None:
+    sh.program(checkout / ".venv" / "bin" / "python", f'case "$*" in *{step}*) exit 1 ;; esac')
+    assert sh.call("ensure_venv test", root=checkout).returncode == 3
 
 
 def log_builds(venv: Path, fails: bool = False) -> None:
@@ -167,7 +183,7 @@ def log_builds(venv: Path, fails: bool = False) -> None:
 
 
 def builds(venv: Path) -> list[str]:
-    return [line.split()[-1] for line in asked(venv) if " install " in line]
+    return [line.split()[-1] for line in asked(venv) if " . " in line]
 
 
 def test_keeps_the_choice_of_pure_python(checkout: Path, fake_venv: Path) -> None:
@@ -204,8 +220,8 @@ def test_keeps_the_requested_options_after_a_failure(checkout: Path, fake_venv: 
     assert sh.call("LEDGERMQ_COMPILE=0; ensure_venv test", root=checkout).returncode == 3
     log_builds(fake_venv)
     assert sh.call("ensure_venv", root=checkout).returncode == 0
-    installed = [line for line in asked(fake_venv) if " install " in line]
-    assert [line.split()[-2:] for line in installed] == [[".[test]", "no_hooks=true"]] * 2
+    assert builds(fake_venv) == ["no_hooks=true"] * 2
+    assert sum("--requirement" in line for line in asked(fake_venv)) == 2
 
 
 def test_retries_a_failed_installation(checkout: Path) -> None:
