@@ -4,15 +4,18 @@
 root=$(CDPATH='' cd -- "$(dirname "$0")" && pwd) || exit 1
 . "$root/bin/python-env.sh"
 
-QUICK="not thorough and not slow and not chaos and not interop"
+UNIT="not slow and not chaos and not interop"
+QUICK="$UNIT and not thorough"
 # The tests of code that has a compiled twin: ./test.sh repeats them in pure Python.
 WITH_TWINS="tests/unit/remoting/test_frame.py tests/unit/remoting/test_message_record.py
     tests/unit/broker/requests tests/unit/broker/log tests/unit/broker/queues
     tests/unit/dledger/test_group.py tests/golden"
-# Of the group simulation's fixed seeds.
-QUICK_SEEDS=200
-PURE_SEEDS=30
+# Of the group simulation's fixed seeds, compiled and in pure Python.
+QUICK_SEEDS=100
 ALL_SEEDS=2000
+QUICK_PURE_SEEDS=10
+ALL_PURE_SEEDS=130
+FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
 # Unit tests would import the tests with processes, only to leave them out.
 WITHOUT_PROCESSES="--ignore tests/chaos --ignore tests/drill --ignore tests/interop"
@@ -28,7 +31,8 @@ usage: test.sh [PART]
              run; continuous integration runs it after the tests above
   all        everything: the tests above and the parts thorough, sim, pure, processes, chaos
 
-  thorough   damage to any file, loss of power at any write, seeds that have found a fault
+  thorough   damage to any file, loss of power at any write, seeds that have found a fault, more
+             examples of properties, further cases of features
   sim        the group simulation: $ALL_SEEDS fixed seeds and 20 fresh ones; SEED=0x5f1c: that one; --help
   sim-long   the group simulation: 30,000 seeds, report in build/sim-long.json
   compiled   all unit tests with the compiled functions
@@ -109,7 +113,7 @@ unit_tests() {
         $WITHOUT_PROCESSES "$@"
 }
 
-# with_processes ARGUMENT...: tests that start brokers, one after the other.
+# with_processes ARGUMENT...: tests that start brokers.
 with_processes() {
     tool pytest -q --timeout 300 "$@"
 }
@@ -211,24 +215,47 @@ lint() {
 types() {
     # shellcheck disable=SC2086  # a list of arguments
     tool pytest -q --collect-only $WITHOUT_PROCESSES >/dev/null 2>&1 &
+    collection_pid=$!
     tool mypy
     types_code=$?
-    wait
+    wait "$collection_pid"
     return "$types_code"
 }
 
+# The simulation starts first and has the lowest priority: it gets the CPU time that the other parts
+# leave while they wait or use one core.
+start_simulation() {
+    sim_output=$(mktemp)
+    nice -n 19 "$python" -m tests.sim.group --jobs 2 --seeds "$QUICK_SEEDS" >"$sim_output" 2>&1 &
+    sim_pid=$!
+    trap 'kill "$sim_pid" 2>/dev/null; rm -f "$sim_output"' EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
+}
+
+await_simulation() {
+    wait "$sim_pid"
+    sim_code=$?
+    sim_pid=
+    cat "$sim_output"
+    return "$sim_code"
+}
+
 quick() {
+    need_compiler "compiled functions" && has_twins=true || has_twins=false
+    place_compiled
+    start_simulation
     part "Lint and import rules" lint
     part "Types" types
-    if need_compiler "compiled functions"; then
-        compiled
+    if "$has_twins"; then
+        compiled "$FEW_EXAMPLES"
         # shellcheck disable=SC2086  # a list of arguments
-        pure $WITH_TWINS
-        part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$PURE_SEEDS"
+        pure "$FEW_EXAMPLES" $WITH_TWINS
+        part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$QUICK_PURE_SEEDS"
     else
-        pure
+        pure "$FEW_EXAMPLES"
     fi
-    part "Group simulation" sim --seeds "$QUICK_SEEDS"
+    part "Rest of the group simulation" await_simulation
     part "Killed leader" with_processes -s "$DRILL"
 }
 
@@ -237,17 +264,27 @@ smoke() {
     need_java "Java clients" || which="$which and not interop"
     need_browser dashboard || which="$which and not browser"
     need_redis "Celery's control" || which="$which and not redis"
-    part "Smoke with real processes" with_processes -m "$which" --deselect "$DRILL"
+    # Two at a time: they mostly wait, and none depends on the speed of the machine.
+    part "Smoke with real processes" with_processes -n 2 --dist loadfile -m "$which" \
+        --deselect "$DRILL"
     if need_go "short chaos run"; then
         part "Short chaos run" ours tests.chaos run --seed 0xC4A06 --faults 8
     fi
 }
 
+thorough() {
+    part "Thorough tests" unit_tests 0 -m "thorough or (hypothesis and $UNIT)"
+}
+
 # Everything that `quick` has not run.
 rest() {
-    part "Thorough tests" unit_tests 0 -m thorough
+    thorough
     part "Group simulation" sim --first "$QUICK_SEEDS" --seeds "$((ALL_SEEDS - QUICK_SEEDS))"
-    ! has_compiler || pure
+    if has_compiler; then
+        pure
+        part "Thorough unit tests in pure Python" unit_tests 1 -m "thorough and not compiled" tests/unit
+        part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$ALL_PURE_SEEDS"
+    fi
     processes --deselect "$DRILL"
     chaos
 }
@@ -259,16 +296,16 @@ place_compiled() {
     if has_compiled_functions; then
         cp "$venv"/lib/python*/site-packages/ledgermq/compiled/*.so ledgermq/compiled/
     elif has_compiler; then
-        ours hatch_build
+        ours hatch_build || finish "FAILED: the build of the compiled functions, after"
     fi
 }
 
+# compiled [ARGUMENT...]
 compiled() {
-    place_compiled || finish "FAILED: the build of the compiled functions, after"
-    part "Unit tests, scenarios, golden files" unit_tests 0 -m "$QUICK"
+    part "Unit tests, scenarios, golden files" unit_tests 0 -m "$QUICK" "$@"
 }
 
-# pure [PATH...]
+# pure [ARGUMENT...]
 pure() {
     part "Unit tests in pure Python" unit_tests 1 -m "$QUICK and not compiled" "$@"
 }
@@ -339,7 +376,7 @@ case $command in
 quick | check) quick ;;
 smoke) smoke ;;
 all) quick && rest ;;
-thorough) part "Thorough tests" unit_tests 0 -m thorough ;;
+thorough) thorough ;;
 sim)
     [ $# -gt 0 ] || set -- --seeds "$ALL_SEEDS" --fresh 20
     place_compiled && sim "$@"
@@ -349,7 +386,7 @@ sim-long)
     place_compiled && mkdir -p build && sim --seeds 30000 --json build/sim-long.json "$@"
     exit
     ;;
-compiled) ! need_compiler "compiled functions" || compiled ;;
+compiled) ! need_compiler "compiled functions" || { place_compiled && compiled; } ;;
 pure) pure ;;
 processes) processes ;;
 interop) ! need_java "Java clients" || ! need_go "Go clients" || part "Interop tests" with_processes -m interop ;;

@@ -3,6 +3,7 @@
 A skip there would hide that the tests never ran.
 """
 
+import gc
 import os
 import re
 import signal
@@ -30,10 +31,23 @@ settings.register_profile(
     derandomize=_IN_CI,
 )
 settings.load_profile("any machine")
+# For `./test.sh` without a part; `./test.sh all` runs the default 100 examples.
+settings.register_profile("quick", settings.get_profile("any machine"), max_examples=30)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell that runs the tests in the background ignores Ctrl-C, and so would all they start.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Hide the collected tests from the garbage collector, which needs a second for each pass."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True, scope="session")

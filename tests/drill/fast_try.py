@@ -1,24 +1,15 @@
 """Runs fast-try.sh in tests."""
 
 import os
-import random
 import re
 import shutil
 import signal
 import subprocess
 from pathlib import Path
 
-from ledgermq.local.ports import is_free
+from tests.support.ports import free_range
 
 ROOT = Path(__file__).resolve().parents[2]
-
-
-def free_range() -> int:
-    """Return the first of 100 free ports below the range of outgoing connections."""
-    while True:
-        first = random.randrange(10_000, 32_000, 100)
-        if all(is_free("127.0.0.1", first + n) for n in range(100)):
-            return first
 
 
 class FastTry:

@@ -10,8 +10,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.drill.fast_try import ROOT, copy_of_the_tree, free_range
+from tests.drill.fast_try import ROOT, copy_of_the_tree
 from tests.support.output import read_line
+from tests.support.ports import free_range
 from tests.unit.docs.blocks import Block
 
 # An installation compiles some functions.

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.drill.fast_try import ROOT, FastTry, free_range
+from tests.drill.fast_try import ROOT, FastTry
 from tests.drill.shell import BOOT_SECONDS, Shell, has_ended
 from tests.support import wait_until
+from tests.support.ports import free_range
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.drill.fast_try import ROOT, FastTry, free_range
+from tests.drill.fast_try import ROOT, FastTry
 from tests.drill.shell import Shell, has_ended, processes_below
 from tests.support import wait_until
+from tests.support.ports import free_range
 
 pytestmark = pytest.mark.slow
 

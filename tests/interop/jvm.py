@@ -69,7 +69,9 @@ def jars(artifact: str, version: str, group: str = "org.apache.rocketmq") -> Pat
     with locked(folder):
         if not folder.exists():
             part = _fresh(folder)
-            _maven(group, artifact, version, part)
+            # Maven's own repository is not safe for two processes either.
+            with locked(cache_folder() / "maven"):
+                _maven(group, artifact, version, part)
             part.rename(folder)
     return folder
 

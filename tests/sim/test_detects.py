@@ -116,6 +116,7 @@ def count_pre_votes_as_votes(s: RaftState, m: VoteReply) -> None:
         ),
     ],
 )  # fmt: skip
+@pytest.mark.thorough
 def test_runs_detect_a_broken_rule(
     module: Any, name: str, broken: Any, invariants: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

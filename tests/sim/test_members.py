@@ -13,13 +13,15 @@ from .test_random import require_recovery
 STEPS = 500
 
 
-@pytest.mark.parametrize("first", [0, pytest.param(6, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.thorough)], ids=str
+)
 @pytest.mark.parametrize(("before", "after"), [(3, 5), (2, 3), (5, 7), (5, 4), (4, 3), (3, 2)])
 def test_stopped_group_starts_with_another_list_of_members(
-    before: int, after: int, first: int
+    before: int, after: int, seeds: range
 ) -> None:
     """New members are EMPTY, so a stopped group may get any number; only one old one may go."""
-    for seed in range(first, first + 6):
+    for seed in seeds:
         rng = Random(seed)
         cluster = Cluster(before, rng, weather(rng))
         cluster.start_all()

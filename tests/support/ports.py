@@ -6,10 +6,14 @@ import socket
 from collections import deque
 
 # Below Linux's ephemeral range, so that no outgoing connection takes the port of a killed node.
-FIRST_PORT, LAST_PORT = 10_240, 32_000
+FIRST_PORT, LAST_PORT = 10_240, 27_000
 # Each process reserves ports in blocks of this size.
 BLOCK = 64
 _left: deque[int] = deque()
+# The first ports of the ranges for `free_range`, and this process's latest reservations of them.
+_RANGES = range(LAST_PORT, 32_000, 100)
+_KEPT_RANGES = 4
+_range_guards: deque[socket.socket] = deque()
 
 
 def reserve_port(*neighbours: int) -> int:
@@ -35,6 +39,25 @@ def free_ports(count: int) -> list[int]:
     return [reserve_port() for _ in range(count)]
 
 
+def free_range() -> int:
+    """Return the first of 100 free ports, which no other test process gets for a while.
+
+    The reservation is a UDP port, because the caller's servers need the first TCP port.
+
+    Raises:
+        OSError: all ranges are in use.
+    """
+    if len(_range_guards) == _KEPT_RANGES:
+        _range_guards.popleft().close()
+    for first in random.sample(_RANGES, len(_RANGES)):
+        if all(map(_is_free, range(first, first + _RANGES.step))) and (
+            guard := _guard(first, socket.SOCK_DGRAM)
+        ):
+            _range_guards.append(guard)
+            return first
+    raise OSError(f"no range of 100 ports is free from {_RANGES.start} to {_RANGES.stop}")
+
+
 def _new_block() -> range:
     """Reserve a block of ports for this process; return all but the first.
 
@@ -44,15 +67,21 @@ def _new_block() -> range:
     firsts = list(range(FIRST_PORT, LAST_PORT - BLOCK, BLOCK))
     random.shuffle(firsts)
     for first in firsts:
-        guard = socket.socket()
-        try:
-            guard.bind(("", first))
-        except OSError:
-            guard.close()
-            continue
-        atexit.register(guard.close)
-        return range(first + 1, first + BLOCK)
+        if _guard(first, socket.SOCK_STREAM):
+            return range(first + 1, first + BLOCK)
     raise OSError(f"no block of {BLOCK} ports is left from {FIRST_PORT} to {LAST_PORT}")
+
+
+def _guard(port: int, kind: socket.SocketKind) -> socket.socket | None:
+    """Bind a port, at most until this process ends; None if it is in use."""
+    guard = socket.socket(type=kind)
+    try:
+        guard.bind(("", port))
+    except OSError:
+        guard.close()
+        return None
+    atexit.register(guard.close)
+    return guard
 
 
 def _is_free(port: int) -> bool:

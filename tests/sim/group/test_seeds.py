@@ -12,6 +12,7 @@ from .run import run_seed
 
 
 @pytest.mark.parametrize("seed", range(0x5F1C, 0x5F1C + 6), ids=hex)
+@pytest.mark.thorough
 def test_every_rule_holds_after_every_step(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.violation, outcome.text
@@ -19,7 +20,9 @@ def test_every_rule_holds_after_every_step(seed: int) -> None:
     assert outcome.read
 
 
-@pytest.mark.parametrize("seed", [4, 9], ids=["replicas", "with clients"])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(4, marks=pytest.mark.thorough), 9], ids=["replicas", "with clients"]
+)
 def test_same_seed_gives_the_same_run_in_every_process(seed: int) -> None:
     """Runs do not depend on hashes of strings or on addresses of objects."""
     code = (

@@ -98,6 +98,7 @@ async def test_queues_are_topics_and_settle_each_message(tmp_path: Path) -> None
     await in_programs(tmp_path, program, other_program, clean_up)
 
 
+@pytest.mark.thorough
 async def test_held_messages_are_renewed(tmp_path: Path) -> None:
     def program(url: str) -> None:
         short = Connection(url, transport_options={"invisible": 3})

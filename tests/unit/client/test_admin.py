@@ -115,6 +115,7 @@ async def test_offsets_and_reset(where: str, connected: bool) -> None:
                 assert (await anext(aiter(consumer))).body == b"new"
 
 
+@pytest.mark.thorough
 async def test_errors_name_the_next_step(where: str) -> None:
     [port] = free_ports(1)
     async with Admin(f"127.0.0.1:{port}") as admin:

@@ -127,6 +127,7 @@ async def test_load_loop_ends_with_sigterm_and_prints_totals(cluster):
     assert lines[-1].startswith("all: success ")
 
 
+@pytest.mark.thorough
 async def test_load_loop_continues_after_a_leader_change(trio):
     trio.topics["TopicTest"] = 4
     process = await begin(trio.nameserver, "load_loop.py", "--seconds", "4")
@@ -139,7 +140,12 @@ async def test_load_loop_continues_after_a_leader_change(trio):
 
 
 @pytest.mark.parametrize(
-    "name", ["quickstart_producer.py", "quickstart_consumer.py", "load_loop.py"]
+    "name",
+    [
+        "quickstart_producer.py",
+        pytest.param("quickstart_consumer.py", marks=pytest.mark.thorough),
+        pytest.param("load_loop.py", marks=pytest.mark.thorough),
+    ],
 )
 async def test_examples_without_a_name_server_print_the_next_step(name):
     (port,) = free_ports(1)

@@ -181,6 +181,7 @@ async def test_sends_again_when_a_silent_leader_is_replaced(trio):
     assert trio.bodies("T")[-1] == b"during"
 
 
+@pytest.mark.thorough
 async def test_slow_leader_that_answers_heartbeats_keeps_its_send(producer, trio):
     leader, kept = trio.leaders[GROUP], []
     leader.hooks[SEND] = lambda *request: kept.append(request)

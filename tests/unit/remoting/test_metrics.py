@@ -45,6 +45,7 @@ async def served() -> AsyncIterator[Served]:
     await made.server.close()
 
 
+@pytest.mark.thorough
 async def test_all_who_ask_at_the_same_time_get_one_text(served: Served) -> None:
     clients = [await served.ask() for _ in range(20)]
     await until(lambda: len(served.server._connections) == 20)

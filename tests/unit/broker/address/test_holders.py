@@ -44,6 +44,7 @@ async def test_a_survivor_without_a_majority_accepts(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("folder", ["kept", "removed", "unusable"])
+@pytest.mark.thorough
 async def test_a_taken_port_stops_the_start_but_a_stalled_node_does_not(
     tmp_path, monkeypatch, folder
 ):

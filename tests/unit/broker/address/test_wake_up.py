@@ -61,6 +61,7 @@ async def end_of_watch(leader):
     await until(lambda: not work._watching and not work._waking, what="the end of the watch")
 
 
+@pytest.mark.thorough
 async def test_a_stalled_member_takes_its_queues_again_and_the_others_keep_theirs(group, join):
     stalled, throttled, cpp = await join(("", "GO"), ("", "JAVA"), ("", "CPP"))
     throttled.is_throttled = True
@@ -95,6 +96,7 @@ async def test_an_empty_report_does_not_end_the_watch(group, join):
     await until(lambda: held(group) == QUEUES, what="new pulls")
 
 
+@pytest.mark.thorough
 async def test_behind_a_balancer_only_the_members_of_a_dead_follower_are_woken(group, join):
     leader, (dying, living) = await group.leader(), await group.followers()
     lost, healthy = await join((dying.config.address, "GO"), (living.config.address, "GO"))

@@ -11,6 +11,7 @@ from tests.support.brokers import Brokers
 from tests.unit.broker.registration.test_registrar import shown
 
 
+@pytest.mark.thorough
 async def test_log_routes_and_client_errors_name_the_missing_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,6 +27,7 @@ def with_tls(authority: Authority, mode: str) -> dict[str, Any]:
     }
 
 
+@pytest.mark.thorough
 async def test_a_running_group_changes_node_by_node(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     sent = 0

@@ -59,6 +59,7 @@ async def test_delayed_messages_do_not_wait_for_the_wrong_time(
         await until(lambda: broker.app.reader.max_offset("T", 0) == 2, what="both", timeout_s=15)
 
 
+@pytest.mark.thorough
 async def test_a_step_before_a_message_was_stored_is_none_for_the_next_leader(
     tmp_path: Path, set_clock: SetClock
 ) -> None:
@@ -89,6 +90,7 @@ async def test_popped_messages_come_again_although_the_clock_is_set_back(
         assert [m.body for m in decode_records(again.body)] == [b"x"]
 
 
+@pytest.mark.thorough
 async def test_producers_are_asked_although_the_clock_is_set_back(
     tmp_path: Path, set_clock: SetClock
 ) -> None:

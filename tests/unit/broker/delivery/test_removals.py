@@ -36,6 +36,7 @@ def set_disk(app: BrokerApp, used_ratio: float) -> None:
 
 
 @pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
+@pytest.mark.thorough
 async def test_copies_never_take_the_room_of_more_than_one_file(tmp_path: Path, kind: Any) -> None:
     """The backlog takes 12 files and 88 % of the disk, so its removal is forced."""
     async with kind(tmp_path, **SETTINGS) as broker:
@@ -131,6 +132,7 @@ async def test_waiting_messages_are_copied_into_the_reserve_of_the_disk(
 
 
 @pytest.mark.parametrize("kind", [Brokers, StandaloneBroker])
+@pytest.mark.thorough
 async def test_due_message_in_a_younger_file_does_not_prevent_a_removal(
     tmp_path: Path, kind: Any
 ) -> None:

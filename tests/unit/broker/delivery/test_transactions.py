@@ -275,6 +275,7 @@ def test_blocking_python_client(tmp_path: Path) -> None:
     assert asyncio.run(run()) == [b"committed"]
 
 
+@pytest.mark.thorough
 async def test_transaction_without_an_outcome_is_abandoned(tmp_path: Path) -> None:
     """Only checks that reach a producer count."""
     more = FAST | {"transaction_check_max": 2}
@@ -293,6 +294,7 @@ def numbers(producer: Producer) -> list[str]:
     return [m.properties["TRANSACTION_CHECK_TIMES"] for m in producer.asked]
 
 
+@pytest.mark.thorough
 async def test_the_next_leader_continues_the_count_of_checks(tmp_path: Path) -> None:
     """Listeners of producers read the number, and roll back when it is high."""
     async with Brokers(tmp_path, nodes=3, **FAST) as group, producing() as producer:

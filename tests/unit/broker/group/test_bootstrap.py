@@ -9,7 +9,11 @@ from tests.support import until
 from tests.support.brokers import HOST, Brokers, broker_config, reserve_port
 
 
-@pytest.mark.parametrize("count", [1, 3], ids=["the last node", "all at other addresses"])
+@pytest.mark.parametrize(
+    "count",
+    [1, pytest.param(3, marks=pytest.mark.thorough)],
+    ids=["the last node", "all at other addresses"],
+)
 async def test_configuration_replaces_the_members_in_the_log(tmp_path: Path, count: int) -> None:
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T")

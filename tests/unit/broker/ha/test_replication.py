@@ -163,6 +163,7 @@ async def test_a_slave_stops_when_its_master_has_lost_messages_and_written_other
     assert "the logs of master and slave differ" in str(reason)
 
 
+@pytest.mark.thorough
 async def test_a_topic_that_is_deleted_and_made_again_is_the_same_at_the_slave(pair: Pair) -> None:
     await pair.start()
     await pair.master.create_topic("T")
@@ -385,6 +386,7 @@ async def offset_of(broker: StandaloneBroker, group: str = "CG") -> int:
     return int(reply.ext["offset"])
 
 
+@pytest.mark.thorough
 async def test_a_slave_serves_consumers_while_its_master_is_away(pair: Pair) -> None:
     await pair.start()
     await pair.master.create_topic("T")

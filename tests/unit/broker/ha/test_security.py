@@ -39,6 +39,7 @@ def secret(folder: Path, word: str = "a") -> dict[str, Any]:
 PERMISSIVE = {"peer_auth_mode": "permissive"}
 
 
+@pytest.mark.thorough
 async def test_a_pair_gets_a_secret_while_it_runs(pair: Pair, tmp_path: Path) -> None:
     await pair.slave.start()
     await pair.same()

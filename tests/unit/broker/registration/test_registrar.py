@@ -292,6 +292,7 @@ async def test_queues_of_a_deleted_topic_are_forgotten(tmp_path: Path) -> None:
         assert await app.registrar.read_queues("T") == []
 
 
+@pytest.mark.thorough
 async def test_a_node_that_was_removed_and_is_back_is_listed_soon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
