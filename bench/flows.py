@@ -76,8 +76,8 @@ def _servers(bench: Bench, argv: list[str]) -> Found:
     found = _client(raw)
     load_cpu_s = raw["cpu_us_per_message"] * raw["messages"] / 1e6
     # NATS and Kafka have a leader per topic or partition.
-    leader = bench.peer.leader() if bench.side.protocol == "remoting" else None
-    found.add_usage(used, leader, raw["messages"], load_cpu_s)
+    leaders = bench.peer.leaders() if bench.side.protocol == "remoting" else []
+    found.add_usage(used, leaders, raw["messages"], load_cpu_s)
     return found
 
 

@@ -57,7 +57,7 @@ def _send(bench: Bench, load: Load) -> Found:
     # The servers' use includes the warm-up; its messages are estimated if they were not reported.
     sent = raw.get("all_messages") or raw["messages"] * (1 + warm_up_s / bench.seconds)
     if raw["messages"]:
-        found.add_usage(used, _leader(bench, load.name), sent, raw["cpu_s"])
+        found.add_usage(used, _leaders(bench, load.name), sent, raw["cpu_s"])
     if PROXY in bench.peer.processes:
         found.values["proxy_mb"] = proc.memory(bench.peer.processes[PROXY]).without_files / 1e6
         _check_stored(bench, load, sent)
@@ -91,6 +91,13 @@ def _leader(bench: Bench, topic: str) -> str:
     return str(bench.peer.leader())
 
 
+def _leaders(bench: Bench, topic: str) -> list[str]:
+    """Return the same for a side that may have several groups."""
+    if bench.side.protocol == "remoting":
+        return list(bench.peer.leaders())
+    return [_leader(bench, topic)]
+
+
 # --- reads ------------------------------------------------------------------------------------
 
 _FILLED = "filled"
@@ -107,7 +114,7 @@ def _consume(bench: Bench, load: Load) -> Found:
         raw = program.result(CONSUME_TIMEOUT_S)
     found = Found(numbers(raw), raw.get("errors") or {}, {"load": raw})
     if raw["messages"]:
-        found.add_usage(used, _leader(bench, _FILLED), raw["messages"], raw["cpu_s"])
+        found.add_usage(used, _leaders(bench, _FILLED), raw["messages"], raw["cpu_s"])
     if (missing := load.count - raw["messages"]) > 0:
         found.errors["not read"] = missing
     return found

@@ -20,6 +20,8 @@ OURS_TLS = "ours-tls"
 OURS_ACL = "ours-acl"
 # OURS_SYNC with a group address, as `ledgermq start` runs it.
 OURS_ADDRESS = "ours-address"
+# Several groups like that of OURS, by their number.
+OURS_GROUPS = {2: "ours-2-groups", 4: "ours-4-groups"}
 PURE, PURE_ALONE = "pure", "pure-alone"
 JAVA, JAVA_ALONE = "java", "java-alone"
 JAVA_5_ALONE = "java5-alone"
@@ -228,6 +230,44 @@ def _cpu_group() -> Group:
     return Group(name, (OURS, JAVA), loads, rows)
 
 
+def _groups_group() -> Group:
+    """CPU time per message of 1 KiB in two and four groups, compared with one."""
+    name = "groups"
+    busy = Load("8x64", connections=8, in_flight=64, size=1024)
+    # The same senders, so that each leader gets fewer of them.
+    shared = Load("64x1", connections=64, size=1024)
+    loads, rows = [busy, shared], []
+    for count, side in OURS_GROUPS.items():
+        # The same load for each leader.
+        grown = replace(busy, name=f"{8 * count}x64", connections=8 * count)
+        loads.append(grown)
+        rows += [
+            Row(f"{name}-{count}-{load.name}-{part}", name, load.name, f"{part}_cpu_us", side, OURS,
+                of_one.name, at_most=True)
+            for load, of_one in ((grown, busy), (shared, shared))
+            for part in ("leader", "all")
+        ]  # fmt: skip
+    return Group(name, (OURS, *OURS_GROUPS.values()), tuple(loads), tuple(rows))
+
+
+def _sizing_group() -> Group:
+    """CPU time per message of one group with SYNC_FLUSH, from which docs/operate.md computes."""
+    name = "sizing"
+    loads = (
+        Load("batch32", connections=8, batch=32),
+        Load("8x64", connections=8, in_flight=64, size=1024),
+        Load("consumed", kind="flow", in_flight=FLOW_IN_FLIGHT, size=1024),
+        Load("64x1", connections=64, size=1024),
+    )
+    rows = tuple(
+        Row(f"{name}-{load.name}-{part}", name, load.name, f"{part}_cpu_us", OURS_SYNC, None,
+            at_most=True)
+        for load in loads
+        for part in ("leader", "follower")
+    )  # fmt: skip
+    return Group(name, (OURS_SYNC,), loads, rows)
+
+
 def _pure_group() -> Group:
     """The CPU time that the compiled functions save."""
     loads = tuple(load for load in lean_loads(128) if load.name in {"64x1", "1x64"})
@@ -424,6 +464,8 @@ GROUPS: tuple[Group, ...] = (
     *map(_lean_group, SIZES),
     _latency_group(),
     _cpu_group(),
+    _groups_group(),
+    _sizing_group(),
     _pure_group(),
     _tls_group(),
     _accounts_group(),

@@ -94,6 +94,12 @@ def _ours_alone(checkout: Path, folder: Path, *, pure: bool = False) -> Abstract
     return ours.single(folder, launcher=ours.InstalledLauncher(checkout, pure=pure))
 
 
+def _ours_groups(checkout: Path, folder: Path, *, count: int) -> AbstractContextManager[Any]:
+    from .peers import groups, ours  # noqa: PLC0415 - as above
+
+    return groups.running(folder, count, ours.InstalledLauncher(checkout, pure=False))
+
+
 def _mqproxy(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
     from .peers import proxies  # noqa: PLC0415 - as above
 
@@ -185,6 +191,10 @@ def our_sides(checkout: Path) -> dict[str, Side]:
         rows.OURS_TLS: side("compiled, TLS", _ours, conf={"tls.server.mode": "permissive"}),
         rows.OURS_ALONE: side("compiled, single master", _ours_alone),
         rows.OURS_ONE: side("compiled, group of one", _ours, brokers=1),
+        **{
+            name: side(f"compiled, {count} groups", _ours_groups, count=count)
+            for count, name in rows.OURS_GROUPS.items()
+        },
         rows.PURE: side("pure, ASYNC_FLUSH", _ours, pure=True),
         rows.PURE_ALONE: side("pure, single master", _ours_alone, pure=True),
         rows.PROXY: Side("mqproxy before ledgermq", "grpc", partial(_mqproxy, checkout)),

@@ -2,6 +2,7 @@
 
 import itertools
 import statistics
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -69,9 +70,12 @@ class Found:
     raw: dict[str, Any] = field(default_factory=dict)
 
     def add_usage(
-        self, used: proc.Usage, leader: str | None, messages: float, load_cpu_s: float
+        self, used: proc.Usage, leaders: Collection[str], messages: float, load_cpu_s: float
     ) -> None:
-        """Add the CPU time per message of the servers and of the load program."""
+        """Add the CPU time per message of the servers and of the load program.
+
+        With several groups, a leader's and a follower's time are per message of their own group.
+        """
         per_message = {name: s * 1e6 / messages for name, s in used.cpu_s.items()}
         others_s = used.machine_cpu_s - sum(used.cpu_s.values()) - used.jit_cpu_s - load_cpu_s
         self.raw["cpu_s"] = used.cpu_s
@@ -83,10 +87,10 @@ class Found:
         }
         if PROXY in per_message:
             self.values["proxy_cpu_us"] = per_message.pop(PROXY)
-        if leader in per_message:
-            self.values["leader_cpu_us"] = per_message.pop(leader)
+        if leaders and per_message.keys() >= set(leaders):
+            self.values["leader_cpu_us"] = sum(map(per_message.pop, leaders))
             if followers := [us for name, us in per_message.items() if name[:7] != "namesrv"]:
-                self.values["follower_cpu_us"] = statistics.mean(followers)
+                self.values["follower_cpu_us"] = statistics.mean(followers) * len(leaders)
 
 
 def numbers(raw: dict[str, Any]) -> Values:

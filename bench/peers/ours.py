@@ -138,6 +138,10 @@ class RemotingPeer:
         """Return the name of the broker that accepts writes."""
         return self._leader().name
 
+    def leaders(self) -> list[str]:
+        """Return the name of that broker, as `groups.Groups` does for several groups."""
+        return [self.leader()]
+
     def leader_address(self) -> str:
         """Return the address of that broker."""
         return self._leader().address

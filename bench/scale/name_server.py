@@ -22,8 +22,8 @@ from tests.support.cluster import Cluster, ask
 
 from . import Cost, Point, cost
 
-# Value of each number while the other one is varied.
-GROUPS, TOPICS = 10, 100
+# Value of each number while the other one is varied; all topics together stay below maxTopics.
+GROUPS, TOPICS = 5, 100
 MEMBERS = 3
 QUEUES = 8
 _TIMEOUT_MS = 60_000
@@ -33,7 +33,7 @@ _PERIOD_S = 30
 _Found = tuple[str, str, float]
 
 
-def registration(group: int, member: int, topics: int) -> RemotingCommand:
+def registration(group: int, member: int, topics: int, version: int = 1) -> RemotingCommand:
     """Make the registration that member 0 … 2 of a group sends every 30 s.
 
     One in ten topics exists in all groups, the others only in this one.
@@ -44,7 +44,7 @@ def registration(group: int, member: int, topics: int) -> RemotingCommand:
     }
     wrapper = TopicConfigSerializeWrapper(
         topic_config_table=table,
-        data_version=DataVersion(state_version=1, timestamp=1, counter=topics),
+        data_version=DataVersion(state_version=1, timestamp=1, counter=version),
     )
     body = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper).encode()
     header = RegisterBrokerRequest(
@@ -108,14 +108,13 @@ async def _with_brokers(
             brokers.append((client, registration(number // MEMBERS, number % MEMBERS, topics)))
 
         async def register(number: int) -> None:
-            client, command = brokers[number % len(brokers)]
-            again = request(command.code, command.ext, command.body)
-            reply = await client.request(address, again, _TIMEOUT_MS)
-            assert reply.code == 0, reply.remark
+            await _register(address, *brokers[number % len(brokers)])
 
         await cost(pid, len(brokers), register)
-        count = max(repeats, len(brokers))
+        # Fewer of the large ones, so that each size takes about as long.
+        count = max(repeats * TOPICS // max(topics, TOPICS), len(brokers))
         registering = await cost(pid, count, register)
+        changing = await _changes(brokers[0][0], address, pid, topics, count)
         grown = proc.pss_bytes(pid) - before
         asker, _ = brokers[0]
         shared, shared_bytes = await _routes(asker, address, pid, topic_name(0, 0), repeats)
@@ -126,6 +125,7 @@ async def _with_brokers(
     return [
         ("name server: bytes of a registration", at, body_bytes),
         ("name server: us of CPU for a registration", at, registering.cpu_us),
+        ("name server: us of CPU for a leader's registration after a change", at, changing.cpu_us),
         ("name server: share of a processor, all brokers every 30 s", at, busy),
         ("name server: MB more than empty", at, grown / 1e6),
         ("name server: us of CPU for the route of a topic in one group", at, own.cpu_us),
@@ -133,6 +133,18 @@ async def _with_brokers(
         ("name server: bytes of the route of a topic in one group", at, own_bytes),
         ("name server: bytes of the route of a topic in all groups", at, shared_bytes),
     ]
+
+
+async def _changes(client: RemotingClient, address: str, pid: int, topics: int, count: int) -> Cost:
+    """Return the cost of a leader's registration whose topics have another version."""
+    versions = [registration(0, 0, topics, version) for version in (2, 3)]
+    return await cost(pid, count, lambda number: _register(address, client, versions[number % 2]))
+
+
+async def _register(address: str, client: RemotingClient, command: RemotingCommand) -> None:
+    again = request(command.code, command.ext, command.body)
+    reply = await client.request(address, again, _TIMEOUT_MS)
+    assert reply.code == 0, reply.remark
 
 
 async def _routes(
