@@ -49,6 +49,7 @@ class Host:
         threads: returns an executor for a number of threads and a name.
         worker: returns the thread for a log's fsyncs, with a name.
         mono_s: monotonic clock in seconds, finer than `mono_ms`; only for latency metrics.
+        has_real_files: a library may open files without `disk`; False in simulations.
     """
 
     mono_ms: Callable[[], int] = lease_ms
@@ -60,6 +61,7 @@ class Host:
     threads: Callable[[int, str], Executor] = _threads
     worker: Callable[[str], Worker] = Worker
     mono_s: Callable[[], float] = time.monotonic
+    has_real_files: bool = True
 
 
 async def finish_in_thread(threads: Executor, function: Callable[..., T], *args: object) -> T:

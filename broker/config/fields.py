@@ -142,6 +142,11 @@ class BrokerConfig(ArchiveKeys, SecurityKeys, StoreKeys, ServiceKeys, ServerConf
         return self.store_path_consume_queue or self.store_path_root_dir / "consumequeue"
 
     @property
+    def archive_catalog_file(self) -> Path:
+        """This node's index of the archive."""
+        return self.store_path_root_dir / "archive-catalog.sqlite"
+
+    @property
     def index_dir(self) -> Path:
         """Folder of the key index."""
         return self.store_path_index or self.store_path_root_dir / "index"

@@ -19,6 +19,7 @@ from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import DiskGauge
 from ledgermq.broker.log.stored_message import Stored, unpack_messages
+from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.broker.state.topics import LOG_POSITION_ID
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.errors import LedgerMQError, PeerError
@@ -107,9 +108,22 @@ class InternalQueues:
 
         This verifies their checksums. It suspends only if they are not in the page cache.
         """
-        found = await self._reader.find_later(
+        return await self._read(queue, await self._find(queue, offset, max_count))
+
+    async def read_from(self, queue: QueueKey, offset: int, max_count: int) -> list[Stored]:
+        """Like `read`, but if the message at `offset` has expired, start at the next one."""
+        found = await self._find(queue, offset, max_count)
+        while not found.units and found.next_offset > offset:
+            offset = found.next_offset
+            found = await self._find(queue, offset, max_count)
+        return await self._read(queue, found)
+
+    async def _find(self, queue: QueueKey, offset: int, max_count: int) -> PullResult:
+        return await self._reader.find_later(
             *queue, offset, max_count=max_count, max_bytes=_MAX_BYTES, codes=None
         )
+
+    async def _read(self, queue: QueueKey, found: PullResult) -> list[Stored]:
         if not found.units:
             return []
         records = self._reader.read_nowait(*queue, found) or await self._reader.read(*queue, found)

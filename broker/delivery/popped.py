@@ -24,7 +24,16 @@ from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .internal_queues import InternalQueues, OnWritten
-from .invisible import GroupQueue, Handle, InvisibleTable, Note, Popped, lease_key, lease_note
+from .invisible import (
+    GroupQueue,
+    Handle,
+    Invisible,
+    InvisibleTable,
+    Note,
+    Popped,
+    lease_key,
+    lease_note,
+)
 from .leader_service import LeaderService
 from .ordered_leases import OrderedLease, next_lease
 from .pop_notes import PopNotes
@@ -92,7 +101,9 @@ class PoppedMessages(LeaderService):
         self._round_ms = math.inf
         self._offsets = PopOffsets(node)
         self._notes = PopNotes(queues, reader, self._invisible, self.now_ms, self._committed)
-        self._redelivery = Redelivery(node, queues, self._invisible, self._notes, self._lease_ended)
+        self._redelivery = Redelivery(
+            node, queues, self._invisible, self._notes, self._lease_ended, self._is_archived
+        )
 
     @property
     def is_idle(self) -> bool:
@@ -121,13 +132,19 @@ class PoppedMessages(LeaderService):
     async def store_again(self, pos: int) -> None:
         """Redeliver the messages before a log position, because their file will be removed.
 
-        Their notes need no copy: each note is in the log after its messages.
+        Their notes need no copy: each note is in the log after its messages. Messages that the
+        archive keeps stay invisible instead, and their notes are written again.
         """
         await self.ready()
-        self._removal_pos = pos
+        is_kept = self._reader.archive_keeps(pos)
+        self._removal_pos = 0 if is_kept else pos
         try:
             await self._settled()  # messages are not in the table while their note is pending
-            await self._redelivery.redeliver(self._invisible.stored_before(pos), reserve=True)
+            if not is_kept:
+                local = [i for i in self._invisible.stored_before(pos) if not self._is_archived(i)]
+                await self._redelivery.redeliver(local, reserve=True)
+            if self._invisible.stored_before(pos):
+                await self._notes.write_again(pos)
             await self._settled()  # the copies of a concurrent round
         finally:
             self._removal_pos = 0
@@ -138,6 +155,12 @@ class PoppedMessages(LeaderService):
         found = self._invisible.first_offsets()
         await self._settled()  # the acks and copies of the messages that have left the table
         return found
+
+    def _is_archived(self, invisible: Invisible) -> bool:
+        offsets = invisible.note.offsets
+        return bool(offsets) and self._reader.is_archived(
+            *invisible.note.handle.queue[1:], offsets[-1]
+        )
 
     async def _settled(self) -> None:
         """Wait until the pending notes of pops and acks are committed to the log."""
@@ -186,7 +209,8 @@ class PoppedMessages(LeaderService):
 
         Messages that are being moved to the group's retry topic count as unread.
         """
-        start = max(self.position(queue) or 0, self._reader.min_offset(*queue[1:]), read_to)
+        first = self._reader.known_first_offset(*queue[1:])
+        start = max(self.position(queue) or 0, first, read_to)
         return self._reader.max_offset(*queue[1:]) > start or queue in self._moving
 
     def pop(

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import structs
 
 from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.history import ArchiveSlowError
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
@@ -39,6 +40,7 @@ class Redelivery:
         invisible: InvisibleTable,
         notes: PopNotes,
         on_lease_end: Callable[[GroupQueue], None],
+        is_archived: Callable[[Invisible], bool],
     ) -> None:
         """`notes` appends the copies; `on_lease_end` is called when an ordered lease expires."""
         self._node = node
@@ -46,6 +48,7 @@ class Redelivery:
         self._invisible = invisible
         self._notes = notes
         self._on_lease_end = on_lease_end
+        self._is_archived = is_archived
 
     async def redeliver(self, due: Sequence[Invisible], *, reserve: bool = False) -> None:
         """Append the copies; with `reserve`, also to a disk that is too full for sends."""
@@ -53,6 +56,8 @@ class Redelivery:
         for start in range(0, len(due), _MAX_BATCH):
             writes: list[asyncio.Future[None]] = []
             for invisible in due[start : start + _MAX_BATCH]:
+                if isinstance(problem, ArchiveSlowError) and self._is_archived(invisible):
+                    continue  # each of them would delay the recent messages again
                 try:
                     if invisible.note.offsets and not reserve:
                         self._check_disk()

@@ -2,7 +2,8 @@
 
 The topic's attribute `keep.unread.for` names the group. Before a log file is removed, the messages
 in it that the group has not received move to the group's retry topic: one append has their copies,
-and the pop note (`pop_notes.py`) that moves the group's offset past them.
+and the pop note (`pop_notes.py`) that moves the group's offset past them. Nothing moves while the
+archive has the file: the group reads its messages from there.
 
 A group that pops in order reads the retry topic first, from its last queue down to queue 0. When
 copies must move again, they go to the next higher queue, because in their own queue they would
@@ -62,6 +63,8 @@ class UnreadMessages:
         Raises:
             LedgerMQError: some cannot be moved now.
         """
+        if self._reader.archive_keeps(pos):
+            return True
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + _LONGEST_S
         for count, (topic, queue) in enumerate(list(self._kept()), 1):
@@ -89,11 +92,13 @@ class UnreadMessages:
         """Move the first unread messages of a queue before `pos`; False: there are none."""
         popped = self._popped
         await popped.ready()
-        if not popped.has_unread(queue) or not await self._unread(queue, pos, 1):
+        local_first = self._reader.min_offset(*queue[1:])
+        if not popped.has_unread(queue) or not await self._unread(queue, local_first, pos, 1):
             return False
         async with popped.moving(queue):
             offset = popped.position(queue)
-            if old := await self._unread(queue, pos, _MAX_MOVED):
+            # The group's offset moves past archived messages too, so they are copied first.
+            if old := await self._unread(queue, 0, pos, _MAX_MOVED):
                 handle = Handle(queue, old[0].offset, popped.now_ms())
                 note = Popped(handle, 0, [], old[0].pos, failed=False)
                 copies = await self._copies(topic, note, old)
@@ -104,10 +109,10 @@ class UnreadMessages:
                     await popped.pop(note, old[-1].offset + 1, copies)
         return True
 
-    async def _unread(self, queue: GroupQueue, pos: int, max_count: int) -> list[Stored]:
-        """Return the first unread messages of a queue that are stored before `pos`."""
-        start = max(self._popped.position(queue) or 0, self._reader.min_offset(*queue[1:]))
-        found = await self._queues.read(queue[1:], start, max_count)
+    async def _unread(self, queue: GroupQueue, low: int, pos: int, max_count: int) -> list[Stored]:
+        """Return the first unread messages from offset `low` on that are stored before `pos`."""
+        start = max(self._popped.position(queue) or 0, low)
+        found = await self._queues.read_from(queue[1:], start, max_count)
         return [stored for stored in found if stored.pos < pos]
 
     async def _copies(

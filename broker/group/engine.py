@@ -58,6 +58,7 @@ from .unanswered import UnansweredRecords
 
 if TYPE_CHECKING:
     from ledgermq.broker.archive.counted_store import CountedStore
+    from ledgermq.broker.archive.history import ArchiveHistory
     from ledgermq.broker.archive.sweeper import Sweeper
     from ledgermq.broker.archive.uploader import Uploader
 
@@ -142,8 +143,12 @@ class Replica(Engine):
         source = GroupSource(
             self.log, applied=lambda: self.dispatcher.applied, on_damage=self.dispatcher.fail
         )
+        self._history = None if self.archive_store is None else self._make_history()
         self.reader = MessageReader(
-            source, self.dispatcher, recent_percent=config.access_message_in_memory_max_percent
+            source,
+            self.dispatcher,
+            recent_percent=config.access_message_in_memory_max_percent,
+            history=self._history_in_use,
         )
         self.index = self._make_index(host) if config.message_index_enable else None
         self._retention = Retention(
@@ -206,6 +211,19 @@ class Replica(Engine):
             needed=self._events.needed_offsets,
             check_owner=self.uploader.check_owner,
         )
+
+    def _make_history(self) -> "ArchiveHistory":
+        from ledgermq.broker.archive.history import ArchiveHistory  # noqa: PLC0415
+
+        path = self._config.archive_catalog_file
+        return ArchiveHistory(self.archive_store, self.metadata, self.log, path)
+
+    def _history_in_use(self) -> "ArchiveHistory | None":
+        """A node without the archive's keys needs one too, so that old pulls fail there."""
+        if self.metadata.archive is None:
+            return None
+        self._history = self._history or self._make_history()
+        return self._history
 
     def _log_callbacks(self) -> ServerCallbacks:
         return ServerCallbacks(
@@ -287,6 +305,8 @@ class Replica(Engine):
         self._retention.measure()
         self._retaining = asyncio.get_running_loop().create_task(self._retain())
         self._check_progress_later()
+        if self._history is not None:
+            self._history.start()
 
     def _check_progress_later(self) -> None:
         """Check later whether the entries that are committed now have been applied."""
@@ -359,7 +379,7 @@ class Replica(Engine):
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
-        for task in filter(None, (self.sweeper, self.uploader)):
+        for task in filter(None, (self.sweeper, self.uploader, self._history)):
             await task.close()
         if self._progress_check is not None:
             self._progress_check.cancel()

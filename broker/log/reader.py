@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, Protocol
 
 from ledgermq.broker.queues.consume_queue import ConsumeQueue, Unit
@@ -22,10 +22,12 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError, StorageError
 from ledgermq.remoting.message.record import peek_record
 
+from .history import History, OldMessages
 from .record_check import RecordCheck
 
 MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 _FOUND = PullStatus.FOUND
+_TOO_SMALL = PullStatus.OFFSET_TOO_SMALL
 
 
 def is_recent(behind_bytes: int, max_percent: int, memory_bytes: int) -> bool:
@@ -93,19 +95,61 @@ class Dispatched(Protocol):
 
 
 class MessageReader:
-    """Returns committed and dispatched messages only, and none while the queues are incomplete."""
+    """Returns committed and dispatched messages only, and none while the queues are incomplete.
+
+    Offsets below a queue's first local one are read from the archive. The awaitable methods then
+    raise `ArchiveReadError` while the archive cannot be read.
+    """
 
     def __init__(
-        self, source: RecordSource, dispatched: Dispatched, *, recent_percent: int = 40
+        self,
+        source: RecordSource,
+        dispatched: Dispatched,
+        *,
+        recent_percent: int = 40,
+        history: Callable[[], History | None] = lambda: None,
     ) -> None:
-        """Read from `source`; `recent_percent`: accessMessageInMemoryMaxRatio."""
+        """Read from `source`.
+
+        Args:
+            source: the local log.
+            dispatched: its queues.
+            recent_percent: accessMessageInMemoryMaxRatio.
+            history: returns the archive; None while the broker group has none.
+        """
         self._source = source
         self._dispatched = dispatched
         self._recent_percent = recent_percent
+        self._history = history
 
     def min_offset(self, topic: str, queue_id: int) -> int:
-        """Oldest queue offset kept; the offset of the next message when the queue is empty."""
+        """Oldest queue offset in the local log; that of the next message if the log has none."""
         return self.queue(topic, queue_id).min_offset
+
+    async def first_offset(self, topic: str, queue_id: int) -> int:
+        """Oldest queue offset that can be read, from the archive or from the local log."""
+        old = self._old(topic, queue_id)
+        return self.min_offset(topic, queue_id) if old is None else await old.first_offset()
+
+    def known_first_offset(self, topic: str, queue_id: int) -> int:
+        """`first_offset` without waiting for the archive; it may be too low, but never too high."""
+        old = self._old(topic, queue_id)
+        return self.min_offset(topic, queue_id) if old is None else old.known_first_offset()
+
+    def is_archived(self, topic: str, queue_id: int, offset: int) -> bool:
+        """Whether a read from this offset on needs the archive."""
+        return offset < self.min_offset(topic, queue_id) and bool(self._old(topic, queue_id))
+
+    def archive_keeps(self, pos: int) -> bool:
+        """Whether consumers can still read the messages before `pos` after their local removal."""
+        history = self._history()
+        return history is not None and history.keeps(pos)
+
+    def _old(self, topic: str, queue_id: int) -> OldMessages | None:
+        history = self._history()
+        if history is None:
+            return None
+        return history.below(topic, queue_id, self.queue(topic, queue_id))
 
     def max_offset(self, topic: str, queue_id: int) -> int:
         """Queue offset of the next message; 0 for an unknown queue."""
@@ -170,12 +214,12 @@ class MessageReader:
             codes: tags codes that match, None for all.
 
         Returns:
-            None: the units are not in memory, see `find_later`.
+            None: the units are not in memory, or may be in the archive; see `find_later`.
         """
         queue = self.queue(topic, queue_id)
         beyond = out_of_range(queue, offset)
         if beyond is not None:
-            return beyond
+            return None if beyond.status is _TOO_SMALL and self._old(topic, queue_id) else beyond
         try:
             units = queue.read_nowait(offset, units_to_scan(max_count, codes))
         except StorageError as e:
@@ -212,16 +256,18 @@ class MessageReader:
         max_bytes: int,
         codes: Collection[int] | None,
     ) -> PullResult:
-        """Do the same as `find`; a thread reads units that are not in memory."""
+        """Do the same as `find`; wait for the disk or the archive if necessary."""
         queue = self.queue(topic, queue_id)
         beyond = out_of_range(queue, offset)
         if beyond is None:
             units = await self._units(queue, offset, units_to_scan(max_count, codes))
             # The queue's begin may have moved during the read.
             beyond = out_of_range(queue, offset)
-        if beyond is not None:
-            return beyond
-        return select_matches(queue, offset, units, max_count, max_bytes, codes)
+        if beyond is None:
+            return select_matches(queue, offset, units, max_count, max_bytes, codes)
+        if beyond.status is _TOO_SMALL and (old := self._old(topic, queue_id)):
+            return await old.find(offset, max_count, max_bytes, codes)
+        return beyond
 
     async def _units(self, queue: ConsumeQueue, offset: int, count: int) -> list[Unit]:
         try:
@@ -238,6 +284,8 @@ class MessageReader:
 
     def read_nowait(self, topic: str, queue_id: int, found: PullResult) -> bytes | None:
         """The records found, concatenated; None when one is not in memory or fails its check."""
+        if found.records is not None:
+            return found.records[: bytes_of(found.units)]  # the result may have been shortened
         gathered = self._source.gather_nowait(found.units)
         if gathered is None:
             return None
@@ -246,7 +294,7 @@ class MessageReader:
         return records if check.passes(heads, records, found.units, found.offsets) else None
 
     async def read(self, topic: str, queue_id: int, found: PullResult) -> bytes | None:
-        """The records found, concatenated; a thread reads what is not in memory.
+        """Return the records for which `read_nowait` returned None; a thread reads them.
 
         Returns:
             None: some were removed during the pull, with old log files or with their topic.
@@ -306,12 +354,28 @@ class MessageReader:
     async def read_record(self, physical_offset: int) -> bytes | None:
         """The committed record that begins at this offset, header to properties; None: none does.
 
-        Records of the internal topic are not among them.
+        This reads the local log only. Records of the internal topic are not among them.
         """
         return await self._source.read_record(physical_offset)
 
+    async def find_record(self, physical_offset: int) -> bytes | None:
+        """Do the same as `read_record`, but also look in the archive."""
+        record = await self.read_record(physical_offset)
+        if record is None and (history := self._history()):
+            return await history.read_record(physical_offset)
+        return record
+
     async def store_time_at(self, topic: str, queue_id: int, queue_offset: int) -> int | None:
-        """Store time of a message, ms since 1970; None: no such message."""
+        """Store time of a message, ms since 1970; None: no such message.
+
+        For an archived message it is an estimate: see `OldMessages.store_time_at`.
+        """
+        stored_ms = await self._local_store_time(topic, queue_id, queue_offset)
+        if queue_offset < self.min_offset(topic, queue_id) and (old := self._old(topic, queue_id)):
+            return await old.store_time_at(queue_offset)
+        return stored_ms
+
+    async def _local_store_time(self, topic: str, queue_id: int, queue_offset: int) -> int | None:
         await asyncio.sleep(0)  # A caller may ask for thousands: let other requests run in between.
         queue = self.queue(topic, queue_id)
         units = await self._units(queue, queue_offset, 1)
@@ -333,15 +397,19 @@ class MessageReader:
             upper: of the last message stored then or earlier instead.
         """
         # Store times never decrease along the log.
+        wanted_ms = timestamp_ms + 1 if upper else timestamp_ms
         begin = low = self.min_offset(topic, queue_id)
         high = self.max_offset(topic, queue_id)
         while low < high:
             middle = (low + high) // 2
-            stored_ms = await self.store_time_at(topic, queue_id, middle)
+            stored_ms = await self._local_store_time(topic, queue_id, middle)
             if stored_ms is None:
                 break
-            if stored_ms < timestamp_ms or (upper and stored_ms == timestamp_ms):
+            if stored_ms < wanted_ms:
                 low = middle + 1
             else:
                 high = middle
+        if low <= self.min_offset(topic, queue_id) and (old := self._old(topic, queue_id)):
+            low = await old.offset_by_time(wanted_ms)
+            begin = await old.first_offset() if upper else low
         return max(low - 1, begin) if upper else low

@@ -38,6 +38,7 @@ class PullResult:
         units: positions of the matching messages in the log, in order.
         next_offset: queue offset for the next pull.
         offsets: queue offsets of the matching messages.
+        records: their records, concatenated, if they came from the archive.
     """
 
     status: PullStatus
@@ -46,6 +47,7 @@ class PullResult:
     min_offset: int
     max_offset: int
     offsets: Sequence[int] = ()
+    records: bytes | None = None
 
 
 def out_of_range(queue: ConsumeQueue, offset: int) -> PullResult | None:

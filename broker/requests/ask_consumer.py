@@ -42,7 +42,7 @@ async def consume_directly(
 ) -> RemotingCommand:
     """309: a consumer processes one message now; its offsets do not change."""
     header = ConsumeMessageDirectlyRequest.of(command)
-    record = await broker.reader.read_record(parse_offset_msg_id(header.msg_id or "").offset)
+    record = await broker.reader.find_record(parse_offset_msg_id(header.msg_id or "").offset)
     if record is None:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR,

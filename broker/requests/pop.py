@@ -11,6 +11,7 @@ from typing import Final
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, Popped, check_invisible_time
 from ledgermq.broker.delivery.retries import own_copies, retry_queues
 from ledgermq.broker.filter.sql import Filter, filter_of
+from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.stored_message import without_property
 from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits
 from ledgermq.broker.queues.tags_codes import tag_codes
@@ -55,6 +56,7 @@ class _Pop:
         read_to: queue offset up to which each queue was read.
         waiting_for: queues in which the group must acknowledge earlier messages first.
         times: for an ordered pop, how often the first message of a queue was delivered before.
+        problem: why a queue could not be read from the archive.
     """
 
     connection: Connection
@@ -72,6 +74,7 @@ class _Pop:
     read_to: dict[GroupQueue, int] = field(default_factory=dict)
     waiting_for: list[GroupQueue] = field(default_factory=list)
     times: dict[GroupQueue, int] = field(default_factory=dict)
+    problem: ArchiveReadError | None = None
 
 
 async def pop(
@@ -132,6 +135,8 @@ async def _run(
             broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
         broker.stats.on_get(header.topic, header.consumer_group, p.count, p.size)
         return _reply(p, ResponseCode.SUCCESS)
+    if p.problem is not None:
+        raise p.problem
     if mono_ms() >= deadline_ms or refuse_oversized(command) is not None:
         return _reply(p, ResponseCode.POLLING_TIMEOUT)
     return _hold(broker, command, p, deadline_ms)
@@ -200,7 +205,7 @@ def _levels(
 
 
 async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
-    """Take the next messages of a queue; False: the pop is full, or too many are invisible."""
+    """Take the next messages of a queue; False: the pop cannot take them now."""
     popped = broker.popped
     topic = broker.metadata.topics.get(queue.topic)
     if topic is None or queue.queue_id >= max(topic.read_queue_nums, 1):
@@ -214,7 +219,13 @@ async def _take(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
         if offset == broker.reader.max_offset(*queue[1:]):
             p.read_to[queue] = offset
             return True
-        read = await _read(broker, p, queue, offset)
+        if (p.count or p.problem) and broker.reader.is_archived(*queue[1:], offset):
+            return False  # a pop waits for the archive once, and only while it has no messages
+        try:
+            read = await _read(broker, p, queue, offset)
+        except ArchiveReadError as e:
+            p.problem = e
+            return False
         await popped.ready()  # a failed append may have started a recovery in the meantime
         if read is None or popped.position(queue) != offset or _waits(broker, p, queue):
             continue  # the messages were removed, or another pop has taken them
@@ -307,7 +318,8 @@ async def _read(
             records = body
             if sql is not None:
                 records = keep_matches(found, records, partial(_matches, sql), *limits)
-        if found.units or found.next_offset == offset:
+        # A search in the archive takes long, so the pop stores its progress after each step.
+        if found.units or found.next_offset == offset or found.records is not None:
             return found, records
         offset = found.next_offset
         await asyncio.sleep(0)  # other requests run in between
@@ -321,7 +333,7 @@ def _first_offset(broker: Broker, header: PopMessageRequest, queue: GroupQueue) 
     """Return where a new group starts. Source: PopMessageProcessor.getInitOffset of RocketMQ."""
     _, topic, queue_id = queue
     begin, end = (
-        broker.reader.min_offset(topic, queue_id),
+        broker.reader.known_first_offset(topic, queue_id),
         broker.reader.max_offset(topic, queue_id),
     )
     from_begin = header.init_mode == 0 or topics.is_retry(topic)

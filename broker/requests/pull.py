@@ -71,7 +71,7 @@ def _start(
 
 
 class Pull:
-    """An accepted pull until its response. It needs a task only to read from the disk."""
+    """An accepted pull until its response. It needs a task only for the disk or the archive."""
 
     __slots__ = (
         "_broker", "_checked", "_command", "_connection", "_deadline_ms", "_has_room", "_header",

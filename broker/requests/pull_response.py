@@ -37,6 +37,8 @@ def send_response(
     group, topic = header.consumer_group, header.topic
     broker.clients.pulled(group, topic, header.queue_id, found.next_offset)
     broker.stats.on_get(topic, group, len(found.units) if body else 0, len(body))
+    if broker.metadata.archive is not None:
+        found.min_offset = broker.reader.known_first_offset(topic, header.queue_id)
     head = _HEADER % (
         code,
         opaque,

@@ -45,12 +45,12 @@ def max_offset(
     return _offset(broker.reader.max_offset(header.topic, header.queue_id))
 
 
-def min_offset(
+async def min_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """31: the offset of the oldest message kept."""
     header = _queue(command)
-    return _offset(broker.reader.min_offset(header.topic, header.queue_id))
+    return _offset(await broker.reader.first_offset(header.topic, header.queue_id))
 
 
 async def earliest_store_time(
@@ -58,7 +58,7 @@ async def earliest_store_time(
 ) -> RemotingCommand:
     """32: the store time of the oldest message kept; -1 for a queue without messages."""
     header = _queue(command)
-    oldest = broker.reader.min_offset(header.topic, header.queue_id)
+    oldest = await broker.reader.first_offset(header.topic, header.queue_id)
     stored_ms = await broker.reader.store_time_at(header.topic, header.queue_id, oldest)
     answer = EarliestStoreTimeResponse(timestamp=-1 if stored_ms is None else stored_ms)
     return response(ResponseCode.SUCCESS, ext=answer.to_ext())
@@ -70,7 +70,7 @@ async def view_message(
     """33: the record at a commitlog offset, which is part of a message id."""
     header = ViewMessageRequest.of(command)
     await connection.limits.answers.wait(_LONG_RECORD_BYTES)
-    record = await broker.reader.read_record(header.offset)
+    record = await broker.reader.find_record(header.offset)
     if record is None or peek_record(record).topic == _INTERNAL_TOPIC_BYTES:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"no message begins at commitlog offset {header.offset}"
@@ -112,7 +112,7 @@ async def query_queue(
             )
             for u in found.units
         ],
-        min_queue_index=found.min_offset,
+        min_queue_index=await broker.reader.first_offset(topic, queue_id),
         max_queue_index=found.max_offset,
     )
     if header.consumer_group:

@@ -108,8 +108,9 @@ async def _target(broker: Broker, header: InvokeResetOffsetRequest, queue_id: in
     """The offset at which the group continues; without `is_force` it never skips messages."""
     queues, topic = broker.reader, header.topic
     if header.queue_id >= 0 and header.offset >= 0:
-        first, end = queues.min_offset(topic, queue_id), queues.max_offset(topic, queue_id)
-        return min(max(header.offset, first), end)
+        if header.offset < queues.min_offset(topic, queue_id):
+            return max(header.offset, await queues.first_offset(topic, queue_id))
+        return min(header.offset, queues.max_offset(topic, queue_id))
     if header.timestamp < 0:
         wanted = queues.max_offset(topic, queue_id)
     else:

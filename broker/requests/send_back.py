@@ -96,7 +96,7 @@ def _delay_level(command: RemotingCommand, header: SendBackRequest, failures: in
 
 async def _read_copy(broker: Broker, offset: int) -> OutgoingRecord:
     """A copy of the message at `offset`, with the properties of a retry added."""
-    record = await broker.reader.read_record(offset)
+    record = await broker.reader.find_record(offset)
     if record is None:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"no message begins at commitlog offset {offset}"

@@ -149,7 +149,7 @@ def _check_removed_levels(reader: MessageReader, known: TopicConfig, read_queues
     """Reject removing a level that is in use: a tool may send its default of 8 queues."""
     name = known.topic_name
     for level in range(read_queues, known.write_queue_nums):
-        if reader.max_offset(name, level) > reader.min_offset(name, level):
+        if reader.max_offset(name, level) > reader.known_first_offset(name, level):
             raise PeerError(
                 ResponseCode.INVALID_PARAMETER,
                 f"topic {name} of type PRIORITY: with {read_queues} read queues, consumers would"
@@ -235,7 +235,7 @@ async def _queue_stats(queues: MessageReader, queue: MessageQueue) -> TopicOffse
     if end > 0:
         stored_ms = await queues.store_time_at(queue.topic, queue.queue_id, end - 1)
     return TopicOffset(
-        min_offset=max(0, queues.min_offset(queue.topic, queue.queue_id)),
+        min_offset=await queues.first_offset(queue.topic, queue.queue_id),
         max_offset=end,
         last_update_timestamp=stored_ms or 0,
     )

@@ -1,7 +1,9 @@
 """Runs asynchronous handlers of one connection in tasks, and makes replies from their errors."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 from .codes import ResponseCode
 from .command import RemotingCommand, response
@@ -19,6 +21,9 @@ MAX_RUNNING = 64
 MAX_ONEWAY_TASKS = 1024
 # Maximum length of an error's remark, which may quote what the other side sent.
 MAX_REMARK_CHARS = 2000
+
+# The tasks of the current request's connection, and the semaphore that the request holds.
+_request: ContextVar[tuple[Container[object], asyncio.Semaphore]] = ContextVar("request")
 
 
 class RequestTasks:
@@ -92,7 +97,9 @@ class RequestTasks:
     async def _finish(
         self, command: RemotingCommand, result: Awaitable[RemotingCommand | None]
     ) -> None:
-        async with self._running_oneways if command.is_oneway else self._running:
+        running = self._running_oneways if command.is_oneway else self._running
+        _request.set((self._tasks, running))
+        async with running:
             try:
                 answer = await result
             except Exception as e:  # noqa: BLE001 (one request must not end the connection)
@@ -102,6 +109,23 @@ class RequestTasks:
             if not command.is_oneway:
                 # The next task starts when the other side has read this response.
                 await self._writable.wait()
+
+
+@asynccontextmanager
+async def not_running() -> AsyncIterator[None]:
+    """A context for a long wait, in which a request's task does not count for `MAX_RUNNING`.
+
+    The caller must bound the number of such waits. In other tasks the context has no effect.
+    """
+    tasks, running = _request.get(((), None))
+    if running is None or asyncio.current_task() not in tasks:  # other tasks inherit the variable
+        yield
+        return
+    running.release()
+    try:
+        yield
+    finally:
+        await running.acquire()
 
 
 def error_reply(command: RemotingCommand, remote: str, error: Exception) -> RemotingCommand:

@@ -289,6 +289,8 @@ async def crash(app: BrokerApp) -> None:
             task.cancel()
     await asyncio.gather(*(t for t in tasks if t is not None), return_exceptions=True)
     await cut_connections(app)
+    if app.replica._history is not None:
+        await app.replica._history.close()
     await log.close()
     dispatcher.queues._files.close()
     dispatcher._mark_file.close()

@@ -90,6 +90,7 @@ class Process:
             disk=self.disk,
             threads=lambda count, name: SimExecutor(self, count, name),
             worker=lambda name: SimWorker(self, name),
+            has_real_files=False,
         )
 
     # --- running code in it ---------------------------------------------------------------------

@@ -163,6 +163,11 @@ class FakeQueues:
     def min_offset(self, topic: str, queue_id: int) -> int:
         return self.begin.get((topic, queue_id), 0)
 
+    known_first_offset = min_offset
+
+    async def first_offset(self, topic: str, queue_id: int) -> int:
+        return self.min_offset(topic, queue_id)
+
     def max_offset(self, topic: str, queue_id: int) -> int:
         return len(self.times.get((topic, queue_id), []))
 
@@ -171,6 +176,8 @@ class FakeQueues:
 
     async def read_record(self, physical_offset: int) -> bytes | None:
         return self.records.get(physical_offset)
+
+    find_record = read_record
 
     async def offset_by_time(
         self, topic: str, queue_id: int, timestamp_ms: int, upper: bool
@@ -214,6 +221,7 @@ class Bench:
             "access": Access(),
             "popped": NoPops(),
             "last_reset": None,
+            "has_expired": lambda _record: False,
         }
         add_handlers(self.registry, module, SimpleNamespace(**defaults | parts))
 

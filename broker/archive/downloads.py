@@ -1,0 +1,92 @@
+"""The GETs of readers: shared, bounded in number, and cached."""
+
+import asyncio
+import logging
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Sized
+from typing import Any, Final, TypeVar, cast
+
+from ledgermq.broker.log.history import ArchiveReadError
+
+from .format import DamagedObjectError
+from .store import StoreError
+
+log = logging.getLogger(__name__)
+
+# Two pieces: a consumer group that reads all queues needs one, and reads ahead into the next.
+CACHE_BYTES: Final = 32 << 20
+MAX_RUNNING: Final = 8
+# Downloads that run or wait. Reading ahead may use a quarter of them.
+_MAX_PENDING: Final = 256
+# Estimated memory of a cache entry besides its data.
+_ENTRY_BYTES: Final = 1024
+# For this time the readers of a failed download get its error without a new GET.
+_FAILED_S: Final = 1.0
+
+# An object's name, and the first byte read.
+Key = tuple[str, int]
+T = TypeVar("T", bound=Sized)
+
+
+class Downloads:
+    """A download outlives its readers: it fills the cache for their next attempt."""
+
+    def __init__(self) -> None:
+        # The least recently used value is the first; `len` is its size in bytes.
+        self._cache: OrderedDict[Key, Sized] = OrderedDict()
+        self._cached_bytes = 0
+        self._pending: dict[Key, asyncio.Task[Any]] = {}
+        self._running = asyncio.Semaphore(MAX_RUNNING)
+        self._logged = ""
+
+    async def get(self, key: Key, download: Callable[[], Awaitable[T]]) -> T:
+        """Return a value from the cache, or wait for its download.
+
+        Raises:
+            ArchiveReadError: the download has failed, or too many are pending.
+        """
+        if key in self._cache:
+            self._cache.move_to_end(key)
+            return cast(T, self._cache[key])
+        if key not in self._pending:
+            if len(self._pending) >= _MAX_PENDING:
+                raise ArchiveReadError(f"{_MAX_PENDING} reads wait for the archive; try again")
+            self._start(key, download)
+        result: T | str = await asyncio.shield(self._pending[key])
+        if isinstance(result, str):
+            raise ArchiveReadError(result)
+        return result
+
+    def prefetch(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> None:
+        """Start a download that a reader will probably need, unless many are pending."""
+        is_new = key not in self._cache and key not in self._pending
+        if is_new and len(self._pending) < _MAX_PENDING // 4:
+            self._start(key, download)
+
+    async def close(self) -> None:
+        """Cancel all downloads."""
+        tasks = list(self._pending.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _start(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> None:
+        self._pending[key] = asyncio.get_running_loop().create_task(self._run(key, download))
+
+    async def _run(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> Sized:
+        """Return the value, or the text of the error: there may be no reader to raise it to."""
+        try:
+            async with self._running:
+                value = await download()
+        except (StoreError, DamagedObjectError) as e:
+            asyncio.get_running_loop().call_later(_FAILED_S, self._pending.pop, key)
+            if e.name != self._logged:
+                self._logged = e.name
+                log.warning("old messages cannot be read: %s", e)
+            return f"old messages cannot be read: {e}"
+        del self._pending[key]
+        self._cache[key] = value
+        self._cached_bytes += len(value) + _ENTRY_BYTES
+        while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1]) + _ENTRY_BYTES
+        return value

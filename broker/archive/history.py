@@ -1,0 +1,219 @@
+"""Serves the messages that have left the local log from the archive, at any node."""
+
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages
+from ledgermq.broker.queues.consume_queue import ConsumeQueue
+from ledgermq.broker.queues.pulls import PullResult, PullStatus, select_matches, units_to_scan
+from ledgermq.broker.state import topics
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.dledger.server import LogServer
+from ledgermq.dledger.store import entry
+from ledgermq.remoting.override import override
+
+from .catalog import Query, Run
+from .lookup import Lookup
+from .store import ObjectStore
+
+# The broker's services copy what they need of these topics before a log file is removed. They must
+# not find the originals again.
+_LOCAL_TOPICS: Final = frozenset(
+    {
+        topics.INTERNAL_TOPIC, topics.SCHEDULE_TOPIC, topics.TIMER_TOPIC, topics.WHEEL_TOPIC,
+        topics.RECALL_TOPIC, topics.HALF_TOPIC, topics.OP_HALF_TOPIC, topics.POP_TOPIC,
+    }
+)  # fmt: skip
+# A reader in the second half of a run reads ahead: one run, or several small ones.
+_AHEAD_RUNS, _AHEAD_BYTES = 4, 128 << 10
+_MAX_KNOWN_QUEUES: Final = 100_000
+
+
+class ArchiveHistory(History):
+    """The archive of a broker group, as one of its nodes reads it.
+
+    Attributes:
+        metadata: the replicated state; the methods need its `archive`.
+        first_offsets: the last results of `OldMessages.first_offset`. They never fall.
+    """
+
+    def __init__(
+        self, store: ObjectStore | None, metadata: Metadata, log: LogServer, catalog_path: Path
+    ) -> None:
+        """`store` is None on a node without the archive's keys, where all reads fail."""
+        self.metadata = metadata
+        self.first_offsets: dict[ConsumeQueue, int] = {}
+        self._log = log
+        self._lookup = None if store is None else Lookup(store, metadata, log, catalog_path)
+
+    def start(self) -> None:
+        """Start to keep the catalog up to date."""
+        if self._lookup is not None:
+            self._lookup.start()
+
+    async def close(self) -> None:
+        """Stop the downloads, and close the catalog."""
+        if self._lookup is not None:
+            await self._lookup.close()
+
+    @asynccontextmanager
+    async def lookup(self) -> AsyncIterator[Lookup]:
+        """A context for the lookups of one request."""
+        if self._lookup is None:
+            raise ArchiveReadError(
+                "old messages are in the broker group's archive, and this node is not configured"
+                " for it. Give it the archive's keys (objectStoreBucket or tieredStoreFilePath)"
+            )
+        async with self._lookup.limited():
+            yield self._lookup
+
+    @property
+    def _is_off(self) -> bool:
+        """Whether the operator has turned the archive off for the group, and on this node."""
+        head = self.metadata.archive
+        return head is None or (head.is_stopped and self._lookup is None)
+
+    def is_complete(self, topic: str) -> bool:
+        """Whether archive and local log together have every unexpired message of a topic."""
+        head, created = self.metadata.archive, self.metadata.creation_index(topic)
+        if head is None or created is None:
+            return False
+        has_gap = head.gap_count > len(head.gaps) or any(g.last_index > created for g in head.gaps)
+        return head.begin_index <= max(created, 0) and not (has_gap or head.is_stopped)
+
+    @override
+    def below(self, topic: str, queue_id: int, local: ConsumeQueue) -> OldMessages | None:
+        first = max(
+            self.first_offsets.get(local, 0), self.metadata.expiry.first_offset(topic, queue_id)
+        )
+        if first >= local.min_offset or topic in _LOCAL_TOPICS or self._is_off:
+            return None
+        return _OldQueue(self, (topic, queue_id), local, first)
+
+    @override
+    def keeps(self, pos: int) -> bool:
+        head, begin = self.metadata.archive, self._log.begin.index
+        if head is None or head.is_stopped or head.begin_index > begin:
+            return False
+        following = (first for start, first in self._log.ledger.segment_begins() if start >= pos)
+        has_gap = any(gap.last_index >= begin for gap in head.gaps)
+        return not has_gap and head.next_index >= next(following, head.next_index + 1)
+
+    @override
+    async def read_record(self, physical_offset: int) -> bytes | None:
+        pos = physical_offset - entry.HEADER_BYTES
+        if self._is_off or not self.metadata.expiry.begin_pos <= pos < self._log.begin.pos:
+            return None
+        async with self.lookup() as lookup:
+            located = await lookup.locate(pos)
+            if located is None or not lookup.is_visible(located[0]):
+                return None
+            block, at = located
+            runs = await lookup.runs(lookup.query(block.topic, block.queue_id, block.first_offset))
+            if not runs or block not in runs[0].blocks:
+                return None  # it has expired meanwhile
+            messages = await lookup.messages(runs[0])
+            return messages.record(messages.offset_at(at))
+
+
+class _OldQueue(OldMessages):
+    """The archived part of a queue, for one request."""
+
+    def __init__(
+        self, history: ArchiveHistory, key: tuple[str, int], local: ConsumeQueue, lowest: int
+    ) -> None:
+        """The queue has no message below offset `lowest`."""
+        self._history = history
+        self._key = key
+        self._local = local
+        self._lowest = lowest
+
+    @override
+    def known_first_offset(self) -> int:
+        return self._lowest
+
+    @override
+    async def first_offset(self) -> int:
+        if self._history.is_complete(self._key[0]):
+            return self._lowest
+        async with self._history.lookup() as lookup:
+            _, first = await self._next(lookup, lookup.query(*self._key, self._lowest))
+        self._note_first(first)
+        return first
+
+    def _note_first(self, offset: int) -> None:
+        known = self._history.first_offsets
+        if len(known) >= _MAX_KNOWN_QUEUES:
+            known.clear()
+        known[self._local] = self._lowest = offset
+
+    async def _next(self, lookup: Lookup, query: Query) -> tuple[list[Run], int]:
+        """Return the runs of a query, and the first offset from the query's on that exists."""
+        # The local queue as it was when the query was made: it may be trimmed during the lookup.
+        local_first = self._local.min_offset
+        runs = await lookup.runs(query)
+        self._check_topic()
+        archived_first = max(runs[0].offsets.start, query.offset) if runs else local_first
+        return runs, min(archived_first, local_first)
+
+    def _check_topic(self) -> None:
+        if self._local.dropped:
+            raise ArchiveReadError(f"topic {self._key[0]} changed while it was read; try again")
+
+    @override
+    async def find(
+        self, offset: int, max_count: int, max_bytes: int, codes: Collection[int] | None
+    ) -> PullResult:
+        if offset < self._lowest:
+            return self._moved_to(await self.first_offset())
+        async with self._history.lookup() as lookup:
+            query = lookup.query(*self._key, offset)
+            runs, following = await self._next(lookup, query._replace(limit=1 + _AHEAD_RUNS))
+            if following != offset:
+                has_expired = offset < self._history.metadata.expiry.first_offset(*self._key)
+                if self._history.is_complete(self._key[0]) and not has_expired:
+                    await lookup.report_missing(query)
+                if offset == self._lowest:
+                    self._note_first(following)
+                return self._moved_to(following)
+            messages = await lookup.messages(runs[0])
+            self._check_topic()
+            units = messages.units(offset, units_to_scan(max_count, codes))
+            found = select_matches(self._local, offset, units, max_count, max_bytes, codes)
+            found.records = b"".join(map(messages.record, found.offsets))
+            if 2 * found.next_offset >= runs[0].offsets.start + runs[0].offsets.stop:
+                self._read_ahead(lookup, runs[1:])
+            return found
+
+    def _moved_to(self, offset: int) -> PullResult:
+        status = PullStatus.OFFSET_TOO_SMALL
+        return PullResult(status, [], offset, self._lowest, self._local.max_offset)
+
+    def _read_ahead(self, lookup: Lookup, runs: list[Run]) -> None:
+        size = 0
+        for run in runs:
+            if size < _AHEAD_BYTES and run.offsets.start < self._local.min_offset:
+                lookup.prefetch(run)
+                size += len(run.byte_range)
+
+    @override
+    async def store_time_at(self, offset: int) -> int | None:
+        with suppress(ArchiveReadError):
+            async with self._history.lookup() as lookup:
+                runs = await lookup.known_runs(lookup.query(*self._key, offset))
+                for block in runs[0].blocks if runs and offset >= self._lowest else ():
+                    if 0 <= offset - block.first_offset < block.count:
+                        is_last = offset == block.first_offset + block.count - 1
+                        return block.last_ms if is_last else block.first_ms
+        return None
+
+    @override
+    async def offset_by_time(self, store_ms: int) -> int:
+        async with self._history.lookup() as lookup:
+            query = lookup.query(*self._key, self._lowest)._replace(store_ms=store_ms)
+            runs, offset = await self._next(lookup, query)
+            if runs and offset in runs[0].offsets and runs[0].blocks[0].first_ms < store_ms:
+                return max((await lookup.messages(runs[0])).offset_by_time(store_ms), offset)
+            return offset
