@@ -5,7 +5,7 @@ away: none of its stores is among the owners, or the generation holds entries th
 """
 
 import logging
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import not_leader
@@ -32,13 +32,6 @@ class LostArchiveError(LedgerMQError):
 
 class ForeignArchiveError(LedgerMQError):
     """The generation in the metadata belongs to another group."""
-
-
-class Survey(NamedTuple):
-    """The state of a generation that this group owns, and its tails in the order of the log."""
-
-    state: ArchiveState
-    tails: list[Name]
 
 
 class Ownership:
@@ -68,8 +61,12 @@ class Ownership:
             and state.generation != self._config.tiered_store_abandon_generation
         )
 
-    async def claim(self) -> Survey:
-        """Make this group the owner of a generation; a new one if it does not own the present."""
+    async def claim(self) -> list[Name]:
+        """Make this group the owner of a generation; a new one if it does not own the present.
+
+        Returns:
+            See `survey`.
+        """
         state = self._node.metadata.archive
         if state is None or state.generation == self._config.tiered_store_abandon_generation:
             self._node.require(Feature.ARCHIVE)
@@ -88,8 +85,12 @@ class Ownership:
         await self._start(continued=self.state)
         return await self.survey()
 
-    async def survey(self) -> Survey:
-        """Check that the store has the generation, and that only this group writes it."""
+    async def survey(self) -> list[Name]:
+        """Check that the store has the generation, and that only this group writes it.
+
+        Returns:
+            Its tails, in the order of the log.
+        """
         state = self.state
         await self.check_manifest(state.generation)
         if not self._is_owner(state):
@@ -97,13 +98,11 @@ class Ownership:
                 f"this group is a copy of the one that wrote the archive {state.generation}"
             )
         tails = await self._list(state.generation, Kind.TAIL, 0)
-        found = tails + await self._list(state.generation, Kind.DIRECTORY, state.next_index)
+        found = tails + await self._newest_directories(state)
         if foreign := await self._first_foreign(found):
             raise ForeignArchiveError(f"the archive has entries that this log lacks, in {foreign}")
         self._checked = set(found)
-        if self.state.generation != state.generation:
-            raise not_leader()
-        return Survey(self.state, tails)
+        return tails
 
     async def check_manifest(self, generation: str) -> None:
         """Check that the store is the one that has this generation."""
@@ -111,11 +110,7 @@ class Ownership:
         try:
             decode_manifest(name, await self._store.get(name))
         except MissingError as e:
-            raise LostArchiveError(
-                f"{self._store.place} lacks {name}: it was emptied, or is not this group's archive."
-                " Correct the configuration, or put the objects back. To give up the archived"
-                f" messages and start again, set tieredStoreAbandonGeneration={generation}"
-            ) from e
+            raise self._lost(name, generation) from e
 
     @property
     def state(self) -> ArchiveState:
@@ -136,6 +131,23 @@ class Ownership:
     def _is_owner(self, state: ArchiveState) -> bool:
         has_store = not self._owners().items().isdisjoint(state.owners.items())
         return has_store and state.generation.startswith(f"{self._prefix}/")
+
+    async def _newest_directories(self, state: ArchiveState) -> list[Name]:
+        """List the newest committed directory, which an older copy of the store lacks, and on."""
+        newest = names.parse_name(state.directory)
+        if newest is None or newest.generation != state.generation:
+            return await self._list(state.generation, Kind.DIRECTORY, state.next_index)
+        found = await self._list(state.generation, Kind.DIRECTORY, newest.first_index)
+        if newest not in found:
+            raise self._lost(state.directory, state.generation)
+        return found
+
+    def _lost(self, name: str, generation: str) -> LostArchiveError:
+        return LostArchiveError(
+            f"{self._store.place} lacks {name}: it was emptied, or is not this group's archive."
+            " Correct the configuration, or put the objects back. To give up the archived"
+            f" messages and start again, set tieredStoreAbandonGeneration={generation}"
+        )
 
     async def _list(self, generation: str, kind: Kind, first_index: int) -> list[Name]:
         after = names.before_index(generation, kind, first_index)

@@ -7,7 +7,7 @@ silent. A piece replaces them, and counts once its `ArchivePut` is committed.
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from ledgermq.broker.config.fields import BrokerConfig
@@ -19,7 +19,7 @@ from ledgermq.remoting.override import override
 
 from . import names
 from .format import Encoded, SnapshotHead, encode_snapshot
-from .local_log import LocalLog, Place
+from .local_log import LocalLog
 from .names import Kind, Name
 from .ownership import Ownership
 from .store import ObjectStore, StoreError, list_all
@@ -61,7 +61,8 @@ class _Progress:
     Attributes:
         generation: "" before the first round.
         next_index: first entry that is in no piece and no tail.
-        oldest: that entry; None while none is known to wait.
+        pos: its position in the log.
+        since_ms: its store time; while it does not exist, the time of the last look.
         snapshot: the newest archived one.
         snapshot_ms: its store time, but not later than when it was seen first.
         flushed_ms: when the last round began that left no entry behind (monotonic clock).
@@ -69,7 +70,8 @@ class _Progress:
 
     generation: str = ""
     next_index: int = 0
-    oldest: Place | None = None
+    pos: int = 0
+    since_ms: int = 0
     snapshot: Name | None = None
     snapshot_ms: int = 0
     flushed_ms: int | None = None
@@ -111,15 +113,13 @@ class Uploader(LeaderTask):
 
     @property
     def behind_bytes(self) -> int:
-        """Committed bytes of the log that the archive lacks; only for the ready leader."""
-        oldest = self._progress.oldest
-        return self._node.dispatcher.end_pos - oldest.pos if oldest else 0
+        """Committed bytes of the log that the archive lacks; only at the ready leader."""
+        return self._node.dispatcher.end_pos - self._progress.pos
 
     @property
     def behind_ms(self) -> int:
         """Age of the oldest committed entry that the archive lacks; 0 if it lacks none."""
-        oldest = self._progress.oldest
-        return max(self._log.wall_ms() - oldest.store_ms, 0) if oldest else 0
+        return max(self._log.wall_ms() - self._progress.since_ms, 0) if self.behind_bytes else 0
 
     @property
     def is_complete(self) -> bool:
@@ -138,8 +138,9 @@ class Uploader(LeaderTask):
 
     @override
     def lead(self, ready: bool) -> None:
-        state = self._node.metadata.archive
-        self._progress = _Progress(next_index=state.next_index if state else 0)
+        state, begin = self._node.metadata.archive, self._log.begin
+        next_index, pos = (state.next_index, state.end_pos) if state else (begin.index, begin.pos)
+        self._progress = _Progress("", next_index, pos, self._log.wall_ms())
         self.status.problem = ""
         super().lead(ready)
 
@@ -154,8 +155,7 @@ class Uploader(LeaderTask):
         while True:
             tick_s = min(self._config.tiered_store_group_commit_timeout_ms / 8000, _MAX_TICK_S)
             try:
-                if self._progress.oldest is None:
-                    await self._continue_at(self._progress.next_index)
+                await self._continue_at(self._progress.next_index)
                 if backoff_s or await self._is_due():
                     await self._round()
                     self._succeeded()
@@ -163,7 +163,7 @@ class Uploader(LeaderTask):
             except StorageError as e:
                 self._on_damage(e)
                 return
-            except (StoreError, LedgerMQError) as e:
+            except Exception as e:  # noqa: BLE001 - the status must show a defect, too
                 self._failed(e)
                 backoff_s = min(max(2 * backoff_s, tick_s), 10 * tick_s, _MAX_BACKOFF_S)
             await asyncio.sleep(backoff_s or tick_s)
@@ -173,8 +173,9 @@ class Uploader(LeaderTask):
         # A single failure is not logged: a leadership transfer causes one.
         if status.problem and (self._warned_ms is None or now_ms - self._warned_ms >= _WARNING_MS):
             self._warned_ms = now_ms
-            log.warning("the archive waits, and the log keeps its files: %s", error)
-        status.problem = str(error)
+            trace = None if isinstance(error, StoreError | LedgerMQError) else error
+            log.warning("the archive waits, and the log keeps its files: %s", error, exc_info=trace)
+        status.problem = str(error) or repr(error)
         status.failures += 1
 
     def _succeeded(self) -> None:
@@ -224,9 +225,9 @@ class Uploader(LeaderTask):
     # --- uploading ----------------------------------------------------------------------------
 
     async def _round(self) -> None:
-        state, tails = await self._ownership.claim()
-        if state.generation != self._progress.generation:
-            await self._load(state.generation)
+        tails = await self._ownership.claim()
+        if (generation := self._ownership.state.generation) != self._progress.generation:
+            await self._load(generation)
         await self._record_gap()
         await self._follow(tails)
         began_ms, must_flush = self._log.host.mono_ms(), self._must_flush()
@@ -243,7 +244,7 @@ class Uploader(LeaderTask):
                 await self._store.delete(str(tail))
 
     async def _load(self, generation: str) -> None:
-        progress = _Progress(generation, oldest=self._progress.oldest)
+        progress = replace(self._progress, generation=generation, snapshot=None, flushed_ms=None)
         async for listed in list_all(self._store, names.folder(generation, Kind.SNAPSHOT)):
             if name := names.parse_name(listed.name):
                 progress.snapshot, progress.snapshot_ms = (
@@ -253,7 +254,7 @@ class Uploader(LeaderTask):
         self._progress = progress
 
     async def _record_gap(self) -> None:
-        """Record the entries that the log dropped while the archive was off, or not at hand."""
+        """Record the entries that the log dropped while the archive was stopped."""
         state, begin = self._ownership.state, self._log.begin
         if state.next_index < begin.index:
             to_ms = (await self._local.place(begin.index)).store_ms
@@ -272,9 +273,12 @@ class Uploader(LeaderTask):
         await self._continue_at(next_index)
 
     async def _continue_at(self, next_index: int) -> None:
-        first = max(next_index, self._log.begin.index)
-        oldest = await self._local.place(first) if first <= self._node.dispatcher.applied else None
-        self._progress.next_index, self._progress.oldest = next_index, oldest
+        first, dispatcher = max(next_index, self._log.begin.index), self._node.dispatcher
+        pos, since_ms = dispatcher.end_pos, self._log.wall_ms()
+        if first <= dispatcher.applied:
+            _, pos, _, since_ms = await self._local.place(first)
+        progress = self._progress
+        progress.next_index, progress.pos, progress.since_ms = next_index, pos, since_ms
 
     async def _put_pieces(self, last: int, end_pos: int, tails: list[Name]) -> None:
         while (state := self._ownership.state).next_index <= last:

@@ -123,13 +123,16 @@ async def test_archive_starts_on_a_store_that_has_dropped_files(
 
 
 @pytest.mark.thorough
-async def test_emptied_store_is_noticed_and_can_be_abandoned(
-    tmp_path: Path, store: MemoryStore
+@pytest.mark.parametrize("is_empty", [True, False], ids=["empty", "older copy"])
+async def test_replaced_store_is_noticed_and_can_be_abandoned(
+    tmp_path: Path, store: MemoryStore, is_empty: bool
 ) -> None:
     async with Brokers(tmp_path, **ARCHIVED) as group:
+        await uploaded(group)
+        other = {} if is_empty else dict(store.objects)
         await fill(group)
         lost = await uploaded(group)
-        store.objects.clear()
+        store.objects = other
         await fill(group)
         app = await group.leader()
         hint = f"tieredStoreAbandonGeneration={lost.generation}"
