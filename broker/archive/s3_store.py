@@ -127,6 +127,7 @@ def _client(config: ArchiveKeys, keys: Credentials | None) -> obstore.store.S3St
         "region": config.object_store_region,
         "virtual_hosted_style_request": config.object_store_virtual_hosted,
         "skip_signature": False,
+        "unsigned_payload": not config.object_store_sign_payload,
         "disable_bulk_delete": True,  # not all servers have it
     }
     # Above the limit in `_call`, which reports it.

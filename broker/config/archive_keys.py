@@ -89,6 +89,11 @@ class ArchiveKeys:
         "Address the bucket as `bucket.host`, not as `host/bucket`; Alibaba's OSS needs it",
         ours=True,
     )  # fmt: skip
+    object_store_sign_payload: bool = key(
+        "objectStoreSignPayload", v.boolean, False,
+        "Sign the content of uploads too, so that the server checks it. This costs CPU time, and"
+        " adds little to https", ours=True,
+    )  # fmt: skip
     object_store_timeout_ms: int = key(
         "objectStoreTimeoutMs", v.integer(100), 60_000,
         "A request to the bucket or the folder fails after this time; it moves up to 32 MiB",
