@@ -4,7 +4,7 @@ Values by name: `per_s`, `p50_us` ... of the load program; `leader_cpu_us`, `fol
 `proxy_cpu_us` and `all_cpu_us` per message; `proxy_mb`, a proxy's memory after the load;
 `load_cpu_us` of the load program; `jit_cpu` and `others_cpu`, the cores that JIT compilers and
 other programs used; `pull_per_s` of a reader during the load; `gap_ms`, `start_s`, `recovery_s`,
-`pss_mb`; those of `outages.py`.
+`pss_mb`, `leader_peak_mb`; those of `outages.py`.
 """
 
 import os
@@ -61,6 +61,19 @@ def _send(bench: Bench, load: Load) -> Found:
     if PROXY in bench.peer.processes:
         found.values["proxy_mb"] = proc.memory(bench.peer.processes[PROXY]).without_files / 1e6
         _check_stored(bench, load, sent)
+    return found
+
+
+def _archive(bench: Bench, load: Load) -> Found:
+    """Send; the servers' CPU time also covers the uploads that follow the last send."""
+    bench.ready_topic(load.name, load)
+    argv = bench.commands.send(bench.side, bench.peer, load, load.name, bench.seconds)
+    with proc.usage(bench.peer.processes) as used, _program(bench, argv, load) as program:
+        raw = program.result(bench.seconds + bench.commands.warm_up_s(load))
+        bench.peer.wait_for_uploads()
+    found, leader = Found(numbers(raw), raw.get("errors") or {}, {"load": raw}), bench.peer.leader()
+    found.add_usage(used, leader, raw["all_messages"], raw["cpu_s"])
+    found.values["leader_peak_mb"] = proc.peak_bytes(bench.peer.processes[leader]) / 1e6
     return found
 
 
@@ -264,6 +277,7 @@ def _program(bench: Bench, argv: list[str], load: Load | None = None) -> Program
 
 _KINDS: dict[str, Callable[[Bench, Load], Found]] = {
     "send": _send,
+    "archive": _archive,
     "consume": _consume,
     "flow": flows.flow,
     "backlog": flows.backlog,

@@ -101,6 +101,12 @@ def memory(pid: int) -> Memory:
     return Memory(pss << 10, (pss - shared_files) << 10, anonymous << 10)
 
 
+def peak_bytes(pid: int) -> int:
+    """Return the largest resident set that a process has had."""
+    line = next(line for line in _read(pid, "status").splitlines() if line.startswith("VmHWM:"))
+    return int(line.split()[1]) << 10
+
+
 def pss_bytes(pid: int, without_files: bool = True) -> int:
     """Proportional set size in bytes, with or without shared maps of files; see `Memory`."""
     now = memory(pid)

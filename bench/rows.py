@@ -22,6 +22,8 @@ OURS_ACL = "ours-acl"
 OURS_ADDRESS = "ours-address"
 # Several groups like that of OURS, by their number.
 OURS_GROUPS = {2: "ours-2-groups", 4: "ours-4-groups"}
+# With an archive in a folder, and in a bucket of MinIO on the same machine.
+OURS_FOLDER, OURS_BUCKET = "ours-folder", "ours-bucket"
 PURE, PURE_ALONE = "pure", "pure-alone"
 JAVA, JAVA_ALONE = "java", "java-alone"
 JAVA_5_ALONE = "java5-alone"
@@ -206,6 +208,23 @@ def _accounts_group() -> Group:
         for load in loads
     ]  # fmt: skip
     return Group(name, (OURS_ACL, OURS), loads, tuple(rows))
+
+
+def _archive_group() -> Group:
+    """What an archive costs the leader, with messages of 1 KiB in 64 queues."""
+    name = "archive"
+    load = Load("64x1", kind="archive", connections=64, size=1024, queues=64)
+    loads = (load, replace(load, name="8x64", connections=8, in_flight=64))
+    rows: list[Row] = []
+    for side, place in ((OURS_FOLDER, "folder"), (OURS_BUCKET, "bucket")):
+        for load in loads:
+            row = Row(f"{name}-{place}-{load.name}", name, load.name, "", side, OURS, at_most=True)
+            rows += [
+                replace(row, name=f"{row.name}-cpu", metric="leader_cpu_us", bar=1.2),
+                replace(row, name=f"{row.name}-memory", metric="leader_peak_mb"),
+                replace(row, name=f"{row.name}-p99", metric="p99_us"),
+            ]
+    return Group(name, (OURS, OURS_FOLDER, OURS_BUCKET), loads, tuple(rows))
 
 
 def _latency_group() -> Group:
@@ -469,6 +488,7 @@ GROUPS: tuple[Group, ...] = (
     _pure_group(),
     _tls_group(),
     _accounts_group(),
+    _archive_group(),
     *map(_java_client_group, SIZES),
     *map(_python_client_group, (128, 1024)),
     *map(_nats_group, (128, 1024)),

@@ -5,14 +5,14 @@ from typing import Literal
 
 Kind = Literal[
     "send", "consume", "lagging", "flow", "backlog", "live", "single-sends",
-    "failover", "outages", "start", "memory", "raft", "grow", "recover",
+    "failover", "outages", "start", "memory", "raft", "grow", "recover", "archive",
 ]  # fmt: skip
 # "python" uses asyncio, "blocking" is a blocking Python client.
 Client = Literal["lean", "java", "python", "blocking"]
 Metric = str
 
 # These kinds measure a start or a fresh cluster, or leave a damaged one behind.
-_NEED_OWN_START = {"failover", "outages", "start", "memory", "grow", "recover"}
+_NEED_OWN_START = {"failover", "outages", "start", "memory", "grow", "recover", "archive"}
 
 
 @dataclass(frozen=True, slots=True)

@@ -88,6 +88,15 @@ def _ours_with_address(checkout: Path, folder: Path) -> AbstractContextManager[A
     return _ours(checkout, folder, flush="SYNC_FLUSH", conf=group_address(folder))
 
 
+def _ours_with_archive(
+    checkout: Path, folder: Path, *, in_bucket: bool
+) -> AbstractContextManager[Any]:
+    from .peers import ours  # noqa: PLC0415 - as above
+
+    launcher = ours.InstalledLauncher(checkout, pure=False)
+    return ours.group_with_archive(folder, launcher, in_bucket=in_bucket)
+
+
 def _ours_alone(checkout: Path, folder: Path, *, pure: bool = False) -> AbstractContextManager[Any]:
     from .peers import ours  # noqa: PLC0415 - as above
 
@@ -189,6 +198,8 @@ def our_sides(checkout: Path) -> dict[str, Side]:
         rows.OURS_SYNC: side("compiled, SYNC_FLUSH", _ours, flush="SYNC_FLUSH"),
         rows.OURS_ADDRESS: side("compiled, SYNC_FLUSH, group address", _ours_with_address),
         rows.OURS_TLS: side("compiled, TLS", _ours, conf={"tls.server.mode": "permissive"}),
+        rows.OURS_FOLDER: side("compiled, archive folder", _ours_with_archive, in_bucket=False),
+        rows.OURS_BUCKET: side("compiled, archive bucket", _ours_with_archive, in_bucket=True),
         rows.OURS_ALONE: side("compiled, single master", _ours_alone),
         rows.OURS_ONE: side("compiled, group of one", _ours, brokers=1),
         **{

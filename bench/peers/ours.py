@@ -1,18 +1,21 @@
 """ledgermq: a group of three or a single master. Java RocketMQ is started in the same way."""
 
 import hashlib
+import json
 import os
 import shutil
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Self
 
+from ledgermq.broker.archive.local_log import PIECE_BYTES
+from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.send import SendMessageRequestV2
@@ -21,6 +24,7 @@ from tests.support.access import ADMIN, write_rules
 from tests.support.cluster import ROOT, Cluster, Launcher, Node, PythonLauncher, ask
 from tests.support.masters import Masters
 from tests.support.requests import DEFAULT_TOPIC, topic_request
+from tests.support.s3 import Minio
 
 from . import PeerError
 
@@ -31,6 +35,7 @@ READY_TOPIC = "BenchReady"
 TOPIC_TIMEOUT_S = 30.0
 # Without a group address a stopped leader forwards sends for 35 s.
 STOP_TIMEOUT_S = 60.0
+_UPLOAD_TIMEOUT_S = 120
 
 
 class InstalledLauncher(PythonLauncher):
@@ -150,6 +155,20 @@ class RemotingPeer:
         """Return the address of another broker of the group."""
         leader = self._leader()
         return next(node.address for node in self.cluster.nodes if node is not leader)
+
+    def wait_for_uploads(self) -> None:
+        """Wait until the archive lacks less than a piece, if there is an archive."""
+
+        def has_caught_up() -> bool:
+            reply = ask(self.leader_address(), request(RequestCode.GET_BROKER_RUNTIME_INFO))
+            return int(json.loads(reply.body)["table"].get(ARCHIVE_BEHIND_BYTES, 0)) < PIECE_BYTES
+
+        # Seldom, because the request costs the leader CPU time.
+        for _ in range(_UPLOAD_TIMEOUT_S * 2):
+            if has_caught_up():
+                return
+            time.sleep(0.5)
+        raise PeerError(f"the archive of {self.name} is behind after {_UPLOAD_TIMEOUT_S} s")
 
     def kill9(self, name: str) -> None:
         """Kill a process and wait for its end."""
@@ -292,6 +311,22 @@ def group_with_accounts(folder: Path, launcher: Launcher) -> Iterator[RemotingPe
             del os.environ[name]
             if value is not None:
                 os.environ[name] = value
+
+
+@contextmanager
+def group_with_archive(
+    folder: Path, launcher: Launcher, *, in_bucket: bool
+) -> Iterator[RemotingPeer]:
+    """A group with an archive in a folder, or in MinIO, which must be in PATH."""
+    place = folder / "archive"
+    place.mkdir(parents=True)
+    with ExitStack() as stack:
+        conf = {"tieredStoreFilePath": str(place)}
+        if in_bucket:
+            if not shutil.which("minio"):
+                raise PeerError("minio is not in PATH; see tests/support/s3.py")
+            conf = stack.enter_context(Minio(place)).settings
+        yield stack.enter_context(group(folder, conf=conf, launcher=launcher))
 
 
 def single(
