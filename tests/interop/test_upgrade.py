@@ -1,13 +1,24 @@
 """A rolling upgrade from the last release: new features are refused until the last node is new."""
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from threading import Event
 
 import pytest
 
 from ledgermq import sync
-from ledgermq.remoting.command import RemotingCommand
+from ledgermq.broker.archive import format as fmt
+from ledgermq.broker.archive.names import Kind, parse_name
+from ledgermq.broker.archive.pieces import join_piece
+from ledgermq.dledger.store import entry
+from ledgermq.remoting.bodies import route
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.message.record import decode_record
 from tests.interop.conftest import unavailable
 from tests.support import wait_until
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
@@ -37,11 +48,15 @@ def is_accepted(node: Node, title: str) -> bool:
     return ask(node.address, FIRST_USES[title]()).code == 0
 
 
-def test_features_wait_for_the_last_node(tmp_path: Path) -> None:
+@pytest.fixture
+def launcher() -> ReleaseLauncher:
     try:
-        launcher = ReleaseLauncher()
+        return ReleaseLauncher()
     except ReleaseMissingError as e:
         unavailable(str(e))
+
+
+def test_features_wait_for_the_last_node(tmp_path: Path, launcher: ReleaseLauncher) -> None:
     with (
         Cluster(tmp_path, launcher=launcher) as cluster,
         sync.Admin(cluster.name_server) as admin,
@@ -60,3 +75,77 @@ def test_features_wait_for_the_last_node(tmp_path: Path) -> None:
                     wait_until(partial(check, asked, title), 30, f"{title} at {asked.name}")
             assert all(n.alive for n in cluster.nodes)
         assert producer.send("Orders", "after").queue_offset == len(cluster.nodes)
+
+
+@contextmanager
+def sending(producer: sync.Producer, acknowledged: list[bytes]) -> Iterator[None]:
+    """Send to Orders while the block runs; no send may fail."""
+    stop = Event()
+
+    def send() -> None:
+        while not stop.wait(0.002):
+            body = b"%08d" % len(acknowledged) * 128
+            producer.send("Orders", body)
+            acknowledged.append(body)
+
+    with ThreadPoolExecutor(1) as threads:
+        sender = threads.submit(send)
+        try:
+            yield
+        finally:
+            stop.set()
+        sender.result()
+
+
+def leader_figures(cluster: Cluster) -> dict[str, str]:
+    leader = cluster.leader()
+    reply = ask(leader.address, request(RequestCode.GET_BROKER_RUNTIME_INFO)) if leader else None
+    return json.loads(reply.body)["table"] if reply else {}
+
+
+def archived_bodies(folder: Path) -> set[bytes]:
+    objects = {str(p.relative_to(folder)): p.read_bytes() for p in folder.glob("*/*/*/*/*")}
+    parts: list[bytes] = []
+    for name in filter(None, map(parse_name, objects)):
+        found = str(name), objects[str(name)]
+        if name.kind is Kind.TAIL:
+            parts.append(bytes(fmt.decode_tail(*found).entries))
+        elif name.kind is Kind.DIRECTORY:
+            parts.append(bytes(join_piece(fmt.decode_directory(*found), objects)))
+    return {
+        decode_record(p, at + entry.HEADER_BYTES).body for p in parts for at, _ in entry.walk(p)
+    }
+
+
+def test_archive_starts_after_the_last_node(tmp_path: Path, launcher: ReleaseLauncher) -> None:
+    """All nodes have the keys from the start; the release ignores them."""
+    (folder := tmp_path / "archive").mkdir()
+    conf = {
+        "tieredStoreFilePath": str(folder),
+        "tieredStoreGroupCommitTimeout": "1000",
+        "mappedFileSizeCommitLog": str(1 << 20),
+        "maxMessageSize": str(64 << 10),
+        "preferredLeaderId": "n0",
+    }
+    acknowledged: list[bytes] = []
+    with (
+        Cluster(tmp_path, launcher=launcher, extra_conf=conf) as cluster,
+        sync.Admin(cluster.name_server) as admin,
+        sync.Producer("shop", cluster.name_server) as producer,
+    ):
+        admin.create_topic("Orders", queues=4)
+        cluster.launcher = PythonLauncher()
+        with sending(producer, acknowledged):
+            for node in cluster.nodes[:-1]:
+                cluster.restart(node)
+                cluster.wait_ready()
+            reason = "n2 runs an older ledgermq that does not support an archive"
+            wait_until(lambda: reason in leader_figures(cluster).get(route.ARCHIVE_PROBLEM, ""), 60)
+            assert not list(folder.iterdir())
+            cluster.restart(cluster.nodes[-1])
+            wait_until(lambda: list(folder.glob("*/*/*/dir/*")), 60, "a piece")
+            cluster.restart(cluster.nodes[0])
+        wait_until(lambda: leader_figures(cluster).get(route.ARCHIVE_BEHIND_BYTES) == "0", 60)
+        assert all(node.alive for node in cluster.nodes)
+    assert set(acknowledged) <= archived_bodies(folder)
+    assert len(list(folder.glob("*/*/*/snapshot"))) == 1
