@@ -26,6 +26,7 @@ from .group.engine import Replica, ReplicaEvents
 from .group.forward import Gate
 from .group.hand_over import wait_for
 from .interfaces import Arrivals
+from .layout.other_groups import OtherGroups
 from .log.closing import close_all
 from .modes import GroupMode, MasterMode, Mode
 from .operation.metrics import BrokerMetrics
@@ -136,6 +137,7 @@ class BrokerApp:
             self._operations(),
             commit_offset=self.node.commit_offset if config.is_slave else self.gate.commit_offset,
             find_queues=self.registrar.read_queues,
+            other_groups=OtherGroups(config, self._tls, self.access.sign),
         )
         self._listener = self._make_listener()
         self._address = self._make_group_address()
@@ -296,6 +298,7 @@ class BrokerApp:
         self.requests.user_changes.stop_creating()
         self.requests.waiting_pops.close()
         self.requests.waiting_notifications.close()
+        await self.requests.layouts.close()
         await self.delivery.close()
 
     async def _keep_last_offsets(self) -> None:
@@ -381,9 +384,11 @@ class BrokerApp:
     def _on_change(self, change: Change) -> None:
         if change.kind is ChangeKind.USER:
             self.requests.user_changed(change.name)
-        if (self.node.ready or self.config.is_slave) and change.kind in (
+        if change.kind in (
             ChangeKind.TOPIC_CREATED,
             ChangeKind.TOPIC_UPDATED,
             ChangeKind.TOPIC_DELETED,
         ):
-            self.registrar.changed()
+            self.requests.topic_changed(change.name)
+            if self.node.ready or self.config.is_slave:
+                self.registrar.changed()

@@ -10,6 +10,9 @@ import logging
 from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from ledgermq.remoting.addresses import is_loopback, join_address, split_address
 from ledgermq.remoting.bodies.registration import (
     DataVersion,
@@ -403,16 +406,8 @@ def _only_here(address: str) -> str:
 
 
 def _masked(config: TopicConfig, mask: int) -> TopicConfig:
-    """The topic without the permissions that brokerPermission lacks."""
-    if config.perm & ~topics.PERM_INHERIT & ~mask == 0:
+    """The topic without its layout, and without the permissions that brokerPermission lacks."""
+    perm = config.perm & (mask | topics.PERM_INHERIT)
+    if perm == config.perm and config.stored_layout is UNSET:
         return config
-    return TopicConfig(
-        topic_name=config.topic_name,
-        read_queue_nums=config.read_queue_nums,
-        write_queue_nums=config.write_queue_nums,
-        perm=config.perm & (mask | topics.PERM_INHERIT),
-        topic_filter_type=config.topic_filter_type,
-        topic_sys_flag=config.topic_sys_flag,
-        order=config.order,
-        attributes=config.attributes,
-    )
+    return replace(config, perm=perm, stored_layout=UNSET)

@@ -178,18 +178,18 @@ class MessageReader:
         return any(self.is_recent(u.physical_offset) for u in units or ())
 
     def queue(self, topic: str, queue_id: int) -> ConsumeQueue:
-        """The queue, or a shared empty one when the topic has no such queue.
+        """The queue, or a shared empty one when the topic has never had such a queue.
 
         Names come from requests, so an unknown name must not create a queue.
         """
         config = self._dispatched.metadata.topics.get(topic)
-        if (
-            config is None
-            or not self._dispatched.serving
-            or not 0 <= queue_id < max(config.read_queue_nums, config.write_queue_nums)
-        ):
-            return self._dispatched.queues.empty_queue
-        return self._dispatched.queues.get(topic, queue_id)
+        queues = self._dispatched.queues
+        if config is None or not self._dispatched.serving:
+            return queues.empty_queue
+        if 0 <= queue_id < max(config.read_queue_nums, config.write_queue_nums):
+            return queues.get(topic, queue_id)
+        # The topic had more queues; their popped messages must still be redelivered.
+        return queues.find(topic, queue_id) or queues.empty_queue
 
     # --- pulls --------------------------------------------------------------------------------
 

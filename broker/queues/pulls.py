@@ -1,6 +1,6 @@
 """Compute the result of a pull from the bounds and units of a queue; no I/O."""
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
@@ -119,6 +119,19 @@ def shorten(found: PullResult, max_count: int, max_bytes: int) -> None:
     if count < len(units):
         found.next_offset = found.offsets[count]
         found.units, found.offsets = units[:count], found.offsets[:count]
+
+
+def stop_at(found: PullResult, end: int) -> None:
+    """Remove the messages from offset `end` on from the result of a scan that began before it."""
+    if (
+        found.status in (PullStatus.FOUND, PullStatus.NO_MATCHED_MESSAGE)
+        and found.next_offset > end
+    ):
+        count = bisect_left(found.offsets, end)
+        found.units, found.offsets = found.units[:count], found.offsets[:count]
+        found.next_offset = end
+        if not count:
+            found.status = PullStatus.NO_MATCHED_MESSAGE
 
 
 def bytes_of(units: list[Unit]) -> int:

@@ -92,9 +92,10 @@ async def change_time(
 def _check_offset(broker: Broker, header: AckMessageRequest) -> range:
     """Check the queue and the offset of a request; return the valid offsets of the queue."""
     topics.refuse_internal(header.topic)
-    topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     start = broker.reader.known_first_offset(header.topic, header.queue_id)
     end = broker.reader.max_offset(header.topic, header.queue_id)
+    if not end:  # a queue with messages may have been removed from the topic since the pop
+        topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     if not start <= header.offset <= end:
         raise PeerError(
             ResponseCode.NO_MESSAGE,

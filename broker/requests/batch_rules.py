@@ -7,10 +7,12 @@ The batched path never rejects a send. It leaves every invalid or unusual one to
 from collections.abc import Callable
 from functools import lru_cache
 
+from msgspec import UNSET
+
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.state import topics
+from ledgermq.broker.state import layouts, topics
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.message.types import SysFlag
@@ -65,13 +67,18 @@ class BatchRules:
         self.next_offsets = node.pending.next_offsets
         self.born_host = _born_host
 
-    def queue_count(self, topic: str) -> int:
-        """Return the number of queues that batched sends may use; 0 leaves a topic to handlers."""
+    def admission(self, topic: str) -> tuple[int, int]:
+        """Return how many queues batched sends may use, and the `layouts.required_mark`.
+
+        With 0 queues, the topic is left to the handlers.
+        """
         if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
-            return 0
+            return 0, 0
         found = self._node.metadata.topics[topic]
         is_plain = not (found.has_priorities or is_closed(self._config, found))
-        return found.write_queue_nums if is_plain else 0
+        layout = found.stored_layout
+        mark = 0 if layout is UNSET else layouts.required_mark(layout)
+        return found.write_queue_nums if is_plain else 0, mark
 
     def destination(
         self, topic: str, queue_id: int, sys_flag: int, properties: bytes

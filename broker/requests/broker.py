@@ -9,6 +9,8 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.interfaces import Arrivals
+from ledgermq.broker.layout.other_groups import OtherGroups
+from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.order_locks import OrderLocks
@@ -94,6 +96,7 @@ class Broker:
         *,
         commit_offset: Callable[[str, str, int, int], None],
         find_queues: Callable[[str], Awaitable[Sequence[MessageQueue]]],
+        other_groups: OtherGroups,
     ) -> None:
         self.config = config
         self.engine = engine
@@ -113,6 +116,7 @@ class Broker:
         self.waiting_notifications = WaitingPops()
         self.acks = AckBatcher(delivery.popped)
         self.locks = OrderLocks()
+        self.layouts = Layouts(engine.node, config.broker_name, clients, other_groups)
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_record)
@@ -133,12 +137,21 @@ class Broker:
     # --- events -------------------------------------------------------------------------------
 
     def lead(self, ready: bool) -> None:
-        """Release the state that only a leader holds, once this node stops accepting messages."""
+        """Start a leader's work, or release its state once this node stops accepting messages."""
+        self.layouts.lead(ready)
         if not ready:
             self.waiting_pops.wake_all()
             self.waiting_notifications.wake_all()
             self.locks.clear()
             self.user_changes.stop_creating()
+
+    def topic_changed(self, name: str) -> None:
+        """Apply a change of a topic's layout: held requests may now reach a cut, or pass one."""
+        self.layouts.topic_changed(name)
+        if self.layouts.stored.get(name) is not None:
+            self.polling.wake_topic(name)
+            self.waiting_pops.wake_topic(name)
+            self.waiting_notifications.wake_topic(name)
 
     def user_changed(self, name: str) -> None:
         """Apply a change of a user to its held requests and its connected clients."""

@@ -141,6 +141,8 @@ async def delete_group(
     """207: delete a group; its offsets only if the request says so."""
     header = DeleteSubscriptionGroupRequest.of(command)
     clean = header.clean_offset or header.remove_offset
+    if clean:
+        await broker.layouts.rewind_all(header.group_name)
     async with broker.popped.overruled(lambda queue: clean and queue.group == header.group_name):
         await broker.node.delete_group(header.group_name, clean)
     return response(ResponseCode.SUCCESS)

@@ -25,6 +25,7 @@ from . import (
     change_config,
     clients,
     groups,
+    layouts,
     notification,
     offsets,
     operate,
@@ -133,6 +134,10 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.GET_TOPIC_STATS_INFO, topics.topic_stats, SLAVE),
     Row(Code.GET_ALL_TOPIC_CONFIG, topics.all_topics, ANY),
     Row(Code.GET_SYSTEM_TOPIC_LIST_FROM_BROKER, topics.system_topics, ANY),
+    Row(Code.PREPARE_LAYOUT, layouts.prepare, LEADER, Feature.LAYOUTS),
+    Row(Code.CHANGE_LAYOUT, layouts.change, LEADER),
+    Row(Code.FORGET_BROKER, layouts.forget_broker, LEADER),
+    Row(Code.GET_HOLDS, layouts.holds, LEADER),
     # Groups. A client may ask for the settings of one that was created a moment ago.
     Row(
         Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,

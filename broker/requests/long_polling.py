@@ -92,6 +92,11 @@ class LongPolling:
         ]
         self._release(wanted, time_is_over=False)
 
+    def wake_topic(self, topic: str) -> None:
+        """Run all pulls of a topic, whatever their filter."""
+        pulls = [(pull, key) for key in self.held if key[0] == topic for pull in self.held[key]]
+        self._release(pulls, time_is_over=False)
+
     def count(self, topic: str, queue_id: int) -> int:
         """Number of pulls that are held for the queue."""
         return len(self.held.get((topic, queue_id), ()))

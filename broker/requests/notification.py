@@ -86,7 +86,7 @@ def _queues(broker: Broker, header: NotificationRequest) -> Iterator[GroupQueue]
 
 def _has_message(broker: Broker, header: NotificationRequest, queue: GroupQueue) -> bool:
     popped = broker.popped
-    waits = waits_in_order(popped, broker.metadata, header, queue, {})
+    waits = waits_in_order(popped, broker.metadata, broker.layouts, header, queue, {})
     return not (waits or popped.is_full(queue)) and popped.has_unread(queue)
 
 

@@ -73,6 +73,7 @@ async def _set(
     key = _key(header)
     await find_or_create(broker.node, broker.config, header.consumer_group)
     if header.commit_offset >= 0:
+        await broker.layouts.rewind({key: header.commit_offset})
         async with broker.popped.overruled(lambda queue: queue == key):
             await broker.node.put_offsets({key: header.commit_offset})
     return await _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)

@@ -6,6 +6,7 @@ a client that has left the group ends after 5 s instead of 60 s.
 """
 
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
+from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -18,11 +19,31 @@ from .broker import Broker
 def lock(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
     """41: lock queues or renew their locks; the answer lists the queues that the client holds."""
     body = _body(command)
+    group, ordered = body.consumer_group, not body.unordered
+    topics = {queue.topic for queue in body.mq_set}
+    if new := [t for t in topics if not broker.layouts.is_recorded(group, t, ordered=ordered)]:
+        return _record_and_lock(broker, connection, body, new)
+    held = _lock(broker, body)
+    return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+
+
+async def _record_and_lock(
+    broker: Broker, connection: Connection, body: LockBatchBody, topics: list[str]
+) -> RemotingCommand:
+    """Lock once the layouts of these topics say whether the consumer group must wait at cuts."""
+    for topic in topics:
+        await broker.layouts.record(body.consumer_group, topic, ordered=not body.unordered)
+    held = LockOkBody(lock_ok_mq_set=_lock(broker, body))
+    return await connection.answer_parts(held.encode_parts())
+
+
+def _lock(broker: Broker, body: LockBatchBody) -> list[MessageQueue]:
     counts = {name: _queue_count(broker, name) for name in {q.topic for q in body.mq_set}}
     queues = [queue for queue in body.mq_set if 0 <= queue.queue_id < counts[queue.topic]]
     members = set(broker.clients.consumer_ids(body.consumer_group))
-    held = broker.locks.lock(body.consumer_group, body.client_id, queues, mono_ms(), members)
-    return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+    return broker.locks.lock(
+        body.consumer_group, body.client_id, queues, mono_ms(), members, ordered=not body.unordered
+    )
 
 
 def unlock(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:

@@ -13,7 +13,7 @@ from ledgermq.broker.delivery.retries import own_copies, retry_queues
 from ledgermq.broker.filter.sql import Filter, filter_of
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.stored_message import without_property
-from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits
+from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits, stop_at
 from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import priority_factor
@@ -257,8 +257,10 @@ def _position(broker: Broker, header: PopMessageRequest, queue: GroupQueue) -> i
 
 
 def _waits(broker: Broker, p: _Pop, queue: GroupQueue) -> bool:
-    """Whether the group must acknowledge messages of the queue first."""
-    return waits_in_order(broker.popped, broker.metadata, p.header, queue, p.read_to)
+    """Whether the group must acknowledge older messages first."""
+    return waits_in_order(
+        broker.popped, broker.metadata, broker.layouts, p.header, queue, p.read_to
+    )
 
 
 def _max_bytes(broker: Broker) -> int:
@@ -309,6 +311,8 @@ async def _read(
         found = find(*queue[1:], offset)
         if found is None:
             found = await reader.find_later(*queue[1:], offset, **find.keywords)
+        if p.header.order and (limit := broker.layouts.limit(*queue)) is not None:
+            stop_at(found, max(limit, offset))
         records = b""
         if found.units:
             await p.connection.limits.answers.wait(bytes_of(found.units))

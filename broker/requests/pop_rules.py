@@ -8,6 +8,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.popped import PoppedMessages
 from ledgermq.broker.delivery.retries import retry_queues
+from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -32,17 +33,21 @@ def deadline_of(command: RemotingCommand, poll_ms: int) -> int:
 def waits_in_order(
     popped: PoppedMessages,
     metadata: Metadata,
+    layouts: Layouts,
     header: PopMessageRequest | NotificationRequest,
     queue: GroupQueue,
     read_to: Mapping[GroupQueue, int],
 ) -> bool:
     """Whether an ordered pop must skip a queue because older messages are left.
 
-    The older messages are leased, or in a retry queue that is read first. Messages that this pop
-    has taken do not count: `read_to` has the offsets up to which it has read.
+    The older messages are leased, before a cut, or in a retry queue that is read first. Messages
+    that this pop has taken do not count: `read_to` has the offsets up to which it has read.
     """
     if not header.order:
         return False
+    limit, position = layouts.limit(*queue), popped.position(queue)
+    if limit is not None and position is not None and position >= limit:
+        return True
     retries = retry_queues(metadata.topics, queue.group, header.topic)
     earlier = takewhile(lambda retry: retry != queue, retries)
     return popped.waits(queue, header.attempt_id) or any(

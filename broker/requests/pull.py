@@ -6,6 +6,8 @@ Most pulls bypass the handler `pull`; see `pull_batcher`.
 from collections.abc import Awaitable
 from contextlib import suppress
 
+from msgspec import UNSET
+
 from ledgermq.broker.queues.pulls import (
     PullResult,
     PullStatus,
@@ -13,6 +15,7 @@ from ledgermq.broker.queues.pulls import (
     keep_matches,
     shorten,
     sql_limits,
+    stop_at,
 )
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -33,6 +36,9 @@ from .pull_response import send_response
 from .pull_rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
+_MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
+# A pull is held only briefly at a cut: the next one commits the offset for which other queues wait.
+_AT_CUT_MS = 1000
 
 # The rest of a pull, to be run as a task; None if it has responded, or waits without a task.
 Rest = Awaitable[None] | None
@@ -75,7 +81,7 @@ class Pull:
 
     __slots__ = (
         "_broker", "_checked", "_command", "_connection", "_deadline_ms", "_has_room", "_header",
-        "_may_wait", "_offset",
+        "_is_at_cut", "_may_wait", "_offset",
     )  # fmt: skip
 
     def __init__(
@@ -98,6 +104,7 @@ class Pull:
         self._deadline_ms = 0
         # It has waited for memory for its response, and there is some now.
         self._has_room = False
+        self._is_at_cut = False
 
     # --- finding and reading ------------------------------------------------------------------
 
@@ -146,7 +153,24 @@ class Pull:
             count, size = config.max_transfer_count_in_disk, config.max_transfer_bytes_in_disk
         return max(1, min(self._header.max_msg_nums, count)), size
 
+    def _before_cut(self, found: PullResult) -> PullResult:
+        """Return what the consumer group may read until it passes its next cut."""
+        header, offset = self._header, self._offset
+        limit = self._broker.layouts.pull_limit(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        self._is_at_cut = limit is not None and offset >= limit and found.status not in _MOVED
+        if self._is_at_cut and found.status is not PullStatus.NO_MESSAGE_IN_QUEUE:
+            return PullResult(_AT_END, [], offset, found.min_offset, found.max_offset)
+        if limit is not None:
+            stop_at(found, limit)
+        return found
+
     def _read(self, found: PullResult) -> Rest:
+        # Not `_checked.topic`: the layout may have changed while the pull was held.
+        topic = self._broker.metadata.topics.get(self._header.topic)
+        if topic is not None and topic.stored_layout is not UNSET:
+            found = self._before_cut(found)
         if not found.units:
             self._finish_empty(found)
             return None
@@ -198,10 +222,12 @@ class Pull:
             # No longer needed; they would use memory while the pull is held.
             command.body, command.remark = b"", None
             self._deadline_ms = mono_ms() + hold_ms(broker.config, header)
+        if self._is_at_cut:
+            self._deadline_ms = min(self._deadline_ms, mono_ms() + _AT_CUT_MS)
         self._offset, self._has_room = found.next_offset, False
         held = HeldPull(
             self._deadline_ms,
-            self._checked.codes,
+            () if self._is_at_cut else self._checked.codes,
             self.wake,
             self._connection.lost.is_set,
             header.consumer_group,

@@ -95,6 +95,8 @@ class PullBatcher:
         if checked.codes is not None or checked.sql is not None or broker.node.service.refuses:
             return False
         queue = broker.reader.queue(h.topic, h.queue_id)
+        if checked.topic.stored_layout is not msgspec.UNSET and self._has_limit(h):
+            return False
         if h.queue_offset != queue.max_offset or not h.sys_flag & SUSPEND_BIT:
             return self._respond(connection, request, checked, queue)
         broker.clients.pulled(h.consumer_group, h.topic, h.queue_id, h.queue_offset)
@@ -108,8 +110,17 @@ class PullBatcher:
     ) -> None:
         broker, h = self._broker, request.extFields
         queue = broker.reader.queue(h.topic, h.queue_id)
-        if broker.node.service.refuses or not self._respond(connection, request, checked, queue):
+        topic = broker.metadata.topics.get(h.topic, checked.topic)
+        if (
+            broker.node.service.refuses
+            or (topic.stored_layout is not msgspec.UNSET and self._has_limit(h))
+            or not self._respond(connection, request, checked, queue)
+        ):
             Pull(broker, connection, _command_of(request), h, checked).wake(time_is_over)
+
+    def _has_limit(self, h: PullMessageRequest) -> bool:
+        """Whether the pull must stop at a cut."""
+        return self._broker.layouts.pull_limit(h.consumer_group, h.topic, h.queue_id) is not None
 
     def _respond(
         self, connection: Connection, request: _Request, checked: CheckedPull, queue: ConsumeQueue

@@ -94,6 +94,7 @@ def _holds(broker: Broker, last: AnsweredReset) -> bool:
 async def _store(broker: Broker, offsets: FlatOffsets) -> None:
     """Set offsets; return when no change of leader can undo it."""
     rows = list(offsets.items())
+    await broker.layouts.rewind(offsets)
     async with broker.popped.overruled(lambda queue: queue in offsets):
         for at in range(0, len(rows), _STORED_AT_ONCE):
             await broker.node.put_offsets(dict(rows[at : at + _STORED_AT_ONCE]))

@@ -14,7 +14,7 @@ from ledgermq.remoting.request_tasks import error_reply
 
 from .recent_sends import RecentSends, Sent
 from .send_responses import SendResponses
-from .send_rules import property_value
+from .send_rules import layout_rejection, property_value
 
 # Maximum sends that are compared with stored messages at a time; further ones are stored again.
 _MAX_COMPARING = 1000
@@ -96,7 +96,12 @@ class _Send:
         self.sent = Sent(connection, keys, [record.born_host for record in records])
 
     def append(self) -> None:
-        """Append the messages."""
+        """Append the messages, unless the layout of their topic has changed."""
+        header = self._header
+        topic = self._node.metadata.topics.get(header.topic)
+        if rejection := layout_rejection(topic, self._command, header.layout):
+            self._reject(rejection)
+            return
         places: list[AppendResult] = []
 
         def done(result: AppendResult | PeerError) -> None:

@@ -10,6 +10,7 @@ import msgspec
 
 from ledgermq.broker.log.pending_appends import QueueKey
 from ledgermq.broker.standalone.appends import does_not_wait
+from ledgermq.broker.state.layouts import accepts
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.forwarding import CLIENT_FIELD, HOP_FIELD, REPEAT_FIELD
@@ -55,11 +56,12 @@ _decode = msgspec.json.Decoder(_Header, strict=False).decode
 
 @dataclass(slots=True)
 class _Topic:
-    """A topic in one batch: its `BatchRules.queue_count`, its records and their bytes."""
+    """A topic in one batch: its `BatchRules.admission`, its records and their bytes."""
 
     name: str
     encoded: bytes
     queue_count: int
+    required_mark: int
     count: int = 0
     size: int = 0
 
@@ -225,7 +227,10 @@ class SendEncoder:
     def _destination(self, fields: _Fields) -> Destination | None:
         """Return how the message of a send is stored; None leaves it to the handlers."""
         rules, name, queue_id = self._rules, fields.topic, fields.queue_id
-        if not 0 <= queue_id < (self._topics.get(name) or self._new_topic(name)).queue_count:
+        topic = self._topics.get(name) or self._new_topic(name)
+        if not 0 <= queue_id < topic.queue_count:
+            return None
+        if topic.required_mark and not accepts(topic.required_mark, fields.layout or 0):
             return None
         sent = (fields.properties or "").encode()
         if self._senders_wait and does_not_wait(sent):
@@ -236,7 +241,7 @@ class SendEncoder:
         return (name, queue_id, stored, "") if len(stored) <= MAX_PROPERTIES_BYTES else None
 
     def _new_topic(self, name: str) -> _Topic:
-        topic = self._topics[name] = _Topic(name, name.encode(), self._rules.queue_count(name))
+        topic = self._topics[name] = _Topic(name, name.encode(), *self._rules.admission(name))
         return topic
 
     def close(self) -> SendBatch | None:

@@ -6,12 +6,14 @@ from random import randrange
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.record_builder import RECORD_FIXED_BYTES
-from ledgermq.broker.state import topics
+from ledgermq.broker.state import layouts, topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.layout import Phase
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.errors import PeerError, shortened
-from ledgermq.remoting.headers.send import SendMessageRequest
+from ledgermq.remoting.headers.send import LayoutChangedResponse, SendMessageRequest
 from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.message.batch import BatchItem
 from ledgermq.remoting.message.priority import PRIORITY, level_of
@@ -116,6 +118,26 @@ def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
     when they read the route again. In an ordered topic, late messages would break the order.
     """
     return topic.order and not config.broker_permission & topics.PERM_WRITE
+
+
+def layout_rejection(
+    topic: TopicConfig | None, command: RemotingCommand, mark: int | None
+) -> RemotingCommand | None:
+    """Return the response to a send whose queue may be chosen by an old layout; else None.
+
+    A one-way send is stored, because its sender would not repeat it.
+    """
+    if topic is None or (layout := topic.layout) is None or command.is_oneway:
+        return None
+    if layouts.accepts(layouts.required_mark(layout), mark or 0):
+        return None
+    offer = LayoutChangedResponse(layout=layout.mark if layout.phase is Phase.SETTLED else 0)
+    return response(
+        ResponseCode.SYSTEM_BUSY,
+        f"the queues of topic {topic.topic_name} have changed, and this send could overtake"
+        " messages with the same key; retry it for up to 35 s",
+        offer.to_ext(),
+    )
 
 
 def choose_queue(

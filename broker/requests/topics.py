@@ -84,7 +84,7 @@ async def put_topics(
 
 async def _put(broker: Broker, settings: _Settings) -> None:
     put = broker.node.put_timed_topic if settings.is_timed else broker.node.put_topic
-    await put(settings.topic)
+    await broker.layouts.stored.put_settings(settings.topic, put)
 
 
 def _checked(broker: Broker, topic: TopicConfig, changes: str) -> _Settings:

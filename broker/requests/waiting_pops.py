@@ -65,6 +65,11 @@ class WaitingPops:
         """Wake the next held pop of a group, because an earlier pop has left messages behind."""
         self._polling.wake_one(f"{topic}@{group}", queue_id, [])
 
+    def wake_topic(self, topic: str) -> None:
+        """Wake all pops of a topic."""
+        for name in {name for name, _ in self.names.get(topic, ())}:
+            self._polling.wake_topic(name)
+
     def lease_ended(self, queue: GroupQueue) -> None:
         """Wake a held pop, because the ordered lease of a queue has ended."""
         if is_retry(queue.topic):

@@ -31,6 +31,10 @@ def _has_priorities(metadata: Metadata) -> bool:
     return any(topic.has_priorities for topic in metadata.topics.values())
 
 
+def _has_layouts(metadata: Metadata) -> bool:
+    return any(topic.layout for topic in metadata.topics.values())
+
+
 class Feature(Enum):
     """A feature that older releases lack.
 
@@ -45,6 +49,7 @@ class Feature(Enum):
     RETRY_QUEUES = "rq", "several queues in a retry topic", _has_retry_queues
     USERS = "users", "users and rules", lambda m: bool(m.users)
     PRIORITIES = "prio", "priorities", _has_priorities
+    LAYOUTS = "cuts", "layout changes", _has_layouts
     ARCHIVE = "archive", "an archive", lambda m: m.archive is not None
     RESERVE_TIME = "ttl", "retention times of topics", lambda m: bool(m.expiry.topics)
 

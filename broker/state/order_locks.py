@@ -20,6 +20,7 @@ class _Lock:
 
     client_id: str
     renewed_ms: int
+    is_ordered: bool
     missing_since_ms: int | None = None
 
 
@@ -36,6 +37,8 @@ class OrderLocks:
         queues: Iterable[MessageQueue],
         now_ms: int,
         members: Collection[str] = (),
+        *,
+        ordered: bool = True,
     ) -> list[MessageQueue]:
         """Lock queues or renew their locks; returns those that the client holds now.
 
@@ -45,10 +48,11 @@ class OrderLocks:
             queues: the queues.
             now_ms: the time.
             members: ids of the group's connected clients; empty if they are not known.
+            ordered: whether the client processes messages in order.
         """
         if len(self._locks) > SWEEP_AT:
             self._sweep(now_ms)
-        held, own = [], _Lock(client_id, now_ms)
+        held, own = [], _Lock(client_id, now_ms, ordered)
         for queue in queues:
             key = group, queue
             lock = self._locks.get(key)
@@ -71,6 +75,14 @@ class OrderLocks:
             lock = self._locks.get((group, queue))
             if lock and lock.client_id == client_id:
                 del self._locks[group, queue]
+
+    def groups(self, topic: str) -> dict[str, bool]:
+        """Return the consumer groups with locks on a topic, and whether each is ordered."""
+        found: dict[str, bool] = {}
+        for (group, queue), lock in self._locks.items():
+            if queue.topic == topic:
+                found[group] = found.get(group, False) or lock.is_ordered
+        return found
 
     def clear(self) -> None:
         """Release all locks; call it when this node stops leading."""

@@ -60,7 +60,8 @@ async def change_layout(
         await _published(session, topic, name)
     known = [await _call(session, n, RequestCode.PREPARE_LAYOUT, plan.encode()) for n in queues]
     last = max(map(TopicLayout.decode, known), key=lambda layout: layout.number)
-    if not other_ends and await _has_write_queues(session, topic, queues):
+    present = await _write_queues(session, topic, queues)
+    if present == queues and not other_ends:
         return last
     change = LayoutChange(
         topic=topic,
@@ -70,7 +71,8 @@ async def change_layout(
         ends=other_ends or {},
     )
     # Concurrent callers start at the same group, which accepts only one of their changes.
-    await _call(session, min(queues), RequestCode.CHANGE_LAYOUT, change.encode())
+    first = min(queues, key=lambda name: (not present[name], name))
+    await _call(session, first, RequestCode.CHANGE_LAYOUT, change.encode())
     return [await _published(session, topic, name) for name in sorted(queues)][-1]
 
 
@@ -95,10 +97,10 @@ async def forget_broker(session: Session, topic: str, retired: str, at: Collecti
         await _call(session, name, RequestCode.FORGET_BROKER, header=header)
 
 
-async def _has_write_queues(session: Session, topic: str, queues: Mapping[str, int]) -> bool:
+async def _write_queues(session: Session, topic: str, names: Collection[str]) -> dict[str, int]:
     code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-    configs = {n: TopicConfig.decode(await _call(session, n, code, header=header)) for n in queues}
-    return {name: config.write_queue_nums for name, config in configs.items()} == queues
+    configs = {n: TopicConfig.decode(await _call(session, n, code, header=header)) for n in names}
+    return {name: config.write_queue_nums for name, config in configs.items()}
 
 
 async def _published(session: Session, topic: str, broker_name: str) -> TopicLayout:

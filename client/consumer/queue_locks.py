@@ -110,7 +110,10 @@ class QueueLocks:
             QueueKey(topic=q.topic, broker_name=q.broker_name, queue_id=q.queue_id) for q in queues
         ]
         body = LockBatchBody(
-            consumer_group=self._group, client_id=self._instance.client_id, mq_set=keys
+            consumer_group=self._group,
+            client_id=self._instance.client_id,
+            mq_set=keys,
+            unordered=None if self._patience_s is None else True,
         )
         command = request(code, body=body.encode())
         try:

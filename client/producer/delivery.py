@@ -25,6 +25,7 @@ from ledgermq.client.result import MessageQueue, RecallableResult, SendResult, S
 from ledgermq.client.routing.failure import Failure, Step, classify_outcome
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import QueuePicker, TopicRoute
+from ledgermq.remoting.bodies.layout import ANY_LAYOUT
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
@@ -32,6 +33,8 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.remoting.frame import EncodedRequest
 from ledgermq.remoting.headers.send import SendMessageResponse
+
+from .keyed_sends import KeyedSends
 
 # Retries on another broker after a refusal (`Step.OTHER_BROKER`).
 MAX_OTHER_BROKER_RETRIES = 2
@@ -72,7 +75,9 @@ class Stored(NamedTuple):
 
 
 Outcome = Stored | ClientError
-BuildRequest = Callable[[MessageQueue], EncodedRequest]
+# Takes the queue and the layout mark, 0 for none.
+BuildRequest = Callable[[MessageQueue, int], EncodedRequest]
+QueueOf = Callable[[TopicRoute, str], MessageQueue | None]
 
 
 class Sender:
@@ -81,6 +86,8 @@ class Sender:
     Attributes:
         in_flight_sends: the sends without an outcome.
         retries: attempts after the first one, of all sends.
+        keyed: the sends with a key, by topic.
+        strict_topics: those that have rejected a send without a layout mark.
     """
 
     def __init__(self, instance: Instance) -> None:
@@ -88,6 +95,8 @@ class Sender:
         self.in_flight_sends: set[Delivery] = set()
         self.retries = 0
         self.closed = False
+        self.keyed: dict[str, KeyedSends] = {}
+        self.strict_topics: set[str] = set()
         self._pickers: dict[str, QueuePicker] = {}
 
     def pick(
@@ -125,6 +134,7 @@ class Delivery:
         done: called once with the outcome.
         queue: the only queue to use; None for any.
         key: determines the queue; "" for any. It waits for the leader of that queue.
+        queue_of: returns the queue of a key.
         oneway: the request asks for no reply; the send succeeds once it is written.
     """
 
@@ -135,13 +145,18 @@ class Delivery:
         "_deadline_ms",
         "_done",
         "_fixed_queue",
+        "_is_written",
         "_key",
+        "_keyed",
+        "_mark",
         "_maybe_stored",
         "_oneway",
         "_queue",
+        "_queue_of",
         "_refusals",
         "_sender",
         "_settled",
+        "_task",
         "_timeout_ms",
         "_topic",
     )
@@ -156,6 +171,7 @@ class Delivery:
         queue: MessageQueue | None = None,
         *,
         key: str = "",
+        queue_of: QueueOf = TopicRoute.queue_of,
         oneway: bool = False,
     ) -> None:
         self._sender = sender
@@ -166,7 +182,16 @@ class Delivery:
         self._done = done
         self._fixed_queue = queue
         self._key = "" if queue is not None else key
+        self._queue_of = queue_of
         self._oneway = oneway
+        self._keyed: KeyedSends | None = None
+        if self._key and not oneway:  # nobody would learn that a one-way send was rejected
+            self._keyed = sender.keyed.get(topic) or sender.keyed.setdefault(
+                topic, KeyedSends(sender.instance, topic)
+            )
+        self._mark = ANY_LAYOUT if topic in sender.strict_topics else 0
+        self._task: asyncio.Task[None] | None = None
+        self._is_written = False
         self._queue: MessageQueue | None = None
         self._address = ""
         self._avoid_broker: str | None = None
@@ -176,11 +201,19 @@ class Delivery:
 
     def start(self) -> None:
         """Write the request if route and connection exist, else start a task that gets them."""
+        timeout_ms = self._timeout_ms
+        if (keyed := self._keyed) is not None:
+            if self._settled:
+                return
+            keyed.sends[self] = None
+            if route := self._sender.instance.routes.cached(self._topic):
+                keyed.follow(route)
+            timeout_ms = max(self._remaining_ms(), 1)  # it may have been paused
         connection = self._first_connection()
         if connection is None or (self._oneway and not connection.has_room):
             self.resume(None)
         else:
-            self._write(connection, self._timeout_ms)  # no time has passed
+            self._write(connection, timeout_ms)
 
     def start_blocking(self) -> Failure | None:
         """Make the first attempt on a borrowed link; unless it settles the send, call `resume`."""
@@ -198,8 +231,36 @@ class Delivery:
 
     def resume(self, failure: Failure | None) -> None:
         """Continue in a task, after `failure` if an attempt was made."""
-        if not self._settled:
-            self._sender.instance.spawn("send", self._run_attempts(failure))
+        if self._settled:
+            return
+        self._maybe_stored |= failure is not None and failure.maybe_stored
+        if failure is not None and failure.step is Step.NEW_LAYOUT:
+            self._on_new_layout(failure.offered_mark)
+            failure = None
+        if (keyed := self._keyed) is not None:
+            keyed.sends[self] = None
+            if keyed.is_paused and (failure is None or failure.step is not Step.GIVE_UP):
+                return
+        self._task = self._sender.instance.spawn("send", self._run_attempts(failure))
+
+    def _on_new_layout(self, offered_mark: int) -> None:
+        self._sender.retries += 1
+        if self._keyed is not None:
+            self._keyed.rejected(offered_mark)
+        else:
+            self._sender.strict_topics.add(self._topic)
+            self._mark = ANY_LAYOUT
+
+    def pause(self) -> bool:
+        """See `KeyedSend.pause`."""
+        if self._is_written:
+            return False
+        if self._task is not None:
+            self._task.cancel()
+            self._task = None
+        if self._remaining_ms() <= 0:
+            self.settle(self._timeout_error("the layout of the topic is changing"))
+        return True
 
     def _first_connection(self) -> Connection | None:
         """Register the send and choose a queue; return its leader's connection if that is ready."""
@@ -221,19 +282,24 @@ class Delivery:
         """Stop the send without reporting an outcome."""
         self._settled = True
         self._sender.in_flight_sends.discard(self)
+        if self._keyed is not None:
+            self._keyed.sends.pop(self, None)
 
     def settle(self, outcome: Outcome) -> None:
         """End the send and report its outcome; later outcomes are ignored."""
         if self._settled:
             return
-        self._settled = True
-        self._sender.in_flight_sends.discard(self)
+        self.abandon()
         self._done(outcome)
 
     def _pick(self, route: TopicRoute) -> MessageQueue | None:
-        """Return the queue for the next attempt; None if it has no leader."""
+        """Return the queue for the next attempt; None if it has no leader, or the send pauses."""
+        if self._keyed is not None:
+            self._mark = self._keyed.mark_for(route)
+            if not self._mark:
+                return None
         if self._key:  # from the present route: the topic may have other queues by now
-            self._fixed_queue = route.queue_of(self._key)
+            self._fixed_queue = self._queue_of(route, self._key)
         return self._sender.pick(route, self._fixed_queue, self._avoid_broker)
 
     def _remaining_ms(self) -> int:
@@ -242,10 +308,11 @@ class Delivery:
     def _request(self) -> EncodedRequest:
         """Return the signed request for the chosen queue."""
         assert self._queue is not None
-        return self._sender.instance.transport.signed(self._build(self._queue))
+        return self._sender.instance.transport.signed(self._build(self._queue, self._mark))
 
     def _write(self, connection: Connection, left_ms: int) -> None:
         if not self._oneway:
+            self._is_written = True
             connection.call_encoded(self._request(), left_ms, self._replied, reads_fields=True)
         elif (queue := self._queue) is not None:
             connection.send_bytes(self._request().data)
@@ -253,6 +320,7 @@ class Delivery:
             self.settle(Stored(queue, SendStatus.SEND_OK, no_reply))
 
     def _replied(self, outcome: RemotingCommand | Exception) -> None:
+        self._is_written = False
         if (failure := self._settle_if_stored(outcome)) is not None:
             self.resume(failure)
 
@@ -264,7 +332,7 @@ class Delivery:
         return failure
 
     async def _run_attempts(self, failure: Failure | None) -> None:
-        """Repeat the send after `failure` until a request is written or the send has failed."""
+        """Repeat the send after `failure` until it is written, pauses or fails."""
         try:
             while not self._settled:
                 if failure is not None:
@@ -287,6 +355,10 @@ class Delivery:
         if left_ms <= 0:
             raise self._timeout_error("no time left")
         route = await instance.routes.get(self._topic, left_ms, create=True)
+        if self._keyed is not None:
+            self._keyed.follow(route)
+            if self._keyed.is_paused:
+                return None
         queue = self._pick(route)
         address = route.master(queue.broker_name) if queue else None
         if address is not None and instance.routes.is_suspect(address):
@@ -307,7 +379,7 @@ class Delivery:
                 await connection.wait_for_room(max(self._remaining_ms(), 1))
         except LedgerMQError as e:
             return classify_outcome(address, e)
-        if not self._settled:
+        if not (self._settled or (self._keyed is not None and self._keyed.is_paused)):
             self._write(connection, max(self._remaining_ms(), 1))
         return None
 

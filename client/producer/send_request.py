@@ -26,13 +26,14 @@ def send_request(
     group: str,
     out: Outgoing,
     queue: MessageQueue,
+    mark: int = 0,
     *,
     code: RequestCode = RequestCode.SEND_MESSAGE_V2,
     oneway: bool = False,
 ) -> EncodedRequest:
-    """Return the encoded request that sends `out` to `queue`."""
+    """Return the encoded request that sends `out` to `queue`, with a layout mark unless 0."""
     begin, to_timestamp, to_flag, to_properties, end = _header_parts(
-        code, ONEWAY_FLAG if oneway else 0, group, out.topic, queue, out.sys_flag
+        code, ONEWAY_FLAG if oneway else 0, group, out.topic, queue, out.sys_flag, mark
     )
     opaque, properties = next_opaque(), _encode_text(out.properties)
     header = b'%b%d%b"%d"%b"%d"%b%b%b' % (
@@ -49,6 +50,7 @@ def _header_parts(
     topic: str,
     queue: MessageQueue,
     sys_flag: int,
+    mark: int,
 ) -> tuple[bytes, bytes, bytes, bytes, bytes]:
     """Return the header's constant parts, between opaque, born timestamp, flag and properties."""
     fields = SendMessageRequestV2(
@@ -64,6 +66,7 @@ def _header_parts(
         reconsume_times=0,
         batch=code == RequestCode.SEND_BATCH_MESSAGE,
         broker_name=queue.broker_name,
+        layout=mark or None,
     )
     ext = {**fields.to_ext(), _BORN_TIMESTAMP: _PLACEHOLDER, _FLAG: _PLACEHOLDER}
     header = header_json.encode(RemotingCommand(code, ext, flag=command_flag))

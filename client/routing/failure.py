@@ -1,6 +1,7 @@
 """Classifies the outcome of a request: success, or how to retry. No I/O."""
 
 import re
+from contextlib import suppress
 from enum import Enum
 from typing import NamedTuple
 
@@ -8,7 +9,8 @@ from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import SendStatus
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import ConnectError, LedgerMQError, RequestTimeoutError
+from ledgermq.remoting.errors import ConnectError, LedgerMQError, PeerError, RequestTimeoutError
+from ledgermq.remoting.headers.send import LayoutChangedResponse
 
 _NO_BUYER_ID, _NOT_IN_CURRENT_UNIT = 204, 205
 
@@ -44,6 +46,7 @@ class Step(Enum):
 
     FOLLOW_LEADER = "refresh the route and retry until the timeout"
     OTHER_BROKER = "retry on another broker, a few times"
+    NEW_LAYOUT = "choose the queue again by the new layout of the topic"
     GIVE_UP = "do not retry"
 
 
@@ -54,11 +57,13 @@ class Failure(NamedTuple):
         step: how to continue.
         error: the cause.
         maybe_stored: the message may have been stored nevertheless.
+        offered_mark: see `LayoutChangedResponse`.
     """
 
     step: Step
     error: LedgerMQError
     maybe_stored: bool
+    offered_mark: int = 0
 
 
 def classify_outcome(address: str, outcome: RemotingCommand | Exception) -> Failure | None:
@@ -78,6 +83,9 @@ def _classify_refusal(address: str, reply: RemotingCommand) -> Failure:
     maybe_stored = reply.code in _MAYBE_STORED_CODES
     error = BrokerRefused(address, reply.code, reply.remark, maybe_stored=maybe_stored)
     step = Step.GIVE_UP
+    if reply.code == ResponseCode.SYSTEM_BUSY:
+        with suppress(PeerError):  # other causes have no such header
+            return Failure(Step.NEW_LAYOUT, error, False, LayoutChangedResponse.of(reply).layout)
     if reply.code in _FOLLOW_LEADER_CODES or (
         reply.code == ResponseCode.SYSTEM_ERROR and _TEMPORARY_REMARK.search(reply.remark or "")
     ):

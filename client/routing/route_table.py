@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from hashlib import blake2b
 
 from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.layout import layout_mark
 from ledgermq.remoting.bodies.route import TopicRouteData
 
 MASTER_ID = 0
@@ -21,6 +22,7 @@ class TopicRoute:
         write_queues: the writable queues, also those of groups without a leader.
         read_queues: the readable queues.
         provisional: True if the topic does not exist yet; the first send creates it.
+        mark: identifies the write queues; see `layout_mark`.
     """
 
     def __init__(
@@ -38,6 +40,7 @@ class TopicRoute:
         self.read_queues = read_queues
         self.provisional = provisional
         self._writable = Counter(queue.broker_name for queue in write_queues)
+        self.mark = layout_mark(self._writable)
 
     @classmethod
     def from_data(

@@ -15,6 +15,7 @@ cdef struct Send:
     int32_t sys_flag
     int32_t flag
     int32_t reconsume_times
+    int32_t layout
     int64_t born_ms
     Value topic
     Value client

@@ -235,6 +235,11 @@ cdef const uint8_t *_fields(const uint8_t *p, const uint8_t *end, Send *send) no
             p = _bool(p, end, &flag)
             if p != NULL and name == c'm':
                 send.is_batch = flag
+        elif size == 6 and memcmp(text, b"layout", 6) == 0:
+            p = _number(p, end, &number)
+            if p == NULL or not -MAX_INT32 <= number <= MAX_INT32:
+                return NULL
+            send.layout = <int32_t>number
         elif size == 9 and memcmp(text, b"lmqClient", 9) == 0:
             p = _text(p, end, &send.client.start, &send.client.size)
         elif size == 9 and memcmp(text, b"lmqRepeat", 9) == 0:
@@ -285,7 +290,7 @@ cdef bint read_send(const uint8_t *p, const uint8_t *end, Send *send) noexcept n
     cdef uint32_t size
     cdef int64_t number
     cdef bint has_code = False, has_fields = False, is_batch = False
-    send.opaque = send.reconsume_times = 0
+    send.opaque = send.reconsume_times = send.layout = 0
     send.properties_bytes = send.client.size = send.opaque_text.size = 0
     send.is_batch = send.is_forwarded = False
     while end > p and ((end - 1)[0] == c'\n' or (end - 1)[0] == c' '):

@@ -95,13 +95,20 @@ cdef struct Place:
     int64_t count
 
 
+cdef inline bint _accepts(int64_t required, int32_t mark) noexcept:
+    """The twin of `layouts.accepts`."""
+    if required == 0 or mark == -1 or mark == abs(required):
+        return True
+    return mark == 0 and required > 0
+
+
 cdef class Topic:
-    """A topic in one batch: its `BatchRules.queue_count`, its records and their bytes."""
+    """A topic in one batch: its `BatchRules.admission`, its records and their bytes."""
 
     cdef readonly str name
     cdef readonly int64_t count, size
     cdef bytes encoded
-    cdef int64_t queue_count
+    cdef int64_t queue_count, required_mark
     # Queue id -> next offset, for the queues that the batch has written to.
     cdef dict next_offsets
 
@@ -153,7 +160,7 @@ cdef class SendEncoder:
     """Fills one batch at a time: `open`, any number of `take`, then `close`."""
 
     # From the rules.
-    cdef object _queue_count, _destination, _next_offset, _born_host, _admits
+    cdef object _admission, _destination, _next_offset, _born_host, _admits
     cdef dict _next_offsets
     cdef bytes _store_host, _cluster_property
     cdef tuple _texts, _special_texts
@@ -176,7 +183,7 @@ cdef class SendEncoder:
     cdef bytes _client, _client_host
 
     def __init__(self, rules):
-        self._queue_count, self._destination = rules.queue_count, rules.destination
+        self._admission, self._destination = rules.admission, rules.destination
         self._next_offset, self._next_offsets = rules.next_offset, rules.next_offsets
         self._born_host, self._store_host = rules.born_host, rules.store_host
         self._admits = rules.admits
@@ -348,7 +355,7 @@ cdef class SendEncoder:
         if topic is None:
             topic = Topic.__new__(Topic)
             topic.name, topic.encoded, topic.next_offsets = name, name.encode(), {}
-            topic.queue_count = self._queue_count(name)
+            topic.queue_count, topic.required_mark = self._admission(name)
             self._topics[name] = topic
         return topic
 
@@ -363,6 +370,8 @@ cdef class SendEncoder:
         if self._topic is None or not _equals(self._topic.encoded, &send.topic):
             self._topic = self._topic_named(_text(&send.topic))
         if not 0 <= send.queue_id < self._topic.queue_count:
+            return False
+        if not _accepts(self._topic.required_mark, send.layout):
             return False
         if send.is_batch or not self._is_special():
             return self._add_records(self._topic, send.queue_id, host)

@@ -167,5 +167,3 @@ class ResponseCode(IntEnum):
     POLLING_TIMEOUT = 210
     ILLEGAL_OPERATION = 604
     GO_AWAY = 1500
-    # Not in upstream: the sender has chosen the queue by another layout of the topic.
-    LAYOUT_CHANGED = 7701

@@ -16,11 +16,13 @@ from ledgermq.broker.archive.names import Kind, parse_name
 from ledgermq.broker.archive.pieces import join_piece
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies import route
+from ledgermq.remoting.bodies.layout import LayoutPlan
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message.record import decode_record
 from tests.interop.conftest import unavailable
 from tests.support import wait_until
+from tests.support.brokers import GROUP
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.releases import ReleaseLauncher, ReleaseMissingError
 from tests.support.requests import topic_request
@@ -33,6 +35,9 @@ FIRST_USES: dict[str, Callable[[], RemotingCommand]] = {
     "users and rules": partial(create_user, SHOP),
     "priorities": partial(topic_request, "Jobs", 4, attributes="+message.type=PRIORITY"),
     "retention times of topics": partial(topic_request, "Logs", 1, attributes="+reserve.time=1"),
+    "layout changes": lambda: request(
+        RequestCode.PREPARE_LAYOUT, body=LayoutPlan(topic="Orders", queues={GROUP: 1}).encode()
+    ),
 }
 
 

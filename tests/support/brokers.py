@@ -307,6 +307,7 @@ async def cut_connections(app: BrokerApp) -> None:
         await app._address.close()
     await app.gate.close()
     await app.registrar._client.close()
+    await app.requests.layouts.close()
 
 
 @asynccontextmanager

@@ -63,9 +63,8 @@ def send_message(caller: Caller, request: pb.SendMessageRequest, responder: Resp
     topic, upstream = outs[0].topic, caller.producer(size)
     checks_types = config.enable_topic_message_type_check
     accepted = metadata.cached_types(topic) if checks_types else types
-    route = upstream.ready_route(topic)
-    if route and accepted and types.issubset(accepted):
-        _Send(caller, responder, upstream, route, outs).send_next()
+    if upstream.ready_route(topic) and accepted and types.issubset(accepted):
+        _Send(caller, responder, upstream, outs).send_next()
     else:
         responder.run(partial(_look_up_and_send, caller, responder, upstream, outs, types))
 
@@ -77,8 +76,8 @@ async def _look_up_and_send(
     if caller.endpoint.config.enable_topic_message_type_check:
         _check_types(topic, types, await caller.endpoint.metadata.types(topic, caller.left_ms))
     await upstream.open(caller.left_ms)
-    route = await upstream.route(topic, caller.left_ms)
-    _Send(caller, responder, upstream, route, outs).send_next()
+    await upstream.route(topic, caller.left_ms)
+    _Send(caller, responder, upstream, outs).send_next()
 
 
 def _convert(
@@ -121,20 +120,18 @@ def _check_types(topic: str, sent: set[int], accepted: Sequence[int] | None) -> 
 class _Send:
     """The messages of one request on their way to the brokers; one is in flight at a time."""
 
-    __slots__ = ("_caller", "_outs", "_responder", "_response", "_route", "_sent", "_upstream")
+    __slots__ = ("_caller", "_outs", "_responder", "_response", "_sent", "_upstream")
 
     def __init__(
         self,
         caller: Caller,
         responder: Responder,
         upstream: Upstream,
-        route: TopicRoute,
         outs: list[Outgoing],
     ) -> None:
         self._caller = caller
         self._responder = responder
         self._upstream = upstream
-        self._route = route
         self._outs = outs
         self._sent = 0
         self._response = pb.SendMessageResponse()
@@ -142,10 +139,15 @@ class _Send:
     def send_next(self) -> None:
         """Send the next message; `_on_outcome` continues."""
         out = self._outs[self._sent]
-        queue = queue_of(self._route, out.key) if out.key else None
         build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
         delivery = Delivery(
-            self._upstream.sender, out.topic, build, timeout_ms, self._on_outcome, queue
+            self._upstream.sender,
+            out.topic,
+            build,
+            timeout_ms,
+            self._on_outcome,
+            key=out.key,
+            queue_of=queue_of,
         )
         self._responder.call.on_cancel = delivery.abandon
         try:

@@ -36,6 +36,7 @@ _OF_NODES = frozenset(
         RequestCode.REACHES_NAME_SERVER,
         RequestCode.GET_KNOWN_CONSUMERS,
         RequestCode.GET_HELD_PULLS,
+        RequestCode.CHANGE_LAYOUT,
         RequestCode.NOTIFY_CONSUMER_IDS_CHANGED,
         RequestCode.AUTH_GET_USER,
         RequestCode.AUTH_GET_ACL,

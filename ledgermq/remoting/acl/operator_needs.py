@@ -39,6 +39,7 @@ _BY_FIELDS: Final[dict[int, _Fields]] = {
     Code.GET_TOPIC_CONFIG: _Fields(Perm.GET, "topic"),
     Code.GET_TOPIC_STATS_INFO: _Fields(Perm.GET, "topic"),
     Code.QUERY_TOPIC_CONSUME_BY_WHO: _Fields(Perm.GET, "topic"),
+    Code.GET_HOLDS: _Fields(Perm.GET, "topic"),
     Code.QUERY_CONSUME_QUEUE: _Fields(Perm.GET, "topic"),
     Code.GET_CONSUME_STATS: _Fields(Perm.GET, groups=("consumerGroup",)),
     Code.GET_CONSUMER_RUNNING_INFO: _Fields(Perm.GET, groups=("consumerGroup",)),

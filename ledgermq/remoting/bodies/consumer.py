@@ -24,12 +24,13 @@ class GroupList(Body):
 
 
 class LockBatchBody(Body):
-    """Body of 41 and 42."""
+    """Body of 41 and 42; `unordered`: ledgermq's consumer locks only for a clean hand-over."""
 
     consumer_group: str = ""
     client_id: str = ""
     only_this_broker: bool = False
     mq_set: list[MessageQueue] = []
+    unordered: bool | None = None
 
 
 class LockOkBody(Body):

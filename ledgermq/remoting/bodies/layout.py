@@ -4,12 +4,15 @@
 import zlib
 from collections.abc import Mapping
 from enum import IntEnum
+from typing import Final
 
 from .base import Body
 from .stats import MessageQueue
 
 # Broker name -> an offset for each queue id.
 QueueEnds = dict[str, list[int]]
+# The mark of a send whose queue was not chosen by a key.
+ANY_LAYOUT: Final = -1
 
 
 def layout_mark(queues: Mapping[str, int]) -> int:
@@ -67,7 +70,7 @@ class TopicLayout(Body):
 
 
 class LayoutChange(Body):
-    """Body of 77021: advance change `number` to `phase`, which is CUT, OPEN or PUBLISHED.
+    """Body of 77021: advance change `number` to `phase`, which is at least CUT.
 
     Attributes:
         queues, is_strict: see `TopicLayout`.

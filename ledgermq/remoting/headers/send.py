@@ -4,7 +4,11 @@ from .base import Header, Int32, Int64
 
 
 class SendMessageRequest(Header):
-    """Codes 10 and 324: with long field names."""
+    """Codes 10 and 324: with long field names.
+
+    Attributes:
+        layout: ledgermq: the `layout_mark` by which the queue was chosen, or `ANY_LAYOUT`.
+    """
 
     topic: str
     queue_id: Int32
@@ -20,6 +24,7 @@ class SendMessageRequest(Header):
     batch: bool = False
     max_reconsume_times: Int32 | None = None
     broker_name: str | None = None
+    layout: Int32 | None = None
 
 
 class SendMessageRequestV2(
@@ -59,6 +64,7 @@ class SendMessageRequestV2(
     batch: bool = False
     max_reconsume_times: Int32 | None = None
     broker_name: str | None = None
+    layout: Int32 | None = None
 
 
 class SendMessageResponse(
@@ -89,6 +95,16 @@ class SendMessageResponse(
     msg_region: str | None = None
     trace_on: str | None = None
     recall_handle: str | None = None
+
+
+class LayoutChangedResponse(Header):
+    """Response 2 to a send whose queue may be chosen by an old layout.
+
+    Attributes:
+        layout: once the change is settled, the mark to use with a fresh route; before that, 0.
+    """
+
+    layout: Int32
 
 
 class RecallMessageRequest(Header):

@@ -1,12 +1,17 @@
 """Operations of clients and operators: send, read, commit offsets, create topics and more."""
 
 from collections.abc import Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
+from ledgermq.broker.layout.store import LayoutStore
+from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.broker.state.layouts import advanced
 from ledgermq.broker.state.metadata import LogBegin
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.ids import pack_host
@@ -26,6 +31,8 @@ GROUPS = ("G0", "G1", "G2")
 _BORN_HOST = pack_host("10.1.1.1:4711")
 # Bursts of these sizes are appended together, as the delivery services append their copies.
 _TOGETHER = (4, 16)
+# Of so many runs, one changes the queues of its topics by layout changes.
+_LAYOUT_SHARE = 3
 
 # (weight, method)
 _OPERATIONS = [
@@ -53,6 +60,7 @@ class Work:
         self._group = group
         self._rng = group.rng
         self._bodies = 0
+        self._layouts: dict[BrokerNode, LayoutStore] = {}
         self._stopped = False
         self._operations = _OPERATIONS
 
@@ -248,7 +256,27 @@ class Work:
             topic_name=name, read_queue_nums=queues, write_queue_nums=queues, perm=6
         )
         self._count("topics put")
-        self._spawn(member, member.replica.node.put_topic(config))
+        if name in known and self._group.seed % _LAYOUT_SHARE == 1:
+            self._spawn(member, self._change_layout(member.replica, name, queues))
+        else:
+            self._spawn(member, member.replica.node.put_topic(config))
+
+    async def _change_layout(self, replica: "Replica", topic: str, queues: int) -> None:
+        """Change the number of queues by a cut, or finish the change of an earlier leader."""
+        stored = self._layouts.setdefault(replica.node, LayoutStore(replica.node, "me"))
+        layout = stored.get(topic) or TopicLayout()
+        change = LayoutChange(topic=topic, number=layout.number, queues=layout.queues)
+        if layout.phase >= Phase.PUBLISHED:
+            change = LayoutChange(topic=topic, number=layout.number + 1, queues={"me": queues})
+        cuts = (await stored.cut(change, GROUPS[:1], ())).cuts
+        for queue_id, end in enumerate(cuts[-1].ends.get("me", ()) if cuts else ()):
+            if end > replica.reader.max_offset(topic, queue_id) and stored.get(topic):
+                what = f"{topic}/{queue_id} has a cut at {end}, after its last committed message"
+                self._group.fail(ViolationError("cuts_are_committed", what))
+        for phase in (Phase.OPEN, Phase.PUBLISHED):
+            step = partial(advanced, number=change.number, phase=phase, me="me")
+            await stored.edit_topic(topic, step)
+        self._count("layouts changed")
 
     def delete_topic(self) -> None:
         """Delete a topic; `put_topic` soon creates it again."""

@@ -8,6 +8,8 @@ from typing import Any, cast
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not_leader
+from ledgermq.broker.layout.other_groups import OtherGroups
+from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.requests.handlers import REQUESTS
 from ledgermq.broker.state.clients import ClientTable
@@ -212,7 +214,9 @@ class Bench:
 
     def serve(self, module: Any, **parts: Any) -> None:
         """Serve the requests of a module in `broker/requests/`, for a broker of these fakes."""
+        others = OtherGroups(BROKER, None, None)
         defaults = {
+            "layouts": Layouts(self.node, BROKER.broker_name, ClientTable(), others),
             "config": BROKER,
             "metadata": self.metadata,
             "node": self.node,

@@ -1,0 +1,1 @@
+"""Layout changes of topics, and the consumer groups that wait at their cuts."""

@@ -1,0 +1,68 @@
+"""Sends requests to the leaders of broker groups, which it finds at the name servers."""
+
+from collections.abc import Collection
+from contextlib import aclosing
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.connection import Sign
+from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.in_turn import ask_in_turn
+from ledgermq.remoting.tls.contexts import ClientTls
+
+_TIMEOUT_MS = 1000
+
+
+class OtherGroups:
+    """The leaders of all broker groups and all masters, this broker included."""
+
+    def __init__(self, config: BrokerConfig, tls: ClientTls | None, sign: Sign | None) -> None:
+        self._config = config
+        self._client = RemotingClient(sign=sign, tls=tls)
+        self._leaders: dict[str, str] = {}
+
+    async def ask(
+        self, broker_name: str, command: RemotingCommand, accept: Collection[int] = ()
+    ) -> RemotingCommand:
+        """Return a leader's response, if it is a success or has a code to accept.
+
+        Raises:
+            PeerError: 14 if the leader does not respond, else with the code of its response.
+        """
+        address = self._leaders.get(broker_name) or await self._find(broker_name)
+        try:
+            answer = await self._client.request(address, command, _TIMEOUT_MS)
+        except LedgerMQError as e:
+            code, problem = int(ResponseCode.SERVICE_NOT_AVAILABLE), str(e)
+        else:
+            if answer.code == ResponseCode.SUCCESS or answer.code in accept:
+                return answer
+            code, problem = answer.code, answer.remark or f"code {answer.code}"
+        self._leaders.pop(broker_name, None)
+        raise PeerError(code, f"request {command.code} to {broker_name} failed: {problem}")
+
+    async def _find(self, broker_name: str) -> str:
+        """Return the leader's address from the first name server that has one."""
+        asked = ask_in_turn(
+            self._config.namesrv_addr,
+            lambda server: self._client.request(
+                server, request(RequestCode.GET_BROKER_CLUSTER_INFO), _TIMEOUT_MS
+            ),
+        )
+        async with aclosing(asked) as outcomes:
+            async for _, answer in outcomes:
+                if isinstance(answer, RemotingCommand) and answer.code == ResponseCode.SUCCESS:
+                    group = ClusterInfo.decode(answer.body).broker_addr_table.get(broker_name)
+                    if group and (address := group.broker_addrs.get(0)):
+                        self._leaders[broker_name] = address
+                        return address
+        raise PeerError(
+            ResponseCode.SERVICE_NOT_AVAILABLE, f"no name server knows a leader of {broker_name}"
+        )
+
+    async def close(self) -> None:
+        """Close the connections."""
+        await self._client.close()

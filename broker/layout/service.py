@@ -1,0 +1,155 @@
+"""The layouts of a broker's topics, as its request handlers use them."""
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state import layouts
+from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.offset_keys import FlatOffsets, nested
+from ledgermq.remoting.bodies.layout import Hold, TopicLayout
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.connection import Connection
+
+from .other_groups import OtherGroups
+from .progress import Progress
+from .store import LayoutStore
+from .topic_keeper import TopicKeeper
+
+# Consumers renew their locks every 20 s. A leader knows all locks after this time.
+RELOCK_MS = 25_000
+
+
+class Layouts:
+    """Runs a `TopicKeeper` for each topic with a layout while this node leads.
+
+    Attributes:
+        stored: edits the layouts.
+        others: all broker groups.
+    """
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        broker_name: str,
+        clients: ClientTable[Connection],
+        others: OtherGroups,
+    ) -> None:
+        self.stored = LayoutStore(node, broker_name)
+        self.others = others
+        self._node = node
+        self._clients = clients
+        self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
+        # Since when this node leads, on the clock of `mono_ms`.
+        self._leads_ms: int | None = None
+
+    def lead(self, ready: bool) -> None:
+        """Start when this node accepts messages, and stop when it no longer does."""
+        for _, task in self._keepers.values():
+            task.cancel()
+        self._keepers.clear()
+        self._leads_ms = mono_ms() if ready else None
+        for topic in self._node.metadata.topics if ready else ():
+            self.topic_changed(topic)
+
+    def topic_changed(self, topic: str) -> None:
+        """Start, wake or stop the work for a topic that was created, changed or deleted."""
+        running = self._keepers.get(topic)
+        if self.stored.get(topic) is None:
+            if running:
+                self._keepers.pop(topic)[1].cancel()
+        elif running:
+            running[0].wake()
+        elif self._leads_ms is not None:
+            keeper = TopicKeeper(
+                topic,
+                self.stored,
+                self.others,
+                groups=lambda: self._node.metadata.groups,
+                has_members=lambda group: self._clients.consumer_group(group) is not None,
+                knows_all_locks=self.knows_all_locks,
+            )
+            self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
+
+    async def close(self) -> None:
+        """Stop."""
+        tasks = [task for _, task in self._keepers.values()]
+        self.lead(ready=False)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.others.close()
+
+    def knows_all_locks(self) -> bool:
+        """Whether this node has led for so long that all ordered consumers have locked here."""
+        return self._leads_ms is not None and mono_ms() - self._leads_ms >= RELOCK_MS
+
+    # --- consumers ----------------------------------------------------------------------------
+
+    def limit(self, group: str, topic: str, queue_id: int) -> int | None:
+        """Return the offset at which an ordered consumer group must wait; None: nowhere."""
+        layout = self.stored.get(topic)
+        cut = layouts.next_cut(layout, group) if layout else None
+        if cut is None:
+            return None
+        if running := self._keepers.get(topic):
+            running[0].reads(group)
+        return layouts.end_of(cut, self.stored.broker_name, queue_id)
+
+    def pull_limit(self, group: str, topic: str, queue_id: int) -> int | None:
+        """Return the `limit` of a pull, which does not say whether its consumer is ordered."""
+        layout, settings = self.stored.get(topic), self._node.metadata.groups.get(group)
+        if layout is None or not layout.cuts:
+            return None
+        is_ordered = group in layout.passed or (settings and settings.consume_message_orderly)
+        # Broadcasting consumers keep their offsets themselves, so no broker can let them pass.
+        if not is_ordered or self._clients.message_model(group) == "BROADCASTING":
+            return None
+        return self.limit(group, topic, queue_id)
+
+    def is_recorded(self, group: str, topic: str, *, ordered: bool) -> bool:
+        """Whether a lock of a consumer group on a topic changes nothing in the layout."""
+        layout = self.stored.get(topic)
+        return layout is None or (
+            group not in layout.presumed and (group in layout.passed or not ordered)
+        )
+
+    async def record(self, group: str, topic: str, *, ordered: bool) -> None:
+        """Store whether a consumer group is ordered, so that followers and later leaders know."""
+
+        def edit(layout: TopicLayout) -> TopicLayout:
+            if ordered and group not in layout.passed:
+                layout = layouts.with_passed(layout, {group: 0}, self._node.metadata.groups)
+            return layouts.with_known_order(layout, {group}, ordered=ordered)
+
+        await self.stored.edit(topic, edit)
+
+    async def rewind(self, offsets: FlatOffsets) -> None:
+        """Make consumer groups wait again at the cuts before which an operator will move them."""
+        for group, topics in nested(offsets).items():
+            for topic in topics.keys() & self._keepers.keys():
+                await self.stored.edit(topic, partial(self._rewound, group, topic, topics[topic]))
+
+    async def rewind_all(self, group: str) -> None:
+        """Make a consumer group whose offsets will be deleted wait at all cuts."""
+        await self.rewind({(group, topic, 0): 0 for topic in self._keepers})
+
+    def _rewound(
+        self, group: str, topic: str, offsets: Mapping[int, int], layout: TopicLayout
+    ) -> TopicLayout:
+        rewound = layouts.rewound(layout, group, offsets, self.stored.broker_name)
+        if rewound is not layout and (running := self._keepers.get(topic)):
+            running[0].rewound(group)
+        return rewound
+
+    async def holds(self, topic: str, groups: list[str]) -> list[Hold]:
+        """Return a queue that each of these ordered consumer groups must finish, if it has one."""
+        layout = self.stored.get(topic) or TopicLayout()
+        progress = Progress(topic, self.others)
+        holds = []
+        for group in groups:
+            passed = layout.passed.get(group, 0)
+            for cut in (cut for cut in layout.cuts if cut.number > passed):
+                if hold := await progress.hold(group, cut):
+                    holds.append(hold)
+                    break
+        return holds

@@ -1,0 +1,122 @@
+"""Changes the stored layouts of a broker group, one at a time."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state import layouts
+from ledgermq.broker.state.features import Feature
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.clock import wall_ms
+
+# Clients of RocketMQ request their routes every 30 s, with a timeout of 3 s.
+SETTLE_MS = 33_000
+
+_Edit = Callable[[TopicConfig], TopicConfig]
+_Put = Callable[[TopicConfig], Awaitable[None]]
+
+
+class LayoutStore:
+    """Edits topics that have or get a layout.
+
+    The methods return once the change is applied. They raise `PeerError` if the topic does not
+    exist, if a rule in `state/layouts.py` rejects the change, or if this node does not lead.
+    """
+
+    def __init__(self, node: BrokerNode, broker_name: str) -> None:
+        self.broker_name = broker_name
+        self._node = node
+        self._lock = asyncio.Lock()
+
+    def get(self, topic: str) -> TopicLayout | None:
+        """Return the layout of a topic; None if it has none, or does not exist."""
+        config = self._node.metadata.topics.get(topic)
+        return config.layout if config else None
+
+    async def edit_topic(self, topic: str, edit: _Edit) -> TopicLayout:
+        """Replace a topic's settings by the result of `edit`; return the layout."""
+        # If the caller is cancelled, the next edit must still wait for this one's commit.
+        return await asyncio.shield(self._edit(topic, edit, self._node.put_topic))
+
+    async def _edit(self, topic: str, edit: _Edit, put: _Put) -> TopicLayout:
+        node = self._node
+        async with self._lock:
+            if error := node.refuse_topic(topic):
+                raise error
+            known = node.metadata.topics[topic]
+            edited = edit(known)
+            if edited is not known:
+                if edited.layout and not known.layout:
+                    node.require(Feature.LAYOUTS)
+                await put(edited)
+            return layouts.layout_of(edited)
+
+    async def edit(self, topic: str, edit: Callable[[TopicLayout], TopicLayout]) -> TopicLayout:
+        """Replace a topic's layout, if it has one, by the result of `edit`."""
+        return await self.edit_topic(
+            topic, lambda t: replace(t, stored_layout=edit(t.layout)) if t.layout else t
+        )
+
+    async def put_settings(self, settings: TopicConfig, put: _Put) -> None:
+        """Create a topic or replace its settings with `put`; it keeps its layout."""
+        name = settings.topic_name
+        if self.get(name) is None:
+            await put(replace(settings, stored_layout=UNSET))
+        else:
+            await asyncio.shield(self._edit(name, partial(layouts.with_settings, settings), put))
+
+    async def cut(
+        self, change: LayoutChange, ordered: Collection[str], presumed: Collection[str]
+    ) -> TopicLayout:
+        """Reject the sends of other layouts, then record the ends of the queues.
+
+        Args:
+            change: the change; its steps that are done are skipped.
+            ordered: consumer groups that must wait at the cut.
+            presumed: those that must wait until their order is known.
+        """
+        me, groups = self.broker_name, self._node.metadata.groups
+
+        def fence(topic: TopicConfig) -> TopicConfig:
+            fenced = layouts.fenced(topic, change, me)
+            if fenced is topic:
+                return topic
+            layout = layouts.layout_of(fenced)
+            new = {*ordered, *presumed} - layout.passed.keys()
+            layout = layouts.with_passed(layout, dict.fromkeys(sorted(new), 0), groups)
+            layout.presumed = sorted({*layout.presumed, *new} - set(ordered))
+            return replace(fenced, stored_layout=layout)
+
+        def record_ends(topic: TopicConfig) -> TopicConfig:
+            return layouts.advanced(
+                topic, change.number, Phase.CUT, me, ends={me: self._ends(topic)}
+            )
+
+        await self.edit_topic(change.topic, fence)
+        return await self.edit_topic(change.topic, record_ends)
+
+    def _ends(self, topic: TopicConfig) -> list[int]:
+        """Return the next offset of each queue, after all sends that were accepted so far."""
+        pending = self._node.pending
+        pending.log.flush_now()  # the open batch may have been opened before the fence
+        return [pending.next_offset((topic.topic_name, i)) for i in range(topic.read_queue_nums)]
+
+    async def advance(self, change: LayoutChange) -> TopicLayout:
+        """Advance a change to a phase after CUT."""
+        settles_ms = wall_ms() + SETTLE_MS if change.phase is Phase.PUBLISHED else 0
+        return await self.edit_topic(
+            change.topic,
+            lambda topic: layouts.advanced(
+                topic,
+                change.number,
+                change.phase,
+                self.broker_name,
+                ends=change.ends,
+                settles_ms=settles_ms,
+            ),
+        )

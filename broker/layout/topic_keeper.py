@@ -1,0 +1,212 @@
+"""A leader's work for one topic: finish its layout change, and let consumer groups pass cuts."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from ledgermq.broker.state import layouts
+from ledgermq.remoting.bodies.layout import Hold, LayoutChange, Phase, TopicLayout
+from ledgermq.remoting.clock import mono_ms, wall_ms
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.errors import LedgerMQError
+
+from . import store
+from .other_groups import OtherGroups
+from .progress import Progress
+
+log = logging.getLogger(__name__)
+
+# Pauses between rounds: after an error, while a consumer group waits, and otherwise.
+_RETRY_S, _HELD_S, _IDLE_S = 0.1, 0.25, 1.0
+# Enough for a failover.
+_QUICK_RETRIES: Final = 50
+# A consumer group without members counts as reading for this long after its last request.
+_READING_MS: Final = 60_000
+# A reset reaches the broker groups one by one, and Java consumers commit their old offsets for up
+# to 10 s more. So the offsets of a consumer group are not trusted for this long.
+REWIND_MS = 15_000
+# Interval at which cuts without retained messages are removed.
+EXPIRY_MS = 60_000
+# The same problem is logged again after this time.
+_LOG_AGAIN_MS: Final = 60_000
+
+
+class TopicKeeper:
+    """Works in rounds while this node leads and the topic has a layout.
+
+    Args:
+        topic: its name.
+        stored: the layouts of this broker group.
+        others: all broker groups.
+        groups: returns the names of the consumer groups.
+        has_members: returns whether a consumer group has connected members.
+        knows_all_locks: returns whether every ordered consumer has locked its queues at this node.
+
+    Attributes:
+        progress: of the consumer groups.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        stored: store.LayoutStore,
+        others: OtherGroups,
+        *,
+        groups: Callable[[], Collection[str]],
+        has_members: Callable[[str], bool],
+        knows_all_locks: Callable[[], bool],
+    ) -> None:
+        self._topic = topic
+        self._stored = stored
+        self._others = others
+        self._groups = groups
+        self._has_members = has_members
+        self._knows_all_locks = knows_all_locks
+        self.progress = Progress(topic, others)
+        self._changed = asyncio.Event()
+        # By consumer group, on the clock of `mono_ms`: its last held request, and its last rewind.
+        self._read_ms: dict[str, int] = {}
+        self._rewound_ms: dict[str, int] = {}
+        self._holds: dict[str, Hold] = {}
+        self._logged_ms: dict[str, int] = {}
+        # The change that this node has last seen unsettled, and since when.
+        self._settling = (0, 0)
+        self._expiry_ms = mono_ms()
+
+    def wake(self) -> None:
+        """Start the next round now."""
+        self._changed.set()
+
+    def reads(self, group: str) -> None:
+        """Record that a consumer group reads before a cut that it has not passed."""
+        if group not in self._read_ms:
+            self.wake()
+        self._read_ms[group] = mono_ms()
+
+    def rewound(self, group: str) -> None:
+        """Record that an operator moves a consumer group back before a cut."""
+        self._rewound_ms[group] = mono_ms()
+
+    async def run(self) -> None:
+        """Work until the topic has no layout."""
+        failures = 0
+        while (layout := self._stored.get(self._topic)) is not None:
+            self._changed.clear()
+            try:
+                await self._round(layout)
+            except LedgerMQError as e:
+                self._log_rarely("", logging.WARNING, f"layout of topic {self._topic}: {e}")
+                failures += 1
+                await asyncio.sleep(_RETRY_S if failures < _QUICK_RETRIES else _IDLE_S)
+                continue
+            failures = 0
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_HELD_S if self._holds else _IDLE_S):
+                    await self._changed.wait()
+
+    async def _round(self, layout: TopicLayout) -> None:
+        if layout.phase < Phase.PUBLISHED:
+            await self._finish_change(layout)
+            return
+        if layout.phase is Phase.PUBLISHED and self._is_due(layout):
+            change = LayoutChange(topic=self._topic, number=layout.number, phase=Phase.SETTLED)
+            await self._stored.advance(change)
+        if layout.presumed and self._knows_all_locks():
+            await self._stored.edit(
+                self._topic, lambda now: layouts.with_known_order(now, now.presumed, ordered=False)
+            )
+        await self._release(layout)
+        await self._remove_expired_cut(layout)
+
+    # --- the change ---------------------------------------------------------------------------
+
+    async def _finish_change(self, layout: TopicLayout) -> None:
+        """Take all groups through each phase. Every leader does this; the steps are idempotent."""
+        change = LayoutChange(
+            topic=self._topic,
+            number=layout.number,
+            queues=layout.queues,
+            is_strict=layout.is_strict,
+            ends=layout.cuts[-1].ends,
+        )
+        if layout.phase < Phase.OPEN:
+            for other in await self._tell_all(change):
+                cuts = [cut for cut in other.cuts if cut.number == layout.number]
+                change.ends = change.ends | (cuts[0].ends if cuts else {})
+        for phase in (Phase.OPEN, Phase.PUBLISHED):
+            await self._tell_all(replace(change, phase=phase))
+        log.info("topic %s has layout %d: %s", self._topic, layout.number, layout.queues)
+
+    async def _tell_all(self, change: LayoutChange) -> list[TopicLayout]:
+        body = change.encode()
+        asked = (
+            self._others.ask(name, request(RequestCode.CHANGE_LAYOUT, body=body))
+            for name in change.queues
+        )
+        found = []
+        for answer in await asyncio.gather(*asked, return_exceptions=True):
+            if isinstance(answer, BaseException):
+                raise answer
+            found.append(TopicLayout.decode(answer.body))
+        return found
+
+    def _is_due(self, layout: TopicLayout) -> bool:
+        """Whether a change may settle; its time may be from a leader whose clock was ahead."""
+        if self._settling[0] != layout.number:
+            self._settling = layout.number, mono_ms()
+        return wall_ms() >= layout.settles_ms or mono_ms() - self._settling[1] >= store.SETTLE_MS
+
+    # --- consumer groups ----------------------------------------------------------------------
+
+    async def _release(self, layout: TopicLayout) -> None:
+        """Let each reading consumer group pass its next cut if it has finished the old queues."""
+        now_ms = mono_ms()
+        self._read_ms = {g: at for g, at in self._read_ms.items() if now_ms - at < _READING_MS}
+        self._rewound_ms = {g: at for g, at in self._rewound_ms.items() if now_ms - at < REWIND_MS}
+        cuts = {
+            group: cut
+            for group in (layout.passed.keys() | self._read_ms.keys()) - self._rewound_ms.keys()
+            if (cut := layouts.next_cut(layout, group))
+            and (group in self._read_ms or self._has_members(group))
+        }
+        first = {group: hold.queue for group, hold in self._holds.items()}
+        found = await asyncio.gather(
+            *(self.progress.hold(group, cut, first.get(group)) for group, cut in cuts.items())
+        )
+        self._holds = {hold.consumer_group: hold for hold in found if hold}
+        for group, hold in self._holds.items():
+            self._log_rarely(group, logging.INFO, hold.describe())
+        if passed := {group: cut.number for group, cut in cuts.items() if group not in self._holds}:
+            await self._stored.edit(self._topic, lambda now: self._with_passed(now, passed))
+
+    def _with_passed(self, layout: TopicLayout, passed: dict[str, int]) -> TopicLayout:
+        """Return the layout with the cuts passed, except by groups that were just rewound."""
+        passed = {group: n for group, n in passed.items() if group not in self._rewound_ms}
+        for group, number in passed.items():
+            log.info("consumer group %s passes cut %d of topic %s", group, number, self._topic)
+        return layouts.with_passed(layout, passed, self._groups())
+
+    async def _remove_expired_cut(self, layout: TopicLayout) -> None:
+        if not layout.cuts or mono_ms() - self._expiry_ms < EXPIRY_MS:
+            return
+        oldest = layout.cuts[0]
+        if await self.progress.has_expired(oldest):
+            await self._stored.edit(
+                self._topic, lambda now: replace(now, cuts=[c for c in now.cuts if c != oldest])
+            )
+        else:
+            self._expiry_ms = mono_ms()
+
+    def _log_rarely(self, subject: str, level: int, text: str) -> None:
+        now_ms = mono_ms()
+        self._logged_ms = {
+            s: at for s, at in self._logged_ms.items() if now_ms - at < _LOG_AGAIN_MS
+        }
+        if subject not in self._logged_ms:
+            self._logged_ms[subject] = now_ms
+            log.log(level, "%s", text)

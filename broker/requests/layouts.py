@@ -1,0 +1,110 @@
+"""Layout changes of topics: 77020 to 77023; see `broker/layout/`."""
+
+from ledgermq.broker.state import layouts, topics
+from ledgermq.remoting.bodies.layout import HoldList, LayoutChange, LayoutPlan, Phase, TopicLayout
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
+
+from .broker import Broker
+
+
+async def prepare(
+    broker: Broker, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """77020: do all that can fail before senders wait, and show consumers the new queues."""
+    plan, me = LayoutPlan.decode(command.body), broker.config.broker_name
+    _topic(broker, plan.topic)
+    layout = await broker.layouts.stored.edit_topic(
+        plan.topic, lambda topic: layouts.prepared(topic, plan.queues, me)
+    )
+    probe = LayoutChange(topic=plan.topic).encode()
+    for name in plan.queues:
+        await broker.layouts.others.ask(name, request(RequestCode.CHANGE_LAYOUT, body=probe))
+    # Without an offset, a consumer that finds a new queue late may start at the queue's end.
+    empty = [i for i in range(plan.queues[me]) if not broker.reader.max_offset(plan.topic, i)]
+    for group in plan.consumer_groups:
+        keys = [(group, plan.topic, queue_id) for queue_id in empty]
+        if offsets := {key: 0 for key in keys if broker.node.query_offset(*key) is None}:
+            await broker.node.put_offsets(offsets)
+    return _respond(layout)
+
+
+async def change(
+    broker: Broker, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """77021: advance a change at this broker group. Change 0 only requests the layout."""
+    wanted = LayoutChange.decode(command.body)
+    topic = _topic(broker, wanted.topic)
+    if not wanted.number:
+        return _respond(layouts.layout_of(topic))
+    if wanted.phase is not Phase.CUT:
+        return _respond(await broker.layouts.stored.advance(wanted))
+    ordered, presumed = _ordered_groups(broker, topic), _presumed_groups(broker, wanted.topic)
+    return _respond(await broker.layouts.stored.cut(wanted, ordered, presumed))
+
+
+async def forget_broker(
+    broker: Broker, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """77022: stop waiting for a broker that is retired or lost."""
+    header = ForgetBrokerRequest.of(command)
+    _topic(broker, header.topic)
+    if header.broker_name == broker.config.broker_name:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"{header.broker_name} cannot forget itself; send this to the other broker groups",
+        )
+    layout = await broker.layouts.stored.edit(
+        header.topic, lambda layout: layouts.without_broker(layout, header.broker_name)
+    )
+    return _respond(layout)
+
+
+async def holds(
+    broker: Broker, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """77023: the ordered consumer groups of a topic, and for which queues they wait."""
+    topic = _topic(broker, TopicRequest.of(command).topic)
+    groups = sorted(_ordered_groups(broker, topic))
+    found = HoldList(
+        ordered_groups=groups, holds=await broker.layouts.holds(topic.topic_name, groups)
+    )
+    return response(ResponseCode.SUCCESS, body=found.encode())
+
+
+def _topic(broker: Broker, name: str) -> TopicConfig:
+    topics.refuse_internal(name)
+    if topics.is_system(name, broker.config):
+        raise PeerError(ResponseCode.INVALID_PARAMETER, f"{name} is a system topic")
+    return topics.check_queue(broker.metadata.topics, name, 0)
+
+
+def _ordered_groups(broker: Broker, topic: TopicConfig) -> set[str]:
+    """Return the consumer groups that are known to read a topic in order."""
+    name, layout, settings = topic.topic_name, layouts.layout_of(topic), broker.metadata.groups
+    readers = {*broker.clients.groups_of_topic(name), *broker.metadata.groups_with_offsets(name)}
+    return {
+        *(group for group, is_ordered in broker.locks.groups(name).items() if is_ordered),
+        *(group for group in layout.passed if group in settings and group not in layout.presumed),
+        *(g for g in readers if g in settings and settings[g].consume_message_orderly),
+    }
+
+
+def _presumed_groups(broker: Broker, topic: str) -> set[str]:
+    """Return the consumer groups that may hold locks of the previous leader."""
+    if broker.layouts.knows_all_locks():
+        return set()
+    return {
+        name
+        for name in set(broker.clients.groups_of_topic(topic)) - broker.locks.groups(topic).keys()
+        if (group := broker.clients.consumer_group(name))
+        and (group.consume_type, group.message_model) == ("CONSUME_PASSIVELY", "CLUSTERING")
+    }
+
+
+def _respond(layout: TopicLayout) -> RemotingCommand:
+    return response(ResponseCode.SUCCESS, body=layout.encode())

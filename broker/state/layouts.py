@@ -1,0 +1,222 @@
+"""The rules of layout changes: their steps, which sends they reject, and where reads stop. No I/O.
+
+See docs/internals/architecture.md, "Layouts and cuts". Stored layouts are replaced, never modified.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from ledgermq.remoting.bodies.layout import (
+    ANY_LAYOUT,
+    Cut,
+    LayoutChange,
+    Phase,
+    TopicLayout,
+    layout_mark,
+)
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.errors import PeerError
+
+from . import topics
+
+MAX_CUTS: Final = 16
+MAX_BROKERS: Final = 64
+MAX_ORDERED_GROUPS: Final = 1024
+
+
+# --- senders and consumers ------------------------------------------------------------------------
+
+
+def required_mark(layout: TopicLayout) -> int:
+    """Return the mark that a marked send must have, or 0; negative if every send needs a mark."""
+    return -layout.mark if layout.is_strict and layout.phase < Phase.SETTLED else layout.mark
+
+
+def accepts(required: int, mark: int) -> bool:
+    """Whether a send with this mark, 0 for none, may be stored; `_sends.pyx` has the same rule."""
+    return not required or mark in (ANY_LAYOUT, abs(required)) or (not mark and required > 0)
+
+
+def end_of(cut: Cut, broker_name: str, queue_id: int) -> int:
+    """Return the offset of the first message after a cut."""
+    ends = cut.ends.get(broker_name, ())
+    return ends[queue_id] if 0 <= queue_id < len(ends) else 0
+
+
+def next_cut(layout: TopicLayout, group: str) -> Cut | None:
+    """Return the first cut that an ordered consumer group has not passed."""
+    passed = layout.passed.get(group, 0)
+    return next((cut for cut in layout.cuts if cut.number > passed), None)
+
+
+# --- the steps of a change ------------------------------------------------------------------------
+
+
+def layout_of(topic: TopicConfig) -> TopicLayout:
+    """Return a topic's layout, or the one before the first change."""
+    return topic.layout or TopicLayout()
+
+
+def prepared(topic: TopicConfig, queues: Mapping[str, int], me: str) -> TopicConfig:
+    """Return the topic with a layout, and with a read queue for each future write queue.
+
+    Raises:
+        PeerError: 29, the topic cannot get these queues.
+    """
+    layout, name = layout_of(topic), topic.topic_name
+    if topics.is_retry(name) or topics.is_dlq(name) or topic.has_priorities:
+        problem = "the broker chooses its queues, so its keys have no order; use updateTopic"
+    elif me not in queues or len(queues) > MAX_BROKERS:
+        problem = f"name up to {MAX_BROKERS} broker groups, among them {me}"
+    elif not all(0 <= count <= topics.MAX_QUEUES for count in queues.values()):
+        problem = f"give each broker group 0 to {topics.MAX_QUEUES} queues"
+    elif not any(queues.values()):
+        problem = "no broker group would have a write queue"
+    elif len(layout.cuts) >= MAX_CUTS:
+        problem = f"it has {MAX_CUTS} cuts; wait until the messages before the oldest have expired"
+    else:
+        count = max(topic.read_queue_nums, topic.write_queue_nums, queues[me])
+        return replace(topic, read_queue_nums=count, stored_layout=layout)
+    raise PeerError(
+        ResponseCode.INVALID_PARAMETER, f"the layout of topic {name} cannot change: {problem}"
+    )
+
+
+def fenced(topic: TopicConfig, change: LayoutChange, me: str) -> TopicConfig:
+    """Return the topic with a change begun, unless it has begun before.
+
+    Raises:
+        PeerError: 2, an earlier change is in progress; 29, another change has the same number.
+    """
+    layout = layout_of(topic)
+    if change.number == layout.number and change.queues != layout.queues:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"another command has just changed the layout of topic {topic.topic_name}",
+        )
+    if change.number <= layout.number:
+        return topic
+    if layout.phase < Phase.PUBLISHED:
+        raise PeerError(
+            ResponseCode.SYSTEM_BUSY,
+            f"layout change {layout.number} of topic {topic.topic_name} is still in progress",
+        )
+    begun = replace(
+        layout,
+        number=change.number,
+        phase=Phase.FENCED,
+        queues=change.queues,
+        mark=layout_mark(change.queues),
+        is_strict=change.is_strict or required_mark(layout) < 0,
+        settles_ms=0,
+        cuts=[*layout.cuts, Cut(number=change.number, ends=change.ends)],
+    )
+    return replace(prepared(topic, change.queues, me), stored_layout=begun)
+
+
+def advanced(
+    topic: TopicConfig,
+    number: int,
+    phase: Phase,
+    me: str,
+    *,
+    ends: Mapping[str, list[int]] | None = None,
+    settles_ms: int = 0,
+) -> TopicConfig:
+    """Return the topic with change `number` in `phase`, if that is its next phase.
+
+    Args:
+        topic: its present settings.
+        number: of the change.
+        phase: the phase after FENCED that is wanted.
+        me: the name of this broker group.
+        ends: are added to the change's cut.
+        settles_ms: for PUBLISHED, see `TopicLayout`.
+    """
+    layout = layout_of(topic)
+    if (layout.number, layout.phase + 1) != (number, phase):
+        return topic
+    cuts = [
+        replace(cut, ends={**(ends or {}), **cut.ends}) if cut.number == number else cut
+        for cut in layout.cuts
+    ]
+    layout = replace(layout, phase=phase, cuts=cuts, settles_ms=settles_ms or layout.settles_ms)
+    count = layout.queues[me] if phase is Phase.OPEN else topic.write_queue_nums
+    return replace(topic, write_queue_nums=count, stored_layout=layout)
+
+
+def with_settings(settings: TopicConfig, topic: TopicConfig) -> TopicConfig:
+    """Return the settings of an operator with the topic's layout.
+
+    Raises:
+        PeerError: 29, they would disturb a change that is not settled.
+    """
+    layout = layout_of(topic)
+    is_smaller = settings.read_queue_nums < topic.read_queue_nums
+    if layout.phase < Phase.SETTLED and (
+        settings.write_queue_nums != topic.write_queue_nums or is_smaller
+    ):
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"topic {topic.topic_name} has just got a new layout; change its queues with mqadmin"
+            " spreadTopic, or wait a minute",
+        )
+    return replace(settings, stored_layout=topic.stored_layout)
+
+
+def without_broker(layout: TopicLayout, name: str) -> TopicLayout:
+    """Return the layout in which no change and no consumer group waits for a broker."""
+    queues = {other: count for other, count in layout.queues.items() if other != name}
+    cuts = [
+        replace(cut, ends={other: ends for other, ends in cut.ends.items() if other != name})
+        for cut in layout.cuts
+    ]
+    return replace(layout, queues=queues, mark=layout.mark and layout_mark(queues), cuts=cuts)
+
+
+# --- ordered consumer groups ----------------------------------------------------------------------
+
+
+def with_passed(
+    layout: TopicLayout, passed: Mapping[str, int], existing: Collection[str]
+) -> TopicLayout:
+    """Return the layout with these ordered groups; at the limit, only `existing` others stay.
+
+    Raises:
+        PeerError: 29, too many are left.
+    """
+    merged = {**layout.passed, **passed}
+    if len(merged) > MAX_ORDERED_GROUPS:
+        merged = {name: n for name, n in merged.items() if name in existing or name in passed}
+    if len(merged) > MAX_ORDERED_GROUPS:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"a topic whose layout has changed can have {MAX_ORDERED_GROUPS} ordered consumer"
+            " groups; delete unused ones: mqadmin deleteSubGroup",
+        )
+    return replace(layout, passed=merged)
+
+
+def with_known_order(layout: TopicLayout, groups: Collection[str], *, ordered: bool) -> TopicLayout:
+    """Return the layout in which these consumer groups are no longer only presumed ordered."""
+    dropped = () if ordered else set(groups).intersection(layout.presumed)
+    return replace(
+        layout,
+        passed={name: n for name, n in layout.passed.items() if name not in dropped},
+        presumed=[name for name in layout.presumed if name not in groups],
+    )
+
+
+def rewound(layout: TopicLayout, group: str, offsets: Mapping[int, int], me: str) -> TopicLayout:
+    """Return the layout after a consumer group was moved to these offsets, by queue id.
+
+    At the end of a cut's queue the group may be before the cut in a queue of another broker.
+    """
+    passed = layout.passed.get(group, 0)
+    for cut in layout.cuts:
+        if cut.number <= passed and any(at <= end_of(cut, me, q) for q, at in offsets.items()):
+            return replace(layout, passed={**layout.passed, group: cut.number - 1})
+    return layout
