@@ -149,7 +149,9 @@ class GroupMembers:
             return
         if len(self._lists) == 1 and self._lists == self._current and self._ignored is None:
             return  # the committed list; a newer one would be in `_lists`
-        known = (self._configured, *filter(self._is_in_log, self._lists))
+        # A list from an archive names the nodes of the old group, which may still run.
+        own = (found for found in self._lists if found.term > self._store.restored_term)
+        known = (self._configured, *filter(self._is_in_log, own))
         committed = [found for found in known if found.index <= self._core.commit]
         current = known[len(committed) - 1 :]
         self._lists = tuple(found for found in current if found.is_logged)

@@ -134,10 +134,16 @@ def _refuse_misfit(config: BrokerConfig, backup: Path, log: Path) -> None:
     if not sizes:
         kind = "a group's node" if config.in_group else "a broker without a group"
         raise CallerError(f"{backup} is no backup of {kind}, as {file} describes one")
-    if sizes != {config.mapped_file_size_commit_log}:
+    for size in sorted(sizes, reverse=True):
+        refuse_file_size(config, size, log)
+
+
+def refuse_file_size(config: BrokerConfig, size: int, source: object) -> None:
+    """Raise CallerError unless the broker's log files have the size of those in `source`."""
+    if size != config.mapped_file_size_commit_log:
         raise CallerError(
-            f"{log} has files of {max(sizes)} bytes. Set mappedFileSizeCommitLog={max(sizes)} in"
-            f" {file}"
+            f"{source} has files of {size} bytes. Set mappedFileSizeCommitLog={size} in"
+            f" {config.file or 'the configuration'}"
         )
 
 

@@ -15,6 +15,7 @@ from .identity import StoreIdentity
 from .last_run import DamageFile, LastRunFile
 from .ledger import Ledger
 from .recovery import open_ledger
+from .restored import restored_term
 from .snapshots import SnapshotStore
 from .standing import check_hard_state, check_last_run, check_log, check_noted_damage, worst_finding
 
@@ -28,6 +29,7 @@ class MemberStore:
         store_id: random, created with the store.
         is_new: no leader has filled this store yet, or its `store_id` was lost.
         lost_lists: the file with `lists` was lost, so some may only be in the log.
+        restored_term: entries up to this term came from an archive; see `restored.py`.
         standing: whether this member's vote and log can be relied on.
         standing_reason: why not, for log messages; "" for a MEMBER.
     """
@@ -60,8 +62,8 @@ class MemberStore:
             host: the real machine unless given.
 
         Raises:
-            CallerError: the store is another node's, in use, has another segment size, or was
-                written by a newer program.
+            CallerError: the store is another node's, in use, has another segment size, was written
+                by a newer program, or its restore is not complete.
             DamagedError: durable bytes are not what was written, and this node is alone, or Java
                 wrote the store.
         """
@@ -79,6 +81,7 @@ class MemberStore:
                 host=self._host,
             )
             opened.callback(self._identity.close)
+            self.restored_term = restored_term(folder, disk)
             if self.lists:
                 alone = all(len(known.members) == 1 for known in self.lists)
             lost_id = not self._identity.found or self._identity.damage is not None

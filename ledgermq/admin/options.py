@@ -2,6 +2,7 @@
 
 import datetime
 import sys
+from pathlib import Path
 
 import click
 
@@ -20,6 +21,13 @@ BROKER = click.option("-b", "--brokerAddr", "broker_addr", help="host:port of on
 BROKER_NAME = click.option("-b", "--brokerName", "broker_name", required=True, help="Broker name.")
 CONSUMER_GROUP = click.option(
     "-g", "--consumerGroup", "group", required=True, help="Consumer group."
+)
+CONFIG_FILE = click.option(
+    "-c",
+    "--configFile",
+    "config_file",
+    type=click.Path(path_type=Path),
+    help="The broker's file, as for mqbroker -c.",
 )
 MESSAGE_ID = click.option("-i", "--msgId", "msg_id", required=True, help="Message id.")
 

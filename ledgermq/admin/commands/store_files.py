@@ -13,72 +13,91 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import JSON_OPTION, Command, reported_errors
+from ledgermq.admin.options import CONFIG_FILE
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.broker.operation import backup
 from ledgermq.broker.operation.export_store import write_java_store
 from ledgermq.broker.operation.import_store import import_java_store
 
-_CONFIG_FILE = click.option(
-    "-c",
-    "--configFile",
-    "config_file",
-    type=click.Path(path_type=Path),
-    help="The broker's file, as for mqbroker -c.",
-)
-_Work = Callable[[BrokerConfig, Path, backup.Report], None]
+from . import archive
 
 
-def _command(name: str, work: _Work, done: str, *, help_text: str, examples: str) -> click.Command:
-    """Return a command that does `work` with the broker's configuration and a folder."""
-
-    def run(config_file: Path | None, folder: Path, as_json: bool) -> None:
-        with reported_errors():
-            config, _ = load_config(config_file, {}, os.environ)
-            work(config, folder, lambda line: click.echo(line, err=True))
-            store = str(config.store_path_root_dir)
-            if as_json:
-                output.show_json({"store": store, "backup": str(folder)})
-            else:
-                output.print_line(done.format(store=store, backup=folder))
-
-    options: list[Callable[[Any], Any]] = [
-        _CONFIG_FILE,
-        click.option(
-            "-d",
-            "--directory",
-            "folder",
-            required=True,
-            type=click.Path(path_type=Path),
-            help="Folder of the backup.",
-        ),
-        JSON_OPTION,
-    ]
-    for option in reversed(options):
-        run = option(run)
-    return click.command(name, cls=Command, help=help_text, examples=examples)(run)
+def _report(line: str) -> None:
+    click.echo(line, err=True)
 
 
-backup_store = _command(
+def _show(config: BrokerConfig, folder: Path, done: str, *, as_json: bool) -> None:
+    store = str(config.store_path_root_dir)
+    if as_json:
+        output.show_json({"store": store, "backup": str(folder)})
+    else:
+        output.print_line(done.format(store=store, backup=folder))
+
+
+def _backup_option(*, required: bool) -> Callable[[Any], Any]:
+    path, text = click.Path(path_type=Path), "Folder of the backup."
+    return click.option("-d", "--directory", "folder", required=required, type=path, help=text)
+
+
+@click.command(
     "backupStore",
-    backup.back_up,
-    "{store} is in {backup}, and every message there is whole.",
-    help_text="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
+    cls=Command,
+    help="Copy the store of a broker into a new folder, while the broker runs or not. Type it"
     " on the broker's machine, as its user. The backup has the broker's data as of its start.",
     examples="""
         mqadmin backupStore -c conf/dledger/broker-n0.conf -d /backup/monday
     """,
 )
-restore_store = _command(
+@CONFIG_FILE
+@_backup_option(required=True)
+@JSON_OPTION
+def backup_store(config_file: Path | None, folder: Path, as_json: bool) -> None:
+    """Copy the files, and check the copy."""
+    with reported_errors():
+        config, _ = load_config(config_file, {}, os.environ)
+        backup.back_up(config, folder, _report)
+        done = "{store} is in {backup}, and every message there is whole."
+        _show(config, folder, done, as_json=as_json)
+
+
+@click.command(
     "restoreStore",
-    backup.restore,
-    "{store} has what {backup} has. Start the broker.",
-    help_text="Fill the empty store of a stopped broker from a backup. To take a group back,"
-    " restore all its nodes from one backup before you start the first.",
+    cls=Command,
+    help="Fill the empty store of a stopped broker from a backup, or from its group's archive. To"
+    " take a group back, restore all its nodes from the same source before you start the first.",
     examples="""
         mqadmin restoreStore -c conf/dledger/broker-n0.conf -d /backup/monday
+        mqadmin restoreStore -c conf/dledger/broker-n0.conf --from-archive
+        mqadmin restoreStore -c conf/dledger/broker-n0.conf --from-archive --until 2025-11-21T09:30
     """,
 )
+@CONFIG_FILE
+@_backup_option(required=False)
+@click.option("--from-archive", is_flag=True, help="Restore from the bucket or folder in the file.")
+@click.option("--until", help="Only what was stored before this time.")
+@click.option("--generation", help="This generation of the archive, if it has several.")
+@JSON_OPTION
+def restore_store(
+    config_file: Path | None,
+    folder: Path | None,
+    from_archive: bool,
+    until: str | None,
+    generation: str | None,
+    as_json: bool,
+) -> None:
+    """Copy the backup, or download a snapshot and the log."""
+    if from_archive == (folder is not None):
+        raise click.UsageError("Give either -d / --directory or --from-archive.")
+    if not from_archive and (until, generation) != (None, None):
+        raise click.UsageError("--until and --generation need --from-archive.")
+    with reported_errors():
+        config, _ = load_config(config_file, {}, os.environ)
+        if folder is None:
+            archive.restore(config, until, generation, as_json)
+            return
+        backup.restore(config, folder, _report)
+        _show(config, folder, "{store} has what {backup} has. Start the broker.", as_json=as_json)
 
 
 @click.command(
@@ -92,7 +111,7 @@ restore_store = _command(
         mqadmin importStore -c broker.conf -d /java/0 -d /java/1 -d /java/2   the most advanced one
     """,
 )
-@_CONFIG_FILE
+@CONFIG_FILE
 @click.option(
     "-d",
     "--directory",
@@ -107,7 +126,7 @@ def import_store(config_file: Path | None, folders: Sequence[Path], as_json: boo
     """Copy the log, and make a snapshot of Java's tables."""
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
-        asyncio.run(import_java_store(config, folders, lambda line: click.echo(line, err=True)))
+        asyncio.run(import_java_store(config, folders, _report))
         if as_json:
             output.show_json({"store": str(config.dledger_dir)})
         else:
@@ -150,7 +169,7 @@ def export_store(config_files: Sequence[Path], folder: Path, as_json: bool) -> N
     """Copy the log, and write the metadata to Java's tables."""
     with reported_errors():
         configs = [load_config(file, {}, os.environ)[0] for file in config_files]
-        node = write_java_store(configs, folder, lambda line: click.echo(line, err=True))
+        node = write_java_store(configs, folder, _report)
         if as_json:
             output.show_json({"store": str(folder)})
         else:

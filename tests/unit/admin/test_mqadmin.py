@@ -42,7 +42,7 @@ async def test_help_of_every_subcommand_has_examples(name):
     assert by_flag.out == by_word.out
     examples = by_flag.out.partition("Examples:\n")[2]
     # Those of backups work on a broker's files.
-    works_on_files = name.endswith("Store")
+    works_on_files = name.endswith(("Store", "Archive"))
     assert f"mqadmin {name} {'-c conf/' if works_on_files else '-n 127.0.0.1:9876'}" in examples
     assert works_on_files or "-n, --namesrvAddr" in by_flag.out
     assert "--json" in by_flag.out

@@ -1,0 +1,41 @@
+"""Marks a store that is filled from an archive, by the name of an empty file.
+
+The file is `restoring` until the store is complete, and then `restored-<term>`. Entries up to that
+term were written by the group that made the archive, which may still run.
+"""
+
+from pathlib import Path
+
+from ledgermq.dledger.disk import Disk
+from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.ids import NONE
+
+RESTORING = "restoring"
+_RESTORED = "restored-"
+
+
+def begin_restore(folder: Path, disk: Disk) -> None:
+    """Keep a node from opening the store."""
+    disk.close(disk.open(folder / RESTORING, create=True))
+    disk.sync_folder(folder)
+
+
+def finish_restore(folder: Path, disk: Disk, term: int) -> None:
+    """Declare the store complete; all its files must be on disk."""
+    disk.rename(folder / RESTORING, folder / f"{_RESTORED}{term}")
+    disk.sync_folder(folder)
+
+
+def restored_term(folder: Path, disk: Disk) -> int:
+    """Return the term of `finish_restore`; NONE for any other store.
+
+    Raises:
+        CallerError: the restore is not complete.
+    """
+    names = disk.names(folder)
+    if RESTORING in names:
+        raise CallerError(
+            f"the restore of {folder} is not complete. Repeat mqadmin restoreStore --from-archive"
+        )
+    terms = (name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED))
+    return max(map(int, filter(str.isdecimal, terms)), default=NONE)
