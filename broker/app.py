@@ -155,6 +155,7 @@ class BrokerApp:
             store_info=self._store_info,
             node_state=mode.node_state,
             problems=lambda: mode.problems() | self._address_state(),
+            check_archive=mode.check_archive,
             replication=mode.replication,
             nodes=mode.nodes,
             transfer=mode.transfer,

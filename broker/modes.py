@@ -59,6 +59,10 @@ class Mode:
         """Descriptions of the group's problems, by the name of the statistic that reports each."""
         return {}
 
+    async def check_archive(self) -> str:
+        """Try each operation on the archive; return what fails, else ""."""
+        return ""
+
     def replication(self) -> ReplicationInfo | None:
         """The slaves of a master, or the master of a slave; None in a group."""
         return None
@@ -185,6 +189,15 @@ class GroupMode(Mode):
     def problems(self) -> dict[str, str]:
         found = {WAITING_FOR: self.waiting_for, MISSING_COPIES: self._copies.report}
         return {name: text for name, text in found.items() if text}
+
+    @override
+    async def check_archive(self) -> str:
+        if self.replica.archive_store is None:
+            return ""
+        # Imported here, so that other brokers need no memory for it.
+        from .archive.access_check import access_problem  # noqa: PLC0415
+
+        return await access_problem(self.replica.archive_store, self._config)
 
     @override
     def nodes(self) -> Iterable[str]:

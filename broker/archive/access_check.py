@@ -14,14 +14,14 @@ from .names import group_prefix
 from .open_store import open_store
 from .store import DeniedError, MissingError, ObjectStore, StoreError
 
-CHECK_TIMEOUT_S = 5
+_TIMEOUT_S = 5
 _CONTENT = b"ledgermq checks its access with this object. It may be deleted.\n"
 
 
 def check_archive(config: BrokerConfig, place: str) -> Findings:
     """Check the archive of a broker that need not run; `place` is where its file names it."""
     try:
-        problems = asyncio.run(try_operations(open_store(config), config))
+        problems = asyncio.run(_try_operations(open_store(config), config))
     except CallerError as e:
         problems = [str(e)]
     except UnmarkedError as e:
@@ -32,7 +32,15 @@ def check_archive(config: BrokerConfig, place: str) -> Findings:
     return Findings([f"{place}: {problem}" for problem in problems], [])
 
 
-async def try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]:
+async def access_problem(store: ObjectStore, config: BrokerConfig) -> str:
+    """Check the store of a running node; return what fails, else ""."""
+    try:
+        return "; ".join(await _try_operations(store, config))
+    except UnmarkedError as e:
+        return f"{e.place}: {e.cause}"
+
+
+async def _try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]:
     """Put, get, list and delete an object; return each cause of failure with its operations.
 
     Raises:
@@ -52,13 +60,13 @@ async def try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]:
             failed.setdefault(e.cause, []).append(operation)
 
     try:
-        async with asyncio.timeout(CHECK_TIMEOUT_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             await attempt("put", store.put(name, _CONTENT))
             await attempt("get", store.get(name))
             await attempt("list", store.list(folder, limit=1))
             await attempt("delete", store.delete(name))
     except TimeoutError:
-        return [f"{store.place}: no response within {CHECK_TIMEOUT_S} s"]
+        return [f"{store.place}: no response within {_TIMEOUT_S} s"]
     except UnmarkedError:
         raise
     except StoreError as e:

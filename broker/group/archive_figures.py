@@ -2,7 +2,10 @@
 
 from typing import TYPE_CHECKING, Final
 
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.config.load import FIELD_OF
 from ledgermq.remoting.bodies import route
+from ledgermq.remoting.process.values import show
 
 if TYPE_CHECKING:
     from .engine import Replica
@@ -13,9 +16,11 @@ _NO_KEYS: Final = (
 )
 
 
-def archive_figures(replica: "Replica") -> dict[str, str]:
+def archive_figures(replica: "Replica", config: BrokerConfig) -> dict[str, str]:
     """Return the figures by their keys in the response to request 28; none without an archive."""
     figures = _counters(replica)
+    if config.has_archive:
+        figures |= {key: show(getattr(config, FIELD_OF[key])) for key in route.ARCHIVE_SETTINGS}
     state = replica.metadata.archive
     is_on = replica.uploader is not None or (state is not None and not state.is_stopped)
     if is_on and replica.node.ready:

@@ -364,7 +364,7 @@ class Replica(Engine):
             **({LEARNERS: " ".join(learners)} if self.log.is_leader and learners else {}),
             **({UNREACHABLE: ", ".join(away)} if self.log.is_leader and away else {}),
             **({IGNORED_RESERVE_TIMES: " ".join(ignored)} if ignored else {}),
-            **archive_figures(self),
+            **archive_figures(self, self._config),
         }
 
     @override

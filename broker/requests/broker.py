@@ -47,6 +47,7 @@ class Operations:
         store_info: returns the statistics of the log.
         node_state: returns the statistics of this node in its group, or of a master's slaves.
         problems: returns the problems of a broker group, by the name of the statistic.
+        check_archive: tries the archive's bucket or folder; returns what fails, else "".
         replication: returns the slaves of a master, or the master of a slave; None in a group.
         nodes: returns the ids of the group's members; none for a master.
         transfer: starts a leadership transfer to a member.
@@ -59,6 +60,7 @@ class Operations:
     store_info: Callable[[], Awaitable[StoreInfo]]
     node_state: Callable[[], Mapping[str, str]]
     problems: Callable[[], Mapping[str, str]]
+    check_archive: Callable[[], Awaitable[str]]
     replication: Callable[[], ReplicationInfo | None]
     nodes: Callable[[], Iterable[str]]
     transfer: Callable[[str], None]

@@ -11,14 +11,18 @@ from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.retention_rules import disk_size, disk_used_ratio
 from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
-from ledgermq.remoting.bodies.route import UNDELIVERED, KVTable
+from ledgermq.remoting.bodies.route import ARCHIVE_ACCESS_PROBLEM, UNDELIVERED, KVTable
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import VERSION, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import LedgerMQError, PeerError
-from ledgermq.remoting.headers.broker import BrokerConfigResponse, ViewBrokerStatsRequest
+from ledgermq.remoting.headers.broker import (
+    BrokerConfigResponse,
+    RuntimeInfoRequest,
+    ViewBrokerStatsRequest,
+)
 
 from .broker import Broker
 
@@ -98,12 +102,14 @@ def broker_config(
 
 
 async def runtime_info(
-    broker: Broker, _connection: Connection, _command: RemotingCommand
+    broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """28: the figures that clusterList and brokerStatus show."""
     stored = _store_items(broker, await broker.operations.store_info())
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.operations.node_state()
+    if RuntimeInfoRequest.of(command).check_archive:
+        table[ARCHIVE_ACCESS_PROBLEM] = await broker.operations.check_archive()
     return response(ResponseCode.SUCCESS, body=KVTable(table=dict(sorted(table.items()))).encode())
 
 

@@ -7,7 +7,6 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 import click
 
@@ -37,7 +36,9 @@ from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 
+from . import doctor_archive
 from .connections import consumers_of
+from .doctor_finding import Finding
 from .doctor_users import StoredUser, differences, stored_users
 from .group_progress import groups_in_use, running_info
 
@@ -53,15 +54,6 @@ _RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
 _MOVED = re.compile(r"mqadmin (replacePeer -b \S+ -i \S+ -p \S+)")
 
 
-class Finding(NamedTuple):
-    """Something that is wrong, why, how it shows, and what repairs it."""
-
-    problem: str
-    cause: str
-    evidence: str
-    repair: str
-
-
 @dataclass(slots=True)
 class Facts:
     """What the servers answered.
@@ -72,6 +64,7 @@ class Facts:
         figures: of each broker, or its error (28).
         at_group_address: the same for the node that responds at each group address.
         vip: brokers whose port for old clients does not answer.
+        archive_access: brokers that cannot use their archive, with the cause.
         routes: of the topics to check; None for a topic that is not there.
         consumers: by group and client id.
         users: by cluster, broker address and name; of each broker that stores its own.
@@ -83,6 +76,7 @@ class Facts:
     figures: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
     at_group_address: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
     vip: Mapping[str, LedgerMQError] = field(default_factory=dict)
+    archive_access: Mapping[str, str] = field(default_factory=dict)
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
     consumers: dict[str, dict[str, ConsumerRunningInfo]] = field(default_factory=dict)
     users: dict[str, dict[str, dict[str, StoredUser]]] = field(default_factory=dict)
@@ -343,6 +337,14 @@ def _group_address(
         )
 
 
+def archives(facts: Facts) -> Iterator[Finding]:
+    """Archives that a node cannot use, that are behind or have gaps; settings that differ."""
+    for broker in facts.groups():
+        addresses = broker.broker_addrs.values()
+        access = {a: text for a, text in facts.archive_access.items() if a in addresses}
+        yield from doctor_archive.findings(broker.broker_name, facts.answers(broker), access)
+
+
 def machines(facts: Facts) -> Iterator[Finding]:
     """Disks that are nearly full, clocks that differ."""
     for address, figures in facts.figures.items():
@@ -462,6 +464,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     unreachable_brokers,
     broker_groups,
     group_addresses,
+    archives,
     machines,
     users,
     topics,
@@ -491,6 +494,9 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
         output.show_json([finding._asdict() for finding in found])
     elif not found:
         output.print_line("No problem found.")
+        for broker in facts.groups():
+            if distance := doctor_archive.distance(facts.answers(broker).get(LEADER_ID, {})):
+                output.print_line(f"The archive of {broker.broker_name} is {distance}.")
     for number, f in enumerate(() if common.as_json else found, 1):
         output.print_line(
             f"{number}. {f.problem}",
@@ -512,6 +518,7 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     named = {f.get(GROUP_ADDRESS) for f in facts.figures.values() if isinstance(f, Mapping)}
     facts.at_group_address = await session.runtime_infos(sorted(filter(None, named)))
     facts.vip = await _silent_vip_ports(session, facts.figures)
+    facts.archive_access = await doctor_archive.access_problems(session, facts.figures)
     await _add_users(session, facts)
     if topic is not None:
         await _add_route(session, facts, topic.strip())

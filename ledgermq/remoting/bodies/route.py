@@ -81,6 +81,14 @@ ARCHIVE_GAPS, ARCHIVE_GAP_BYTES = "archiveGaps", "archiveGapBytes"
 # At each node with an archive, since its start; the requests as "get:7 put:12 list:3 delete:0".
 ARCHIVE_REQUESTS, ARCHIVE_FAILURES = "archiveRequests", "archiveFailures"
 ARCHIVE_UPLOADED_BYTES = "archiveUploadedBytes"
+# At each node with an archive: the keys of its configuration that must be equal in the group.
+ARCHIVE_TIMEOUT = "tieredStoreGroupCommitTimeout"
+ARCHIVE_SETTINGS = (
+    *("objectStoreBucket", "objectStoreEndpoint", "tieredStoreFilePath"),
+    *("tieredStoreFileReservedTime", ARCHIVE_TIMEOUT),
+)
+# With `RuntimeInfoRequest.check_archive`: which operations on the bucket or folder fail, and why.
+ARCHIVE_ACCESS_PROBLEM = "archiveAccessProblem"
 # At a broker of ledgermq: "delayed messages, open transactions", what it must deliver before it may
 # stop for good; "" if nothing waits.
 UNDELIVERED = "undelivered"

@@ -81,6 +81,12 @@ class BrokerConfigResponse(Header):
     version: str
 
 
+class RuntimeInfoRequest(Header):
+    """Code 28; upstream has no fields. `check_archive`: the node tries its archive first."""
+
+    check_archive: bool = False
+
+
 class ViewBrokerStatsRequest(Header):
     """Code 315: e.g. TOPIC_PUT_NUMS of a topic."""
 

@@ -1,0 +1,106 @@
+"""The checks of `mqadmin doctor` for the archive of a broker group."""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+
+from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.remoting.bodies import route
+from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT, KVTable
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.headers.broker import RuntimeInfoRequest
+
+from .doctor_finding import Finding
+
+# The runtime statistics of a group's nodes, by broker id.
+Nodes = Mapping[int, Mapping[str, str]]
+
+# An upload may take this long after its timeout.
+_GRACE_S = 30
+# A broker gives its bucket 5 s.
+_CHECK_TIMEOUT_MS = 8000
+
+
+async def access_problems(session: Session, figures: Mapping[str, object]) -> dict[str, str]:
+    """Let each broker with an archive try it; return address -> what failed."""
+
+    async def ask(address: str) -> str:
+        code, header = RequestCode.GET_BROKER_RUNTIME_INFO, RuntimeInfoRequest(check_archive=True)
+        try:
+            reply = await session.ask_broker(address, code, header, timeout_ms=_CHECK_TIMEOUT_MS)
+            return KVTable.decode(reply.body).table.get(route.ARCHIVE_ACCESS_PROBLEM, "")
+        except LedgerMQError as e:
+            return f"the check failed: {e}"
+
+    asked = [a for a, f in figures.items() if isinstance(f, Mapping) and ARCHIVE_TIMEOUT in f]
+    found = await asyncio.gather(*map(ask, asked))
+    return {address: problem for address, problem in zip(asked, found, strict=True) if problem}
+
+
+def findings(group: str, nodes: Nodes, access: Mapping[str, str]) -> Iterator[Finding]:
+    """Yield the findings of one group; `access` has its part of `access_problems`."""
+    if differences := _differences(nodes):
+        yield Finding(
+            f"the nodes of {group} have different archive settings",
+            "After a failover, uploads stop or messages expire at another age",
+            "; ".join(differences),
+            "Write the same keys into the file of each node, and restart the nodes one by one",
+        )
+    for problem in dict.fromkeys(access.values()):
+        addresses = ", ".join(address for address, text in access.items() if text == problem)
+        yield Finding(
+            f"{addresses} of {group} cannot use the archive",
+            "Such a node cannot serve archived messages, or cannot upload or expire them as leader",
+            problem,
+            "Correct the cause, and test it on that machine: mqbroker --check -c <broker.conf>",
+        )
+    yield from _at_leader(group, nodes.get(LEADER_ID, {}), access)
+
+
+def _differences(nodes: Nodes) -> list[str]:
+    named = {figures.get(route.NODE, "?"): figures for figures in nodes.values()}
+    without = sorted(node for node, figures in named.items() if ARCHIVE_TIMEOUT not in figures)
+    if without:
+        return [f"no archive at {', '.join(without)}"] if len(without) < len(named) else []
+    values = {
+        key: {node: figures.get(key, "") for node, figures in sorted(named.items())}
+        for key in route.ARCHIVE_SETTINGS
+    }
+    return [
+        f"{key} is {', '.join(f'{value!r} at {node}' for node, value in by_node.items())}"
+        for key, by_node in values.items()
+        if len({*by_node.values()}) > 1
+    ]
+
+
+def _at_leader(
+    group: str, leader: Mapping[str, str], access: Mapping[str, str]
+) -> Iterator[Finding]:
+    behind_s = float(leader.get(route.ARCHIVE_BEHIND_SECONDS, 0))
+    problem = leader.get(route.ARCHIVE_PROBLEM, "")
+    if problem or behind_s > int(leader.get(ARCHIVE_TIMEOUT, 0)) / 1000 + _GRACE_S:
+        yield Finding(
+            f"the archive of {group} is behind",
+            "A restore lacks the newest messages, and the local disks keep all files until then",
+            ": ".join(filter(None, (distance(leader), problem))),
+            "Correct the cause; the leader retries by itself"
+            if problem or access
+            else "Check the bandwidth from the leader to the bucket or folder",
+        )
+    if int(leader.get(route.ARCHIVE_GAPS, 0)):
+        yield Finding(
+            f"the archive of {group} has gaps",
+            "Log files were removed before they were archived: the disk was full, or the archive"
+            " was turned off. Their messages are lost",
+            f"gaps: {leader[route.ARCHIVE_GAPS]}, {leader[route.ARCHIVE_GAP_BYTES]} bytes",
+            "See their times: mqadmin verifyArchive -c <broker.conf>. To reject sends instead, set"
+            " cleanFileForciblyEnable=false",
+        )
+
+
+def distance(leader: Mapping[str, str]) -> str:
+    """Return how far a leader's archive is behind its log; "" if it has none."""
+    if route.ARCHIVE_BEHIND_SECONDS not in leader:
+        return ""
+    seconds, size = float(leader[route.ARCHIVE_BEHIND_SECONDS]), leader[route.ARCHIVE_BEHIND_BYTES]
+    return f"{seconds:.0f} s and {size} bytes behind the log"

@@ -1,0 +1,12 @@
+"""The result of a check of `mqadmin doctor`."""
+
+from typing import NamedTuple
+
+
+class Finding(NamedTuple):
+    """Something that is wrong, why, how it shows, and what repairs it."""
+
+    problem: str
+    cause: str
+    evidence: str
+    repair: str
