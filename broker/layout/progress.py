@@ -3,8 +3,6 @@
 It uses only requests that Java brokers serve too (14 and 202), so the old queues may be theirs.
 """
 
-from typing import Final
-
 from ledgermq.remoting.bodies.layout import Cut, Hold
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
 from ledgermq.remoting.clock import mono_ms
@@ -17,7 +15,7 @@ from ledgermq.remoting.headers.topic import TopicRequest
 from .other_groups import OtherGroups
 
 # The bounds of a broker's queues are requested again after this time.
-BOUNDS_MS: Final = 5000
+BOUNDS_MS = 5000
 
 _Bounds = dict[int, TopicOffset]
 
@@ -67,8 +65,7 @@ class Progress:
     async def _retained_begin(self, cut: Cut, queue: MessageQueue, end: int) -> int | None:
         """Return a queue's first offset; None if it has no message before `end`."""
         bounds = (await self._bounds_at(queue.broker_name, cut)).get(queue.queue_id)
-        is_retained = bounds is not None and bounds.min_offset < end
-        return bounds.min_offset if bounds and is_retained else None
+        return bounds.min_offset if bounds and bounds.min_offset < end else None
 
     async def _bounds_at(self, broker_name: str, cut: Cut) -> _Bounds:
         """Return the bounds of a broker's queues, as of some time after the cut."""

@@ -145,11 +145,12 @@ class Layouts:
         """Return a queue that each of these ordered consumer groups must finish, if it has one."""
         layout = self.stored.get(topic) or TopicLayout()
         progress = Progress(topic, self.others)
-        holds = []
-        for group in groups:
-            passed = layout.passed.get(group, 0)
-            for cut in (cut for cut in layout.cuts if cut.number > passed):
-                if hold := await progress.hold(group, cut):
-                    holds.append(hold)
-                    break
-        return holds
+
+        async def first_hold(group: str) -> Hold | None:
+            for cut in layout.cuts:
+                is_ahead = cut.number > layout.passed.get(group, 0)
+                if is_ahead and (hold := await progress.hold(group, cut)):
+                    return hold
+            return None
+
+        return [hold for hold in await asyncio.gather(*map(first_hold, groups)) if hold]

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -70,16 +70,23 @@ class ClientManager:
 
     def _notify_members(self) -> None:
         groups, self.changed_groups = self.changed_groups, {}
-        members = ((c, group) for group in groups for c in self.clients.consumer_connections(group))
-        self._notify_next(members)
+        self._notify_next(self._members(groups), None)
 
-    def _notify_next(self, members: Iterator[tuple[Connection, str]]) -> None:
+    def notify_of_layout(self, topic: str) -> None:
+        """Notify the consumers of a topic that it has other queues."""
+        groups = filter(self.may_notify, self.clients.groups_of_topic(topic))
+        self._notify_next(self._members(groups), topic)
+
+    def _members(self, groups: Iterable[str]) -> Iterator[tuple[Connection, str]]:
+        return ((c, group) for group in groups for c in self.clients.consumer_connections(group))
+
+    def _notify_next(self, members: Iterator[tuple[Connection, str]], topic: str | None) -> None:
         """Notify members of groups within this loop iteration's time limit; defer the rest."""
         for connection, group in members:
-            ext = NotifyConsumerIdsChangedRequest(consumer_group=group).to_ext()
-            connection.oneway(request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, ext))
+            header = NotifyConsumerIdsChangedRequest(consumer_group=group, changed_topic=topic)
+            connection.oneway(request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, header.to_ext()))
             if self.iteration.is_over():
-                self.iteration.put_off(partial(self._notify_next, members))
+                self.iteration.put_off(partial(self._notify_next, members, topic))
                 return
 
     async def ensure_group(self, name: str) -> None:

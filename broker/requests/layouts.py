@@ -42,7 +42,10 @@ async def change(
     if not wanted.number:
         return _respond(layouts.layout_of(topic))
     if wanted.phase is not Phase.CUT:
-        return _respond(await broker.layouts.stored.advance(wanted))
+        layout = await broker.layouts.stored.advance(wanted)
+        if layouts.layout_of(topic).phase < Phase.PUBLISHED <= layout.phase:
+            broker.manager.notify_of_layout(wanted.topic)
+        return _respond(layout)
     ordered, presumed = _ordered_groups(broker, topic), _presumed_groups(broker, wanted.topic)
     return _respond(await broker.layouts.stored.cut(wanted, ordered, presumed))
 

@@ -306,6 +306,8 @@ class Member:
         header = NotifyConsumerIdsChangedRequest.of(command)
         if header.consumer_group == self.group:
             self._rebalance_due.set()
+            if header.changed_topic and header.changed_topic in self.subscriptions:
+                self.instance.routes.refresh_in_background(header.changed_topic)
 
     def _route_changed(self, route: TopicRoute) -> None:
         if route.topic in self.subscriptions:

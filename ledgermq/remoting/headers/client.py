@@ -33,9 +33,14 @@ class ConsumerListRequest(Header):
 
 
 class NotifyConsumerIdsChangedRequest(Header):
-    """Code 40, broker to consumer, one-way: rebalance now."""
+    """Code 40, broker to consumer, one-way: rebalance now.
+
+    Attributes:
+        changed_topic: ledgermq: this topic has a new layout; refresh its route.
+    """
 
     consumer_group: str
+    changed_topic: str | None = None
 
 
 class ConsumerConnectionRequest(Header):

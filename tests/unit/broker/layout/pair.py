@@ -14,6 +14,8 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from ledgermq.remoting.message import decode_records
+from ledgermq.remoting.tls.contexts import client_tls
+from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, start_name_server
 from tests.support.requests import pull_request, topic_request
@@ -74,17 +76,24 @@ def draining_topic() -> RemotingCommand:
 
 
 @asynccontextmanager
-async def pair(folder: Path, *, a_nodes: int = 1, b_nodes: int = 1) -> AsyncIterator[Pair]:
+async def pair(
+    folder: Path, *, a_nodes: int = 1, b_nodes: int = 1, **more: Any
+) -> AsyncIterator[Pair]:
     async with AsyncExitStack() as stack:
-        server = await start_name_server(folder)
+        tls = more.get("tls", TlsSettings())
+        server = await start_name_server(folder, tls=tls)
         stack.push_async_callback(server.stop)
         address = f"{HOST}:{server.port}"
         groups = {}
         for name, nodes in (("A", a_nodes), ("B", b_nodes)):
             names = {"broker_name": name, "dleger_group": name}
-            group = Brokers(folder / name, nodes=nodes, namesrv_addr=(address,), **names)
+            group = Brokers(folder / name, nodes=nodes, namesrv_addr=(address,), **names, **more)
             groups[name] = await stack.enter_async_context(group)
-        both = Pair(address, groups, await stack.enter_async_context(Session([address])))
+        both = Pair(
+            address,
+            groups,
+            await stack.enter_async_context(Session([address], tls=client_tls(tls))),
+        )
         await both.done("A", topic_request("T", 2))
         await both.done("B", draining_topic())
         table = server.server.table

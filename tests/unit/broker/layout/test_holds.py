@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.layout import service, topic_keeper
+from ledgermq import Consumer
+from ledgermq.broker.layout import progress, service, topic_keeper
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
 from ledgermq.client.admin.session import Session
+from ledgermq.client.routing import instance
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -21,9 +23,11 @@ from ledgermq.remoting.headers.pop import (
     NotificationRequest,
     PopMessageRequest,
 )
+from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.access import ADMIN
 from tests.support.brokers import GROUP, with_accounts
+from tests.support.certificates import Authority
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
 
@@ -300,3 +304,42 @@ async def test_leaders_sign_their_requests(tmp_path: Path) -> None:
         assert bodies(popped) == [b"old"]
         await ask(ack(popped, 0))
         assert bodies(await ask(pop(poll_time=50_000))) == [b"new"]
+
+
+async def test_leaders_use_tls(tmp_path: Path) -> None:
+    async with pair(tmp_path, tls=TlsSettings(Authority(tmp_path).keys("enforcing"))) as both:
+        await spread(both)
+        await both.lock("B")
+        assert await waits_for(both, "B") == [("CG", 1, "A", 0)]
+        await both.commit("A", 0, 1)
+        await both.commit("A", 1, 1)
+        assert await both.released("B") == [b"new"]
+
+
+async def test_no_group_waits_for_expired_messages(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(progress, "BOUNDS_MS", 0)
+    async with pair(tmp_path) as both:
+        await spread(both)
+        await both.lock("B")
+        await both.commit("A", 1, 0)
+        assert await both.pulled("B", **WAITS) == []
+        leader = await both.a.leader()
+        await leader.replica.node.expire("T", leader.metadata.settings_index("T"), {0: 1, 1: 1})
+        assert await both.released("B") == [b"new"]
+
+
+@pytest.mark.parametrize("start", ["latest", "earliest"])
+async def test_a_running_consumer_finds_new_queues_at_once(
+    tmp_path: Path, monkeypatch, start: str
+) -> None:
+    """The consumer wants none of the old messages: it starts after them, or filters them out."""
+    monkeypatch.setattr(instance, "ROUTE_REFRESH_S", 3600.0)
+    async with pair(tmp_path) as both:
+        await both.a.send("T", b"old")
+        async with Consumer(
+            "CG", {"T": "paid"}, both.address, ordered=True, start=start
+        ) as consumer:
+            await both.change(2, 3)
+            await both.done("B", send_request("T", b"new", 2, properties="TAGS\x01paid\x02"))
+            async with asyncio.timeout(60):
+                assert (await anext(aiter(consumer))).body == b"new"

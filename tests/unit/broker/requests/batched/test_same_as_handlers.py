@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting import frame
+from ledgermq.remoting.bodies.layout import Phase, TopicLayout
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import MAX_PROPERTIES_BYTES
 from ledgermq.remoting.message.batch import BatchItem
@@ -211,3 +212,18 @@ def test_any_frame(tmp_path: Path, kind: str, encoder: str) -> None:
             counts[await is_taken(served, data)] += 1
 
     assert min(counts[True], counts[False]) > 20, counts
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_takes_the_sends_of_the_present_layout(
+    tmp_path: Path, encoder: str, is_strict: bool
+) -> None:
+    async with running("master", tmp_path, broker_cluster_name="C") as served:
+        config = topic("T")
+        config.stored_layout = TopicLayout(
+            number=1, mark=7, is_strict=is_strict, phase=Phase.PUBLISHED, settles_ms=1 << 62
+        )
+        await served.app.node.put_topic(config)
+        marks = ("7", "8", "-7", "-1", "0", None)
+        taken = [mark for mark in marks if await is_taken(served, plain(layout=mark))]
+        assert taken == (["7", "-1"] if is_strict else ["7", "-1", "0", None])
