@@ -82,7 +82,9 @@ class RestorePoints:
                 continue
             last_index, limit_ms = ends[-1]
             if last_index >= self.last_index:
-                limit_ms = max(limit_ms, self.last_ms + 1)
+                limit_ms = max(limit_ms, self.last_ms) + 1
+            if limit_ms <= snapshot.detail:
+                continue
             if found and snapshot.detail <= found[-1].last_ms:
                 found[-1] = found[-1]._replace(last_ms=max(found[-1].last_ms, limit_ms))
             else:
@@ -92,15 +94,14 @@ class RestorePoints:
     def _ends(self, snapshot: Name) -> list[tuple[int, int]]:
         """Return where a restore from a snapshot can stop reading; [] if it is unusable.
 
-        Each item is an index, and the latest T for which no entry after that index is needed.
+        Each item is an entry's index and store time. No later entry was stored before that time.
         """
         parts = self.cover(snapshot.first_index)
         reached = parts[-1].last_index if parts else snapshot.first_index - 1
         if snapshot in self.unusable or reached < snapshot.last_index:
             return []
-        first = (snapshot.last_index, snapshot.detail + 1)
         later = (part for part in parts if part.last_index > snapshot.last_index)
-        return [first, *((part.last_index, max(part.detail, first[1])) for part in later)]
+        return [(name.last_index, name.detail) for name in (snapshot, *later)]
 
     def obstacle(self, until_ms: int | None) -> str:
         """Explain why `plan` returns None."""

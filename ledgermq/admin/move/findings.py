@@ -169,7 +169,7 @@ def features(cluster: Cluster) -> Iterator[Finding]:
             Finding(
                 Verdict.CARE,
                 "tiered storage, or another plug-in of the store (messageStorePlugIn)",
-                "ledgermq has none; old messages stay where they are",
+                "ledgermq has an archive of its own, and cannot read these old messages",
                 "Read them before the old brokers stop",
             ),
         ),

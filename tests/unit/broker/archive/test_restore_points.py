@@ -22,14 +22,14 @@ WITH_GAP = [piece(0, 9), piece(10, 19), piece(30, 39), name(Kind.TAIL, 37, 44)]
     ("until_ms", "plan"),
     [
         (50, None),
-        (51, Plan(OLD, 5)),
+        (51, Plan(OLD, 9)),
         (90, Plan(OLD, 9)),
         (91, Plan(OLD, 19)),
         (190, Plan(OLD, 19)),
         # The gap may have entries of the same millisecond as the last one before it.
         (191, None),
         (350, None),
-        (351, Plan(NEW, 35)),
+        (351, Plan(NEW, 39)),
         (9999, Plan(NEW, 44)),
         (None, Plan(NEW, 44)),
     ],
