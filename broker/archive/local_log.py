@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
@@ -46,16 +46,28 @@ class _Chunks:
     first: int
     last: int
     max_bytes: int
+    # Position and size of the chunks, once they are checked.
+    checked: list[tuple[int, int]] = field(default_factory=list)
 
     def __iter__(self) -> Iterator[bytes]:
+        return self._read_again() if self.checked else self._read_and_check()
+
+    def _read_and_check(self) -> Iterator[bytes]:
         reached, room = self.first - 1, self.max_bytes
         while reached < self.last and room > 0:
-            chunk, reached = self.ledger.read_entries(
-                reached + 1, self.last, min(room, _CHUNK_BYTES)
-            )
+            size = min(room, _CHUNK_BYTES)
+            chunk, reached = self.ledger.read_entries(reached + 1, self.last, size)
+            self.checked.append((entry.decode(chunk).pos, len(chunk)))
             room -= len(chunk)
             yield chunk
         self.last = reached
+
+    def _read_again(self) -> Iterator[bytes]:
+        """Read the checked bytes from the page cache, without the cost of a second check."""
+        for pos, size in self.checked:
+            if len(chunk := self.ledger.data.read(pos, size)) != size:
+                raise StorageError(f"{self.ledger.data.path_of(pos)} cannot be read at {pos}")
+            yield chunk
 
 
 class LocalLog:
