@@ -60,6 +60,18 @@ class Scene:
         await until(lambda: any(s.first_index == begin for s in self.names(Kind.SNAPSHOT)))
         await uploaded(self.group)
 
+    async def restore(self, folder: Path) -> dict[str, bytes]:
+        """Replace the group by a restored one; return the objects of the old generation."""
+        config, state = self.app.config, await uploaded(self.group)
+        await self.group.stop()
+        backup.back_up(config, folder, lambda _: None)
+        shutil.rmtree(config.store_path_root_dir)
+        backup.restore(config, folder, lambda _: None)
+        ancestor = dict(self.store.objects)
+        await self.group.start()
+        assert (await uploaded(self.group)).generation != state.generation
+        return ancestor
+
     def age(self, hours: int) -> None:
         """All that is stored becomes so many hours old."""
         self.expired_ms.update(
@@ -107,7 +119,9 @@ async def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
             made = Scene(group, store, expired_ms)
             for topic, attributes in (*ATTRIBUTES.items(), ("Filler", "")):
                 await made.put(topic, attributes)
-            await until(lambda: any("/snapshot/" in name for name in store.objects))
+            await group.stop()  # saves a snapshot
+            await group.start()
+            await uploaded(group)
             await made.fill()
             yield made
 
@@ -207,17 +221,21 @@ async def _succeeds(scene: Scene) -> bool:
 
 @pytest.mark.thorough
 async def test_restored_group_deletes_nothing_of_its_ancestor(scene: Scene, tmp_path: Path) -> None:
-    group, config = scene.group, scene.app.config
-    state = await uploaded(group)
-    await group.stop()
-    backup.back_up(config, tmp_path / "backup", lambda _: None)
-    shutil.rmtree(config.store_path_root_dir)
-    backup.restore(config, tmp_path / "backup", lambda _: None)
-    ancestor = dict(scene.store.objects)
-    await group.start()
-    assert (await uploaded(group)).generation != state.generation
+    ancestor = await scene.restore(tmp_path / "backup")
     await scene.fill()
     scene.age(LONG)
     assert await scene.sweep() == ""
     assert (scene.first_offsets(), scene.old_classes()) == ([2 * COUNT] * 3, set())
     assert ancestor.items() <= scene.store.objects.items()
+
+
+@pytest.mark.thorough
+async def test_sweep_ends_where_the_ancestor_is_deleted(scene: Scene, tmp_path: Path) -> None:
+    ancestor = await scene.restore(tmp_path / "backup")
+    await scene.fill()
+    for name in ancestor:
+        del scene.store.objects[name]
+    scene.age(LONG)
+    assert await scene.sweep() == ""
+    assert scene.old_classes() == set()
+    assert scene.app.metadata.expiry.begin_pos > 0
