@@ -42,7 +42,7 @@ class SimArchive(MemoryStore):
         # Every object that was ever put.
         self._written: dict[str, bytes] = {}
         # The committed directories that were compared with the log.
-        self._compared: set[str] = set()
+        self._compared: dict[str, fmt.Directory] = {}
         for owner, name, value in (
             (open_store, "open_store", lambda _config: self),
             (local_log, "PIECE_BYTES", 12 << 10),
@@ -109,6 +109,9 @@ class SimArchive(MemoryStore):
         if parsed.kind is Kind.TAIL and parsed.generation == state.generation:
             is_covered = parsed.last_index < state.next_index
             require(is_covered, "tails_stay", f"{name} is deleted before a piece replaces it")
+        elif parsed.kind is not Kind.TAIL:
+            snapshots = names_of(self.objects, parsed.generation, Kind.SNAPSHOT)
+            self._group.expiry.check_delete(parsed, self._compared, snapshots)
 
     # --- rules --------------------------------------------------------------------------------
 
@@ -123,9 +126,8 @@ class SimArchive(MemoryStore):
             return
         name, following = state.directory, state.next_index
         while name and name not in self._compared:
-            self._compared.add(name)
             try:
-                directory = fmt.decode_directory(name, self.objects[name])
+                directory = self._compared[name] = fmt.decode_directory(name, self.objects[name])
                 data = join_piece(directory, self.objects)
             except KeyError as e:
                 raise ViolationError("pieces_are_stored", f"{e} is missing") from e

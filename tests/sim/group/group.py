@@ -25,6 +25,7 @@ from tests.sim.world import World
 from . import archive
 from .broker import simulated_globals
 from .deliveries import Deliveries
+from .expiry import Expiry
 from .knowledge import Written
 from .marks import Mark, Marks
 from .member import Member, make_config
@@ -66,6 +67,7 @@ class Group:
         self.looks: Counter[str] = Counter()
         self.truth = Truth(self._on_topic)
         self.archive = archive.SimArchive(self, patches) if settings.archive else None
+        self.expiry = Expiry(self, patches)
         self.members = self._make_members()
         witnesses = [m.witness for m in self.members.values()]
         self.rules = Rules(witnesses, self.truth, self._on_disk)
@@ -166,6 +168,8 @@ class Group:
 
     def removes(self, name: NodeId, index: int) -> None:
         if not self.settings.clients:
+            if self.settings.expiry:
+                return  # an hour lasts 100 ms, so the clocks' steps of seconds are days
             # All messages of such a run are younger than `fileReservedTime`.
             raise ViolationError("young_messages_stay", f"{name} removes all below {index}")
         self.deliveries.removes(self.members[name], index)
@@ -247,7 +251,7 @@ class Group:
             self.promises.handing_over(member)
 
     def keep_files(self) -> None:
-        """Let no more log files expire, so that all nodes reach the same state."""
+        """Let no more log files or messages expire, so that all nodes reach the same state."""
         self._patches.enter_context(patch.object(retention_rules, "_HOUR_MS", 3_600_000))
 
     def start_later(self, member: Member, span_us: tuple[int, int]) -> None:

@@ -26,6 +26,8 @@ class Mark(Enum):
     TRANSACTION_CHECKED = "a transaction check"
     LATE_UPLOAD = "an upload that arrives after its leader stepped down"
     ARCHIVE_GAP = "a gap in the archive"
+    MESSAGES_EXPIRE = "first offsets raised by a retention time"
+    OBJECT_EXPIRED = "an expired object deleted from the archive"
 
 
 # Minimum number of seeds of a CI run in which each must occur.

@@ -176,6 +176,7 @@ class Run:
         self.work.start()
         self.operator.start()
         self.user_admin.start()
+        self.group.expiry.start()
         if archive := self.group.archive:
             archive.start()
         self.suffer(trouble_us, enough_faults)
@@ -184,17 +185,19 @@ class Run:
         self.nemesis.stop()
         self.operator.stop()
         self.user_admin.stop()
+        self.group.expiry.stop()
         self.work.leave_out("transfer", "terminate")
         self.recover()
         self.work.stop()
         if self.traffic is not None:
             self.traffic.finish()
-            self.group.keep_files()
+        self.group.keep_files()
         self.deliver()
         self.converge()
         self.new_work()
         self.converge()
         self.user_admin.check_end()
+        self.group.expiry.check()
         self.read_everything()
         if archive:
             self._await(
@@ -209,6 +212,7 @@ class Run:
         while group.faults.total() < enough_faults and group.world.now_us < end_us:
             group.world.run(min(_LOOK_US, end_us - group.world.now_us))
             self.full_disk_rule.check()
+            group.expiry.check()
             if group.archive:
                 group.archive.check_pieces()
 

@@ -39,6 +39,7 @@ class RunSettings:
         backlog_ratio: share of the disk that unread messages fill before the faults start.
         clean_forcibly: remove files of any age from a disk that is almost full.
         archive: the group has an archive.
+        expiry: topics get retention times, and an hour of them lasts 100 ms.
     """
 
     nodes: int
@@ -62,6 +63,7 @@ class RunSettings:
     backlog_ratio: float = 0.0
     clean_forcibly: bool = False
     archive: bool = False
+    expiry: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -77,10 +79,17 @@ def has_archive(seed: int) -> bool:
     return seed // 16 % 4 == 3 and all(seed != found.seed for found in FOUND)
 
 
+def has_expiry(seed: int) -> bool:
+    """Return whether topics get retention times: 24 seeds in each 128, 16 with an archive."""
+    is_chosen = seed % 2 == 1 and seed // 16 % 8 in (3, 6, 7)
+    return is_chosen and all(seed != found.seed for found in FOUND)
+
+
 def settings_of(seed: int) -> RunSettings:
     """Return the settings of a seed's run."""
     rng = Random(seed)
     settings = replace(_draw(rng), archive=has_archive(seed))
+    settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
     if not has_clients(seed):
         return settings
     return replace(
