@@ -130,6 +130,7 @@ async def test_answers_queries_as_java_does(
         node=SimpleNamespace(leader_address=None),
         reader=SimpleNamespace(read_record=read_record),
         running_queries=set(),
+        has_expired=lambda _record: False,
     )
     add_handlers(registry, query, broker)
     handler: Any = registry.get(12)

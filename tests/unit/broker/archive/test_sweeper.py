@@ -14,11 +14,13 @@ from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.operation import backup
 from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.archives import ARCHIVED, names_of, uploaded, using
 from tests.support.brokers import Brokers
 from tests.support.memory_store import MemoryStore
-from tests.support.requests import topic_request
+from tests.support.requests import pull_request, topic_request
+from tests.unit.broker.operation.test_archive_restore import verify
 
 SETTINGS = ARCHIVED | {"file_reserved_hours": 0, "clean_resource_interval_ms": 10}
 SETTINGS |= {"delete_when": (), "disk_max_used_percent": 100}
@@ -144,6 +146,29 @@ async def test_each_topic_expires_after_its_own_time(scene: Scene) -> None:
     assert span.end_pos == scene.app.metadata.expiry.begin_pos
     assert span.last.index + 1 == scene.app.log.begin.index
     assert len(scene.names(Kind.SNAPSHOT)) == 1
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("hours", [RESTORE, DEFAULT, LONG])
+async def test_what_is_left_can_be_read_and_verified(scene: Scene, hours: int) -> None:
+    scene.age(hours)
+    await scene.fill()
+    assert await scene.sweep() == ""
+    assert await scene.sweep() == ""
+    await scene.group.stop()
+    scene.group.config("n0").archive_catalog_file.unlink(missing_ok=True)
+    app = await scene.group.start()
+    for topic, own_hours in zip(ATTRIBUTES, (SHORT, DEFAULT, LONG), strict=True):
+        first, read = COUNT if own_hours <= hours else 0, list[int]()
+        reply = await scene.group.ask(app, pull_request(topic, 0))
+        assert reply.code == (21 if first else 0), reply.remark
+        while first + len(read) < 2 * COUNT:
+            reply = await scene.group.ask(app, pull_request(topic, first + len(read)))
+            assert reply.code == 0, reply.remark
+            read += [message.queue_offset for message in decode_records(reply.body)]
+        assert read == list(range(first, 2 * COUNT))
+    state = await uploaded(scene.group)
+    assert (await verify(scene.store, state.generation)).problems == []
 
 
 @pytest.mark.thorough
