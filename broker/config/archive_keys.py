@@ -47,6 +47,13 @@ def region(text: str) -> str:
     return text
 
 
+def generation(text: str) -> str:
+    """The whole name of a generation of the archive."""
+    if not re.fullmatch(r"[\w=-]+/[\w=-]+/[0-9]{13}-[0-9a-f]{16}", text, re.ASCII):
+        raise ValueError(f"is {text!r}. Write it as the leader's log does: cluster/broker/id")
+    return text
+
+
 @dataclass(frozen=True, kw_only=True)
 class ArchiveKeys:
     """A part of `BrokerConfig`."""
@@ -109,7 +116,7 @@ class ArchiveKeys:
         "The leader uploads a committed message after at most this time", unit="ms", live=True,
     )  # fmt: skip
     tiered_store_abandon_generation: str = key(
-        "tieredStoreAbandonGeneration", v.text, "",
+        "tieredStoreAbandonGeneration", generation, "",
         "After the archive was lost: the generation that the error names. The group gives up its"
         " archived messages and starts an empty archive", live=True, ours=True,
     )  # fmt: skip
