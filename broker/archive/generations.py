@@ -46,9 +46,9 @@ class ArchiveReader:
         return found
 
     async def generations(self, group: str) -> list[str]:
-        """Return the generations below the prefix of a group that have a snapshot, oldest first.
+        """Return the generations below the prefix of a group, oldest first.
 
-        One without a snapshot is the attempt of a leader that was deposed at once.
+        One that has only a manifest is left out: its leader was deposed before it could start it.
 
         Raises:
             CallerError: there is none.
@@ -56,7 +56,7 @@ class ArchiveReader:
         found, prefix, after = [], f"{group}/", ""
         while page := await self._list(prefix, after, 1):
             own_id = page[0].name.removeprefix(prefix).partition("/")[0]
-            if _ID.fullmatch(own_id) and await self.names(prefix + own_id, Kind.SNAPSHOT):
+            if _ID.fullmatch(own_id) and await self._has_content(prefix + own_id):
                 found.append(prefix + own_id)
             # "0" follows "/": skip the whole folder.
             after = f"{prefix}{own_id}0" if page[0].name != prefix + own_id else page[0].name
@@ -66,6 +66,10 @@ class ArchiveReader:
                 " brokerClusterName and brokerName"
             )
         return found
+
+    async def _has_content(self, generation: str) -> bool:
+        listed = await self._list(f"{generation}/", "", 2)
+        return any(found.name != manifest_name(generation) for found in listed)
 
     async def manifest(self, generation: str) -> Manifest:
         """Return the manifest of a generation."""
@@ -80,7 +84,7 @@ class ArchiveReader:
         """
         snapshots = await self.names(manifest.generation, Kind.SNAPSHOT)
         if not snapshots:
-            raise CallerError(f"{self.place}/{manifest.generation} has no snapshot")
+            raise CallerError(f"{self.place}/{manifest.generation} has no snapshot yet")
         first_index = min(snapshot.first_index for snapshot in snapshots)
         return RestorePoints(snapshots, await self.parts(manifest, first_index))
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.remoting.errors import CallerError
 
 from .format import Block, DamagedObjectError, DataObject, Directory, Manifest, decode_snapshot
 from .generations import ArchiveReader
@@ -71,9 +72,9 @@ class Verifier:
         archive, result = self._archive, self._result
         try:
             manifest = await archive.manifest(result.generation)
-        except (MissingError, DamagedObjectError) as e:
+            points = await archive.restore_points(manifest)
+        except (MissingError, DamagedObjectError, CallerError) as e:
             return Verified(result.generation, problems=[str(e)])
-        points = await archive.restore_points(manifest)
         await self._check_snapshots_and_tails(points)
         parts = await archive.parts(manifest, 0)
         points.set_parts(parts)
@@ -83,10 +84,8 @@ class Verifier:
 
     async def _check_snapshots_and_tails(self, points: RestorePoints) -> None:
         has_state = False
-        for name in (
-            *await self._archive.names(self._result.generation, Kind.TAIL),
-            *points.snapshots,
-        ):
+        tails = await self._archive.names(self._result.generation, Kind.TAIL)
+        for name in (*tails, *points.snapshots):
             try:
                 if name.kind is Kind.TAIL:
                     await self._archive.entries(name)

@@ -8,7 +8,7 @@ generation. A restore only reads the archive.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import aclosing, closing, contextmanager
 from itertools import islice
 from typing import Final, NamedTuple
@@ -41,10 +41,10 @@ from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
 
 from .backup import refuse_file_size
 
-# Pieces that are downloaded while one is written.
-_READ_AHEAD: Final = 3
-# The restored group's terms begin this far above the archive's, so that they are above those of
-# the entries that a node restored a little later has too.
+# Pieces that are downloaded at once.
+_DOWNLOADS: Final = 3
+# The restored group starts this many terms above its last entry. A node that is restored later may
+# have later terms of the old group, and these must not pass for the new group's.
 _TERM_STEP: Final = 1000
 
 # Receives the number of entries that are written, and of all.
@@ -204,8 +204,8 @@ class _Source:
             names = [name for name in self._points.cover(first) if name.first_index <= last]
             if not names:
                 raise self._refusal()
-            async with aclosing(self._downloads(names)) as downloads:
-                async for name, download in downloads:
+            with closing(self._downloads(names)) as downloads:
+                for name, download in downloads:
                     try:
                         part = await download
                     except (MissingError, DamagedObjectError) as e:
@@ -215,12 +215,10 @@ class _Source:
                     yield name, part
                     first = name.last_index + 1
 
-    async def _downloads(
-        self, names: list[Name]
-    ) -> AsyncGenerator[tuple[Name, asyncio.Task[Tail]]]:
+    def _downloads(self, names: list[Name]) -> Generator[tuple[Name, asyncio.Task[Tail]]]:
         """Yield each part with its download, and keep the next downloads running."""
         starts = ((name, asyncio.create_task(self._archive.entries(name))) for name in names)
-        running = deque(islice(starts, _READ_AHEAD))
+        running = deque(islice(starts, _DOWNLOADS))
         try:
             while running:
                 yield running[0]
@@ -229,7 +227,6 @@ class _Source:
         finally:
             for _, task in running:
                 task.cancel()
-            await asyncio.gather(*(task for _, task in running), return_exceptions=True)
 
     def _refusal(self) -> CallerError:
         points, until_ms = self._points, self.until_ms

@@ -188,6 +188,7 @@ def test_history_outlives_the_local_files_and_all_stores(tmp_path: Path, case: C
                 assert "cannot use the archive" in mqadmin(cluster, "doctor", code=1)
             store.start()
             wait_until(partial(is_uploaded, cluster), 60, "the upload of all messages")
+            assert "intact" in mqadmin(cluster, "verifyArchive", "-c", str(cluster.nodes[0].conf))
 
             restore_all(cluster)
             assert read_by_mqadmin(cluster, KEPT) == sent
@@ -195,5 +196,4 @@ def test_history_outlives_the_local_files_and_all_stores(tmp_path: Path, case: C
             stored = from_leader(cluster, RequestCode.QUERY_CONSUMER_OFFSET, **commit)
             assert stored["offset"] == "7"
             send(cluster, KEPT, range(1))
-            assert "intact" in mqadmin(cluster, "verifyArchive", "-c", str(cluster.nodes[0].conf))
     assert not [log for log in cluster.folder.rglob("*.log") if SECRET_KEY in log.read_text()]

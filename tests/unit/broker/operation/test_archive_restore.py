@@ -192,12 +192,12 @@ async def test_interrupted_restore_cannot_start_and_can_be_repeated(
     async with Brokers(tmp_path / "old", **ARCHIVED) as old:
         generation = await fill(old)
     new = Brokers(tmp_path / "new", **ARCHIVED)
-    task = asyncio.create_task(
-        restore(new, store, generation, on_progress=lambda _done, _total: task.cancel())
-    )
-    store.max_delay_s = 0.01
+
+    def interrupt(_done: int, _total: int) -> None:
+        raise asyncio.CancelledError
+
     with pytest.raises(asyncio.CancelledError):
-        await task
+        await restore(new, store, generation, on_progress=interrupt)
     with pytest.raises(CallerError, match=r"restore of .* is not complete"):
         BrokerApp(new.config("n0"))
     store.failure_rate = 0.2
@@ -229,3 +229,18 @@ async def test_other_file_size_is_refused(tmp_path: Path, store: MemoryStore) ->
         generation = await fill(old, 1)
     with pytest.raises(CallerError, match="Set mappedFileSizeCommitLog=65536"):
         await restore(Brokers(tmp_path / "new"), store, generation)
+
+
+@thorough
+async def test_generation_that_lost_its_snapshots_is_not_overlooked(
+    tmp_path: Path, store: MemoryStore
+) -> None:
+    async with Brokers(tmp_path, **ARCHIVED) as old:
+        generation = await fill(old, 1)
+    for name in names_of(store.objects, generation, Kind.SNAPSHOT):
+        del store.objects[str(name)]
+    group = generation.rpartition("/")[0]
+    store.objects[f"{group}/{1:013d}-{1:016x}/manifest.json"] = b"of a deposed leader"
+    store.objects[f"{group}/check/1"] = store.objects[f"{group}/notes"] = b"no generation"
+    assert await ArchiveReader(store).generations(group) == [generation]
+    assert "has no snapshot" in (await verify(store, generation)).problems[0]
