@@ -1,7 +1,7 @@
 """Decides which generation the leader may write, and starts a new one where it must.
 
-A restored or copied group has the generation of the original in its metadata. Two signs give it
-away: none of its stores is among the owners, or the generation holds entries that its log lacks.
+A restored or copied group has the generation of the original in its metadata. The leader detects it
+if none of its stores is among the owners, or if the generation has entries that its log lacks.
 """
 
 import logging
@@ -133,7 +133,7 @@ class Ownership:
         return has_store and state.generation.startswith(f"{self._prefix}/")
 
     async def _newest_directories(self, state: ArchiveState) -> list[Name]:
-        """List the newest committed directory, which an older copy of the store lacks, and on."""
+        """List the newest committed directory and later ones; an old copy of the store lacks it."""
         newest = names.parse_name(state.directory)
         if newest is None or newest.generation != state.generation:
             return await self._list(state.generation, Kind.DIRECTORY, state.next_index)
@@ -164,9 +164,8 @@ class Ownership:
         """Start a generation. Its manifest comes first, so a missing one always means a loss."""
         config, log_server, before = self._config, self._node.log, self._node.metadata.archive
         begin = log_server.begin
-        first, previous = (
-            (continued.next_index, continued.directory) if continued else (begin.index, "")
-        )
+        first = continued.next_index if continued else begin.index
+        previous = continued.directory if continued else ""
         manifest = self._proposed
         if manifest is None or (manifest.first_index, manifest.previous) != (first, previous):
             now_ms, nonce = log_server.wall_ms(), log_server.host.rng.getrandbits(64)

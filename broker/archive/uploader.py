@@ -34,8 +34,9 @@ MAX_TAILS: Final = 240
 SNAPSHOT_MS: Final = 3_600_000
 # An idle leader checks this often that the store still has the archive.
 _SURVEY_MS: Final = 60_000
+# The uploader looks at the log eight times within the timeout, and at least this often.
 _MAX_TICK_S: Final = 1.0
-_MAX_BACKOFF_S: Final = 10.0
+_MAX_BACKOFF_TICKS: Final = 10
 _WARNING_MS: Final = 60_000
 
 
@@ -62,9 +63,9 @@ class _Progress:
         generation: "" before the first round.
         next_index: first entry that is in no piece and no tail.
         pos: its position in the log.
-        since_ms: its store time; while it does not exist, the time of the last look.
+        since_ms: its store time; while it does not exist, when that was last checked.
         snapshot: the newest archived one.
-        snapshot_ms: its store time, but not later than when it was seen first.
+        snapshot_ms: when it was uploaded; after a failover, its store time.
         flushed_ms: when the last round began that left no entry behind (monotonic clock).
     """
 
@@ -165,7 +166,7 @@ class Uploader(LeaderTask):
                 return
             except Exception as e:  # noqa: BLE001 - the status must show a defect, too
                 self._failed(e)
-                backoff_s = min(max(2 * backoff_s, tick_s), 10 * tick_s, _MAX_BACKOFF_S)
+                backoff_s = min(max(2 * backoff_s, tick_s), _MAX_BACKOFF_TICKS * tick_s)
             await asyncio.sleep(backoff_s or tick_s)
 
     def _failed(self, error: Exception) -> None:
@@ -247,10 +248,8 @@ class Uploader(LeaderTask):
         progress = replace(self._progress, generation=generation, snapshot=None, flushed_ms=None)
         async for listed in list_all(self._store, names.folder(generation, Kind.SNAPSHOT)):
             if name := names.parse_name(listed.name):
-                progress.snapshot, progress.snapshot_ms = (
-                    name,
-                    min(name.detail, self._log.wall_ms()),
-                )
+                progress.snapshot = name
+                progress.snapshot_ms = min(name.detail, self._log.wall_ms())
         self._progress = progress
 
     async def _record_gap(self) -> None:
@@ -276,7 +275,8 @@ class Uploader(LeaderTask):
         first, dispatcher = max(next_index, self._log.begin.index), self._node.dispatcher
         pos, since_ms = dispatcher.end_pos, self._log.wall_ms()
         if first <= dispatcher.applied:
-            _, pos, _, since_ms = await self._local.place(first)
+            place = await self._local.place(first)
+            pos, since_ms = place.pos, place.store_ms
         progress = self._progress
         progress.next_index, progress.pos, progress.since_ms = next_index, pos, since_ms
 
@@ -314,10 +314,8 @@ class Uploader(LeaderTask):
         head = SnapshotHead(place.mark, place.store_ms, *begin)
         encoded = encode_snapshot(progress.generation, head, snapshot.payload)
         await self._put(encoded)
-        progress.snapshot, progress.snapshot_ms = (
-            names.parse_name(encoded.name),
-            self._log.wall_ms(),
-        )
+        progress.snapshot = names.parse_name(encoded.name)
+        progress.snapshot_ms = self._log.wall_ms()
 
     async def _put(self, encoded: Encoded) -> None:
         await self._store.put(*encoded)

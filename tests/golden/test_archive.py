@@ -4,15 +4,19 @@ import tarfile
 from pathlib import Path
 
 from ledgermq.broker.archive import format as fmt
+from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import Kind
 from ledgermq.broker.archive.pieces import build_piece, join_piece
 from ledgermq.broker.archive.sorting import sort_entries
+from ledgermq.broker.operation.archive_restore import restore_from_archive
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import decode_record
 from tests.support.archives import archived_entries, names_of
+from tests.support.brokers import Brokers, pull_all
+from tests.support.memory_store import MemoryStore
 
 PACKED = Path(__file__).with_name("data") / "archive-1.tar.xz"
 HOURS = {"Audit": 720}
@@ -56,3 +60,14 @@ def test_the_same_entries_give_the_same_objects() -> None:
         piece = build_piece(MANIFEST.generation, directory.previous, directory.span, contents)
         assert len(piece.objects) == 2
         assert dict([*piece.objects, piece.encoded]).items() <= OBJECTS.items()
+
+
+async def test_restored_node_serves_the_messages(tmp_path: Path) -> None:
+    store = MemoryStore()
+    store.objects = dict(OBJECTS)
+    group = Brokers(tmp_path, mapped_file_size_commit_log=MANIFEST.file_bytes)
+    await restore_from_archive(group.config("n0"), ArchiveReader(store), MANIFEST.generation, None)
+    async with group:
+        bodies = [message.body for message in await pull_all(group, "Orders")]
+    # The topic was deleted and created again before message 10.
+    assert bodies == [b"%04d" % n * 500 for n in range(12, 80, 3)]
