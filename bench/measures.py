@@ -72,7 +72,7 @@ def _archive(bench: Bench, load: Load) -> Found:
         raw = program.result(bench.seconds + bench.commands.warm_up_s(load))
         bench.peer.wait_for_uploads()
     found, leader = Found(numbers(raw), raw.get("errors") or {}, {"load": raw}), bench.peer.leader()
-    found.add_usage(used, leader, raw["all_messages"], raw["cpu_s"])
+    found.add_usage(used, [leader], raw["all_messages"], raw["cpu_s"])
     found.values["leader_peak_mb"] = proc.peak_bytes(bench.peer.processes[leader]) / 1e6
     return found
 
