@@ -11,7 +11,7 @@ import msgspec
 
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.errors import PeerError
 
 from .facts import PERM_WRITE, Broker
@@ -54,7 +54,8 @@ class Plan:
 def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], dict[str, str]]:
     """Return the brokers' topics by name, and the missing feature of each unsupported topic.
 
-    A topic on several brokers gets the largest of their queue counts.
+    A topic on several brokers gets the largest of their queue counts. No topic gets its
+    `reserve.time`: see `findings.retention_times`.
     """
     found: dict[str, TopicConfig] = {}
     left_out: dict[str, str] = {}
@@ -65,7 +66,8 @@ def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], di
             elif (known := found.get(name)) is None or topic.write_queue_nums > (
                 known.write_queue_nums
             ):
-                found[name] = topic
+                kept = {k: v for k, v in topic.attributes.items() if k != RESERVE_TIME}
+                found[name] = msgspec.structs.replace(topic, attributes=kept)
     return {name: topic for name, topic in found.items() if name not in left_out}, left_out
 
 

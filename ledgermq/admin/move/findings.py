@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, RESERVE_TIME, TopicConfig
 
 from .facts import Broker, Cluster
 from .uncounted import IN_ROCKSDB
@@ -42,7 +42,6 @@ _FEATURES: Final = {
     "message.type=LITE": "lite topics (message.type=LITE)",
     "queue.type": "queues of batches",
     "cleanup.policy": "topics that keep only the last message of each key",
-    "reserve.time": "retention time of a single topic",
 }
 # Keys whose values clients notice -> the default of ledgermq and of RocketMQ.
 _COPIED_KEYS: Final = {
@@ -63,7 +62,8 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
         return "static topics, whose queues are numbered across brokers"
     # "message.type" names the feature better than the attributes that belong to it.
     for name, value in sorted(topic.attributes.items(), key=lambda a: a[0] not in _SERVED_VALUES):
-        if name != KEEP_UNREAD_FOR and value not in ("", *_SERVED_VALUES.get(name, ())):
+        is_served = name in {KEEP_UNREAD_FOR, RESERVE_TIME}
+        if not is_served and value not in ("", *_SERVED_VALUES.get(name, ())):
             setting = f"{name}={value}"
             return _FEATURES.get(setting) or _FEATURES.get(name, f"topics with {setting}")
     return None
@@ -100,6 +100,17 @@ def topics(cluster: Cluster) -> Iterator[Finding]:
             Verdict.FINE,
             f"topics: {len(movable)}, consumer groups: {len(groups)}",
             "they are created with the same settings",
+        )
+
+
+def retention_times(cluster: Cluster) -> Iterator[Finding]:
+    """Yield a finding for the topics that are copied without their `reserve.time`."""
+    if names := {n for b in cluster.brokers for n, t in b.topics.items() if t.reserve_hours}:
+        yield Finding(
+            Verdict.CARE,
+            f"{RESERVE_TIME} of topics {_listed(names)}",
+            "it is not copied: Java applies it to tiered storage only, ledgermq to all messages",
+            f"To apply it, set it after the move: mqadmin updateTopic -a +{RESERVE_TIME}=HOURS",
         )
 
 
@@ -284,6 +295,7 @@ def undetectable(_cluster: Cluster) -> Iterator[Finding]:
 
 _CHECKS: Final = (
     topics,
+    retention_times,
     group_attributes,
     rocksdb,
     users,

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ledgermq.admin.commands.broker import properties
+from ledgermq.admin.move.copying import wanted_topics
 from ledgermq.admin.move.facts import Broker, Cluster, Members
 from ledgermq.admin.move.findings import Verdict, examine
 from ledgermq.admin.move.needs import needs, size_text
@@ -80,12 +81,20 @@ def test_keys_of_a_broker(key, value, verdict):
     assert "broker-a" in subject
 
 
+def test_retention_time_is_named_and_not_copied():
+    clicks = TopicConfig(topic_name="Clicks", attributes={"reserve.time": "1"})
+    broker = replace(java_broker("5.3.3"), topics={"Clicks": clicks})
+    found = {finding.subject: finding.verdict for finding in examine(Cluster({}, (broker,)))}
+    assert found["reserve.time of topics Clicks"] is Verdict.CARE
+    assert wanted_topics([broker]) == ({"Clicks": TopicConfig(topic_name="Clicks")}, {})
+
+
 @pytest.mark.parametrize(
     ("attributes", "lacking"),
     [
         ({"queue.type": "BatchCQ"}, "queues of batches"),
         ({"cleanup.policy": "COMPACTION"}, "last message of each key"),
-        ({"reserve.time": "3600"}, "retention time"),
+        ({"reserve.time": "3600"}, None),
         ({"message.type": "PRIORITY"}, None),
         ({"lite.topic.expiration": "60", "message.type": "LITE"}, "message.type=LITE"),
         ({"yet.to.come": "1"}, "topics with yet.to.come=1"),
