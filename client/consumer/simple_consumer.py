@@ -16,6 +16,7 @@ from ledgermq.client.outgoing import check_group
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription, parse
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
@@ -86,12 +87,15 @@ class SimpleConsumer:
             nameserver,
             tls=tls,
             consumer_data=self._consumer_data,
+            on_route=self._route_changed,
             keys=keys_of(access_key, secret_key),
         )
         self._calls = QueueCalls(self._instance, group)
         self._start_offsets = StartOffsets(self._calls, start)
         # Queues in which the group has an offset.
         self._begun: set[MessageQueue] = set()
+        # The pops in progress; each ends when its timeout is rescheduled.
+        self._pops: dict[asyncio.Timeout, MessageQueue] = {}
         self._turns = count()
 
     def _consumer_data(self) -> ConsumerData:
@@ -161,7 +165,7 @@ class SimpleConsumer:
             longest_ms = _POLL_MS if len(brokers) == 1 else _SHORT_POLL_MS if asked else 0
             wait_ms = sorted((0, left_ms, longest_ms))[1]
             queue = brokers[(first + asked) % len(brokers)]
-            found = await self._pop(queue, max, wait_ms, to_ms("invisible", invisible))
+            found = await self._pop_while_routed(queue, max, wait_ms, to_ms("invisible", invisible))
             if found:
                 return found
         return []
@@ -248,6 +252,29 @@ class SimpleConsumer:
                     first = await self._start_offsets.first_offset(queue, self._timeout_ms)
                     await self._calls.commit(queue, first, self._timeout_ms)
             self._begun.add(queue)
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        """Stop asking a broker group that has left the route; it may never return."""
+        self._begun &= self._queues()
+        for pop, queue in self._pops.items():
+            is_gone = queue.topic == route.topic and queue.broker_name not in route.brokers
+            if is_gone and not pop.expired():
+                pop.reschedule(0)
+
+    async def _pop_while_routed(
+        self, queue: MessageQueue, max_messages: int, wait_ms: int, invisible_ms: int
+    ) -> list[MessageExt]:
+        pop = asyncio.timeout(None)
+        self._pops[pop] = queue
+        try:
+            async with pop:
+                return await self._pop(queue, max_messages, wait_ms, invisible_ms)
+        except TimeoutError:
+            if not pop.expired():
+                raise
+            return []
+        finally:
+            del self._pops[pop]
 
     async def _pop(
         self, queue: MessageQueue, max_messages: int, wait_ms: int, invisible_ms: int
