@@ -125,9 +125,9 @@ class DeclaringChannel(virtual.Channel):
         link = self._link
 
         async def create() -> None:
-            offset = await link.end_of_bus()
+            start = await link.end_of_bus()
             if queue not in link.inboxes:
-                link.inboxes[queue] = Inbox(link, queue, offset, expires_ms and expires_ms / 1000)
+                link.inboxes[queue] = Inbox(link, queue, start, expires_ms and expires_ms / 1000)
             link.inboxes[queue].owners.add(self._transport)
 
         if inbox := link.inboxes.get(queue):

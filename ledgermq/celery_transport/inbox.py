@@ -8,17 +8,22 @@ nothing behind.
 import asyncio
 import time
 from collections import deque
+from contextlib import suppress
 from typing import Final
 
 from kombu.utils.json import loads
 
 from ledgermq.client.errors import ClientError
+from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.clock import wall_ms
 
 from .link import STORED_IN, Link
 from .names import Payload, exchange_tag, queue_tag
 from .outage import Outage, log
 
 _POLL_S: Final = 15.0
+# How often an inbox looks for new queues of the bus in the cached route.
+_ROUTE_S: Final = 2.0
 _BATCH: Final = 32
 _PAUSE_S: Final = 0.1
 _MAX_PAUSE_S: Final = 5.0
@@ -35,14 +40,18 @@ class Inbox:
         used_s: when the program last used it, by `time.monotonic`.
     """
 
-    def __init__(self, link: Link, queue: str, offset: int, expires_s: float | None) -> None:
-        """Read the bus from an offset on, until the queue is unused for `expires_s`."""
+    def __init__(
+        self, link: Link, queue: str, start: dict[MessageQueue, int], expires_s: float | None
+    ) -> None:
+        """Read the bus from `start` on, until the queue is unused for `expires_s`."""
         self.messages: deque[Payload] = deque(maxlen=_MAX_MESSAGES)
         self.owners: set[object] = set()
         self.used_s = time.monotonic()
         self._link = link
         self._queue = queue
-        self._offset = offset
+        self._offsets = dict(start)
+        # In the other queues of the bus, the time separates new messages from old ones.
+        self._first_queues, self._since_ms = set(start), wall_ms()
         self._expires_s = expires_s
         self._bindings = link.declared.bindings_of(queue)
         self._outage = Outage(f"queue {queue}")
@@ -66,11 +75,29 @@ class Inbox:
     async def _read(self) -> None:
         exchanges = map(exchange_tag, self._bindings.exchanges)
         tags = " || ".join(sorted({queue_tag(self._queue), *exchanges}))
-        bus, pause_s = await self._link.bus(), _PAUSE_S
-        while not self._is_expired():
+        readers: dict[MessageQueue, asyncio.Task[None]] = {}
+        queues = list(self._offsets)
+        try:
+            while not self._is_expired():
+                with suppress(ClientError):  # keep the known queues
+                    queues = await self._link.bus_queues()
+                for gone in readers.keys() - queues:
+                    readers.pop(gone).cancel()
+                for new in queues - readers.keys():
+                    readers[new] = asyncio.create_task(self._read_queue(new, tags))
+                await asyncio.sleep(_ROUTE_S)
+        finally:
+            for reader in readers.values():
+                reader.cancel()
+        self._link.inboxes.pop(self._queue, None)
+        self._link.declared.forget(self._queue)
+
+    async def _read_queue(self, bus: MessageQueue, tags: str) -> None:
+        pause_s = _PAUSE_S
+        while True:
             try:
                 found = await self._link.reader.read(
-                    bus, self._offset, max=_BATCH, timeout=_POLL_S, tags=tags
+                    bus, self._offsets.get(bus, 0), max=_BATCH, timeout=_POLL_S, tags=tags
                 )
             except ClientError as e:
                 self._outage.failed(e)
@@ -78,14 +105,13 @@ class Inbox:
                 pause_s = min(2 * pause_s, _MAX_PAUSE_S)
                 continue
             self._outage.over()
-            pause_s, self._offset = _PAUSE_S, found.next_offset
+            pause_s, self._offsets[bus] = _PAUSE_S, found.next_offset
             for message in found.messages:
-                self._take(message.body)
+                if bus in self._first_queues or message.store_timestamp_ms >= self._since_ms:
+                    self._take(message.body)
             if found.messages:
                 for notify in self._link.listeners.get(self._queue, ()):
                     notify()
-        self._link.inboxes.pop(self._queue, None)
-        self._link.declared.forget(self._queue)
 
     def _take(self, body: bytes) -> None:
         try:

@@ -113,7 +113,6 @@ class Link:
         self.is_worker = False
         self._later: set[asyncio.Task[None]] = set()
         self._pid = os.getpid()
-        self._bus: MessageQueue | None = None
         self._clients: AsyncExitStack | None = None
         self._opening = asyncio.Lock()
         self._thread = LinkThread()
@@ -218,17 +217,26 @@ class Link:
             self.declared.forget(queue)
 
     async def bus(self) -> MessageQueue:
-        """Return the queue of the bus, the topic that carries the messages of all inboxes."""
-        if self._bus is None:
-            async with self._opening:
-                topic = await self.catalog.common(BUS)
-                self._bus = min(await until_done(lambda: self.reader.queues(topic)))
-        return self._bus
+        """Return the queue to which messages for inboxes go; their topic is called the bus.
 
-    async def end_of_bus(self) -> int:
-        """Return the offset that the next message on the bus will get."""
+        It changes when its broker group is retired, so inboxes read all of `bus_queues`.
+        """
+        topic = await self._bus_topic()
+        return min(await until_done(lambda: self._producer.queues(topic)))
+
+    async def bus_queues(self) -> list[MessageQueue]:
+        """Return all readable queues of the bus."""
+        topic = await self._bus_topic()
+        return await until_done(lambda: self.reader.queues(topic))
+
+    async def end_of_bus(self) -> dict[MessageQueue, int]:
+        """Return the queue and the offset that the next message on the bus will get."""
         bus = await self.bus()
-        return await until_done(lambda: self.reader.max_offset(bus))
+        return {bus: await until_done(lambda: self.reader.max_offset(bus))}
+
+    async def _bus_topic(self) -> str:
+        async with self._opening:
+            return await self.catalog.common(BUS)
 
     async def put(self, queue: str, payload: Payload) -> None:
         """Send a message to a queue's topic, or to the bus if the queue has none."""

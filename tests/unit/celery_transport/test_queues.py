@@ -309,7 +309,7 @@ async def test_an_option_selects_one_of_two_clusters(tmp_path: Path) -> None:
 async def test_an_unused_queue_of_results_expires(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.celery_transport.inbox._POLL_S", 0.05)
+    monkeypatch.setattr("ledgermq.celery_transport.inbox._ROUTE_S", 0.05)
 
     def program(url: str) -> None:
         used, unused = (Queue(str(uuid4()), auto_delete=True, expires=0.3) for _ in range(2))
