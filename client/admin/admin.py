@@ -28,7 +28,7 @@ from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
-from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest, UpdateConsumerOffsetRequest
+from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 
@@ -506,7 +506,10 @@ class Admin:
                 present = {lag.queue: lag.committed for lag in await self._progress(group, topic)}
                 mine = {q: min(offset, present.get(q, offset)) for q, offset in mine.items()}
             await asyncio.gather(
-                *(self._commit(address, group, q, offset) for q, offset in mine.items())
+                *(
+                    self._session.put_offset(address, group, topic, q.queue_id, offset)
+                    for q, offset in mine.items()
+                )
             )
             moved |= mine
         return moved
@@ -566,12 +569,6 @@ class Admin:
         return ids
 
     # --- internal -----------------------------------------------------------------------------
-
-    async def _commit(self, address: str, group: str, queue: MessageQueue, offset: int) -> None:
-        header = UpdateConsumerOffsetRequest(
-            consumer_group=group, topic=queue.topic, queue_id=queue.queue_id, commit_offset=offset
-        )
-        await self._session.call_broker(address, RequestCode.UPDATE_CONSUMER_OFFSET, header)
 
     async def _warn_of_reordering(self, topic: str, leaders: Iterable[str], queues: int) -> None:
         if await would_reorder(self._session, topic, dict.fromkeys(leaders, queues)):

@@ -34,3 +34,13 @@ async def connections_of(session: Session, group: str) -> list[ConsumerConnectio
     header = ConsumerConnectionRequest(consumer_group=group)
     answers = await session.ask_leaders(RequestCode.GET_CONSUMER_CONNECTION_LIST, header)
     return [ConsumerConnection.decode(answer.body) for answer in answers.values()]
+
+
+async def is_broadcasting(session: Session, group: str) -> bool:
+    """Whether a consumer group has connected members that keep their offsets themselves."""
+    return any(c.message_model == "BROADCASTING" for c in await connections_of(session, group))
+
+
+async def clustering_groups_of(session: Session, topic: str) -> list[str]:
+    """Like `groups_of`, but only those whose offsets the brokers keep."""
+    return [g for g in await groups_of(session, topic) if not await is_broadcasting(session, g)]

@@ -23,7 +23,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
 
-from .group_queries import groups_of
+from .group_queries import clustering_groups_of
 from .session import LEADER_ID, Session, Unreachable
 
 # Longest wait for a leader, and for the leaders to finish a change.
@@ -38,6 +38,7 @@ async def change_layout(
     *,
     is_strict: bool,
     other_ends: QueueEnds | None = None,
+    always_cut: bool = False,
 ) -> TopicLayout:
     """Give a topic new write queues, and return once they accept sends. It can be repeated.
 
@@ -48,20 +49,20 @@ async def change_layout(
             a group that only drains. Read queues are raised if necessary, and never lowered.
         is_strict: reject the sends of Java, Go and C++ clients until they have the new route.
         other_ends: the final queue ends of brokers that take no part, such as Java's.
+        always_cut: make a cut even if the write queues stay the same.
 
     Raises:
         AdminError: a group has no leader or rejects the change. Its leaders finish a change that
             has begun as soon as all of them can.
     """
-    plan = LayoutPlan(
-        topic=topic, queues=dict(queues), consumer_groups=await groups_of(session, topic)
-    )
     for name in queues:
         await _published(session, topic, name)
+    groups = await clustering_groups_of(session, topic)
+    plan = LayoutPlan(topic=topic, queues=dict(queues), consumer_groups=groups)
     known = [await _call(session, n, RequestCode.PREPARE_LAYOUT, plan.encode()) for n in queues]
     last = max(map(TopicLayout.decode, known), key=lambda layout: layout.number)
     present = await _write_queues(session, topic, queues)
-    if present == queues and not other_ends:
+    if present == queues and not other_ends and not always_cut:
         return last
     change = LayoutChange(
         topic=topic,

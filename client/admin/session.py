@@ -32,7 +32,11 @@ from ledgermq.remoting.errors import (
 )
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterRequest
-from ledgermq.remoting.headers.offset import OffsetResponse, SearchOffsetRequest
+from ledgermq.remoting.headers.offset import (
+    OffsetResponse,
+    SearchOffsetRequest,
+    UpdateConsumerOffsetRequest,
+)
 from ledgermq.remoting.headers.topic import DeleteTopicInNamesrvRequest, TopicRequest
 from ledgermq.remoting.in_turn import ask_in_turn
 from ledgermq.remoting.tls.contexts import ClientTls
@@ -326,6 +330,15 @@ class Session:
         header = SearchOffsetRequest(topic=topic, queue_id=queue_id, timestamp=timestamp_ms)
         answer = await self.call_broker(address, RequestCode.SEARCH_OFFSET_BY_TIMESTAMP, header)
         return OffsetResponse.from_ext(answer.ext).offset
+
+    async def put_offset(
+        self, address: str, group: str, topic: str, queue_id: int, offset: int
+    ) -> None:
+        """Store the offset of a consumer group in a queue (15)."""
+        header = UpdateConsumerOffsetRequest(
+            consumer_group=group, topic=topic, queue_id=queue_id, commit_offset=offset
+        )
+        await self.call_broker(address, RequestCode.UPDATE_CONSUMER_OFFSET, header)
 
     async def ask_broker(
         self,

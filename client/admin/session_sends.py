@@ -45,6 +45,7 @@ class SendSpec(NamedTuple):
     broker_name: str | None
     queue_id: int | None
     flag: int = 0
+    reconsume_times: int = 0
 
 
 class Target(NamedTuple):
@@ -128,7 +129,7 @@ async def put(session: Session, target: Target, spec: SendSpec) -> Sent:
         born_timestamp=wall_ms(),
         flag=spec.flag,
         properties=encode_properties({PropertyName.UNIQ_KEY: msg_id, **spec.properties}),
-        reconsume_times=0,
+        reconsume_times=spec.reconsume_times,
     )
     answer = await session.ask_broker(target.addr, RequestCode.SEND_MESSAGE_V2, header, spec.body)
     if answer.code not in _STATUS:

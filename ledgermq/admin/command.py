@@ -18,7 +18,7 @@ from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.process.printable import printable
 
-from .output import on_terminal, warn
+from .output import on_terminal, print_line, warn
 
 if TYPE_CHECKING:
     from ledgermq.client.admin.admin import Admin
@@ -71,6 +71,11 @@ class CommonOptions:
     def session(self, timeout_ms: int = DEFAULT_TIMEOUT_MS) -> Session:
         """Return a session with the given name servers."""
         return Session(self.name_servers, timeout_ms, keys_of(None, None))
+
+    def progress(self, *lines: str) -> None:
+        """Print lines, unless stdout is for JSON."""
+        if not self.as_json:
+            print_line(*lines)
 
     def admin(self) -> "Admin":
         """Return the client's `Admin` with the given name servers."""

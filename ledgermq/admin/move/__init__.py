@@ -1,1 +1,1 @@
-"""`ledgermq move`: migrates a running Java cluster to ledgermq, and back."""
+"""Moves topics between brokers: `ledgermq move`, and `spreadTopic` and `retireGroup` of mqadmin."""

@@ -1,6 +1,7 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
-"""Collects the cluster's state for the migration checks."""
+"""Collects the state of the cluster, on which the moves are decided."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
@@ -9,12 +10,18 @@ from ledgermq.admin.commands.connections import consumers_of
 from ledgermq.admin.commands.group_progress import running_info
 from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
 from ledgermq.client.admin.admin import is_own_group
+from ledgermq.client.admin.group_queries import groups_of, is_broadcasting
 from ledgermq.client.admin.session import LEADER_ID, Session
 from ledgermq.client.admin.users import list_users
 from ledgermq.client.errors import AdminError
 from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.bodies.group import DelayOffsetTable, SubscriptionGroupTable
+from ledgermq.remoting.bodies.group import (
+    ConsumerOffsetTable,
+    DelayOffsetTable,
+    SubscriptionGroupTable,
+)
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
 from ledgermq.remoting.bodies.route import UNDELIVERED, ClusterInfo, KVTable, TopicList
 from ledgermq.remoting.bodies.stats import (
     BrokerConsumeStats,
@@ -30,8 +37,9 @@ from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
 
-from .facts import Broker, Cluster, Members, TopicTable
-from .remaining import Remaining, behind
+from .facts import PERM_WRITE, Broker, Cluster, Members, TopicTable
+from .failover import NoLeaderError
+from .remaining import Remaining, behind, implied_readers
 from .uncounted import uncounted
 
 # Request of RocketMQ 5 for the number of timer messages of each topic.
@@ -40,6 +48,8 @@ _WITHOUT_USERS = (ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_E
 _OF_GROUPS = (RETRY_PREFIX, "%DLQ%")
 _SCHEDULE_TOPIC, _HALF_TOPIC = "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"
 _TRANSACTIONS = "CID_RMQ_SYS_TRANS"
+# Every broker has this topic, and it is writable unless the whole broker is not.
+_PROBE_TOPIC = "SELF_TEST_TOPIC"
 
 
 class _TimerCount(Body):
@@ -91,6 +101,17 @@ async def brokers_of_side(session: Session, *, own: bool) -> list[Broker]:
     return [await with_details(session, broker) for broker in await _found(session, own=own)]
 
 
+async def all_brokers(session: Session) -> list[Broker]:
+    """Like `brokers_of_side`, for both sides."""
+    return [await with_details(session, broker) for broker in await leading_brokers(session)]
+
+
+async def closed_brokers(session: Session) -> set[str]:
+    """Return the names of the brokers that have no write permission in the routes."""
+    route = await session.route(_PROBE_TOPIC)
+    return {queues.broker_name for queues in route.queue_datas if not queues.perm & PERM_WRITE}
+
+
 async def _found(session: Session, *, own: bool) -> list[Broker]:
     found = [broker for broker in await leading_brokers(session) if broker.is_own == own]
     if not found:
@@ -122,7 +143,7 @@ async def leading_brokers(session: Session) -> list[Broker]:
     table = {name: broker for info in infos for name, broker in info.broker_addr_table.items()}
     missing = [name for name, broker in table.items() if LEADER_ID not in broker.broker_addrs]
     if missing:
-        raise AdminError(
+        raise NoLeaderError(
             f"no leader or master: {', '.join(sorted(missing))}",
             f"Start it, then check: mqadmin clusterList -n {session.name_server}",
         )
@@ -154,7 +175,8 @@ async def with_config(session: Session, broker: Broker) -> Broker:
     return replace(broker, config=properties(response.body, broker.address))
 
 
-async def _topic_table(session: Session, address: str) -> TopicTable:
+async def topic_table(session: Session, address: str) -> TopicTable:
+    """Return all topics of a broker (request 21)."""
     response = await session.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
     return TopicTable.decode(response.body)
 
@@ -164,7 +186,7 @@ async def with_details(session: Session, broker: Broker) -> Broker:
     address = broker.address
     response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
     system = {*TopicList.decode(response.body).topic_list, broker.cluster, broker.name}
-    topics = await _topic_table(session, address)
+    topics = await topic_table(session, address)
     response = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
     groups = SubscriptionGroupTable.decode(response.body).subscription_group_table
     broker = await with_config(session, broker)
@@ -201,7 +223,7 @@ async def unread(session: Session, address: str, topic: str | None = None) -> di
     header = BrokerConsumeStatsRequest(is_order=False)
     response = await session.call_broker(address, RequestCode.GET_BROKER_CONSUME_STATS, header)
     # Java's 317 covers the write queues of a topic, its 208 the read queues.
-    settings = (await _topic_table(session, address)).topic_config_table
+    settings = (await topic_table(session, address)).topic_config_table
     narrowed = {name for name, t in settings.items() if t.write_queue_nums < t.read_queue_nums}
     found: dict[str, int] = {}
     for by_group in BrokerConsumeStats.decode(response.body).consume_stats_list:
@@ -218,10 +240,10 @@ async def unread(session: Session, address: str, topic: str | None = None) -> di
 
 
 async def _progress(
-    session: Session, address: str, group: str
+    session: Session, address: str, group: str, topic: str | None = None
 ) -> dict[MessageQueue, OffsetWrapper]:
-    """The offsets of a group in all its read queues (request 208)."""
-    header = ConsumeStatsRequest(consumer_group=group)
+    """The offsets of a group in the read queues of one topic, or of all its topics (208)."""
+    header = ConsumeStatsRequest(consumer_group=group, topic=topic)
     response = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
     return ConsumeStats.decode(response.body).offset_table
 
@@ -231,9 +253,10 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
     address = broker.address
     known = await runtime_stats(session, address)
     stored = known.get("msgPutTotalTodayNow", "")
-    groups = await unread(session, address)
     if broker.is_own:
+        groups = await _own_backlog(session, address)
         return Remaining(groups, stored, undelivered=known.get(UNDELIVERED, ""))
+    groups = await unread(session, address)
     broker = await with_config(session, replace(broker, stats=known))
     response = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
     delivered = DelayOffsetTable.decode(response.body).offset_table
@@ -252,6 +275,47 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
         timers=await _timers(session, broker),
         uncounted=uncounted(broker),
     )
+
+
+async def _own_backlog(session: Session, address: str) -> dict[str, int]:
+    """Like `unread`, but also in the topics where a consumer group has no offset yet."""
+    found = Counter(await unread(session, address))
+    counted = await stored_offsets(session, address)
+    elsewhere = await session.ask_leaders(RequestCode.GET_ALL_CONSUMER_OFFSET)
+    known = [pair for response in elsewhere.values() for pair in _by_reader(response.body)]
+    topics = (await topic_table(session, address)).topic_config_table
+    # `unread` has a row for each consumer group of the broker.
+    groups = {*found, *(group for _, group in known if is_own_group(group))}
+    for topic, group in sorted(implied_readers(topics, groups, known) - counted.keys()):
+        rows = await _progress(session, address, group, topic)
+        found[group] += sum(row.lag for row in rows.values())
+    return {g: n for g, n in found.items() if n and not await is_broadcasting(session, g)}
+
+
+async def stored_offsets(session: Session, address: str) -> dict[tuple[str, str], dict[int, int]]:
+    """Return (topic, consumer group) -> queue id -> offset at a broker (request 43)."""
+    response = await session.call_broker(address, RequestCode.GET_ALL_CONSUMER_OFFSET)
+    return _by_reader(response.body)
+
+
+def _by_reader(body: bytes) -> dict[tuple[str, str], dict[int, int]]:
+    table = ConsumerOffsetTable.decode(body).offset_table
+    return {name.partition("@")[::2]: offsets for name, offsets in table.items()}
+
+
+async def topics_without_readers(session: Session, broker: Broker) -> list[str]:
+    """Return the topics that have messages at a broker, but no consumer group."""
+    found = []
+    for topic, settings in broker.topics.items():
+        if KEEP_UNREAD_FOR not in settings.attributes and not await groups_of(session, topic):
+            ends = await _ends(session, broker.address, topic)
+            found += [topic] if any(first < end for first, end in ends.values()) else []
+    return found
+
+
+async def queue_ends(session: Session, address: str, topic: str) -> list[int]:
+    """Return the next offset of each queue of a topic (request 202)."""
+    return [end for _, (_, end) in sorted((await _ends(session, address, topic)).items())]
 
 
 async def _timers(session: Session, broker: Broker) -> int:

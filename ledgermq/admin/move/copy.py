@@ -9,22 +9,24 @@ from msgspec import structs
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import PutKVConfigRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 
-from .cluster_state import brokers_of_side, order_values, read_cluster
-from .copying import Plan, plan, wanted_topics, with_brokers
+from .cluster_state import brokers_of_side, read_cluster
+from .copying import Plan, plan, wanted_topics
 from .facts import Broker
 from .options import TIMEOUT
+from .order_values import put_order_value
 from .uncounted import uncounted
 from .users import copy_users
 
 T = TypeVar("T")
+
+# Consumers need up to 50 s to find new queues.
+FIND_QUEUES_S = 60
 
 
 @subcommand(
@@ -47,7 +49,7 @@ T = TypeVar("T")
     "--pause",
     "pause_s",
     type=click.IntRange(0),
-    default=60,
+    default=FIND_QUEUES_S,
     show_default=True,
     metavar="SECONDS",
     help="How long topics are read-only. Consumers need up to 50 s to find new queues.",
@@ -71,23 +73,24 @@ async def copy(
             found = plans[target.name]
             await copy_users(session, old.brokers, target, found)
             if found.users:
-                _print(common, f"{target.name}: {len(found.users)} users created, with their rules")
-            await _create(session, target, found)
+                common.progress(
+                    f"{target.name}: {len(found.users)} users created, with their rules"
+                )
+            await create_missing(session, target, found)
             created = f"{len(found.groups)} groups and {len(found.topics)} read-only topics"
-            _print(common, f"{target.name}: {created} created")
+            common.progress(f"{target.name}: {created} created")
         if any(found.to_open for found in plans.values()):
-            _print(common, f"Waiting {pause_s} s for consumers to find the new queues")
+            common.progress(f"Waiting {pause_s} s for consumers to find the new queues")
             await asyncio.sleep(pause_s)
         for target in targets:
             for topic in plans[target.name].to_open:
                 await put_topic(session, target.address, topic)
             opened = len(plans[target.name].to_open)
-            _print(common, f"{target.name}: {opened} topics opened for producers")
-        await _add_order_values(session, topics, [target.name for target in targets])
+            common.progress(f"{target.name}: {opened} topics opened for producers")
+        for name, value in _only(topics, old.order_values).items():
+            await put_order_value(session, name, value)  # the new name servers lack it
     _report(common, plans, left_out)
-    for broker in old.brokers:
-        for kind in uncounted(broker):
-            output.warn(f"drain cannot count {kind.subject} at {broker.name}. {kind.next_step}")
+    _warn_of_uncounted(old.brokers)
     if rejected := {what: why for found in plans.values() for what, why in found.rejected.items()}:
         raise AdminError(
             "; ".join(f"{what} was rejected: {why}" for what, why in rejected.items()),
@@ -107,7 +110,7 @@ def _check_names(names: Iterable[str], found: Container[str]) -> None:
         )
 
 
-async def _create(session: Session, target: Broker, found: Plan) -> None:
+async def create_missing(session: Session, target: Broker, found: Plan) -> None:
     """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
         code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
@@ -140,17 +143,10 @@ async def put_topic(
     await session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
 
-async def _add_order_values(
-    session: Session, topics: Mapping[str, TopicConfig], targets: list[str]
-) -> None:
-    """Add the new brokers to the name servers' queue lists for ordered topics."""
-    for name, value in (await order_values(session)).items():
-        if name in topics:
-            queues = dict.fromkeys(targets, topics[name].write_queue_nums)
-            header = PutKVConfigRequest(
-                namespace=ORDER_NAMESPACE, key=name, value=with_brokers(value, queues)
-            )
-            await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+def _warn_of_uncounted(brokers: Iterable[Broker]) -> None:
+    for broker in brokers:
+        for kind in uncounted(broker):
+            output.warn(f"drain cannot count {kind.subject} at {broker.name}. {kind.next_step}")
 
 
 def _report(common: CommonOptions, plans: Mapping[str, Plan], left_out: Mapping[str, str]) -> None:
@@ -177,8 +173,3 @@ def _report(common: CommonOptions, plans: Mapping[str, Plan], left_out: Mapping[
             f"the topic {name} was left out: ledgermq has no {feature}. Leave it at the old"
             " brokers, or create it by hand as an ordinary topic"
         )
-
-
-def _print(common: CommonOptions, text: str) -> None:
-    if not common.as_json:
-        output.print_line(text)

@@ -15,6 +15,7 @@ from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.errors import PeerError
 
 from .facts import PERM_WRITE, Broker
+from .failover import is_failover
 from .findings import missing_feature
 
 
@@ -46,7 +47,7 @@ class Plan:
         try:
             yield
         except AdminError as e:
-            if not isinstance(e.__cause__, PeerError):
+            if not isinstance(e.__cause__, PeerError) or is_failover(e):
                 raise
             self.rejected[what] = str(e.__cause__)
 
@@ -127,10 +128,3 @@ def _settings(group: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
 
 def _shape(topic: TopicConfig) -> tuple[int, int, bool]:
     return topic.read_queue_nums, topic.write_queue_nums, topic.has_priorities
-
-
-def with_brokers(value: str, queues: Mapping[str, int]) -> str:
-    """Add brokers to the queues of an ordered topic, as in "broker-a:4;RaftNode00:4"."""
-    known = dict(part.rpartition(":")[::2] for part in value.split(";") if ":" in part)
-    missing = {name: str(count) for name, count in queues.items()}
-    return ";".join(f"{name}:{count}" for name, count in {**missing, **known}.items())

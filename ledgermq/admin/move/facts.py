@@ -1,8 +1,9 @@
 """The state of a cluster as its servers report it: the input of all migration decisions."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import NODE
@@ -98,10 +99,35 @@ class Cluster:
 
     def ordered_topics(self) -> set[str]:
         """Topics whose messages with the same key should stay in order, as far as servers know."""
-        names = {n for b in self.brokers for n, topic in b.topics.items() if _is_ordered(topic)}
+        names = {
+            n for b in self.brokers for n, topic in b.topics.items() if is_marked_ordered(topic)
+        }
         names |= self.order_values.keys()
         return names.union(*(m.topics for m in self.members.values() if m.orderly))
 
 
-def _is_ordered(topic: TopicConfig) -> bool:
+def is_marked_ordered(topic: TopicConfig) -> bool:
+    """Whether a topic's own settings ask for order."""
     return topic.order or topic.attributes.get("message.type") == "FIFO"
+
+
+def find(brokers: Sequence[Broker], name: str) -> Broker:
+    """Return the broker with this name.
+
+    Raises:
+        AdminError: there is none.
+    """
+    for broker in brokers:
+        if broker.name == name:
+            return broker
+    raise AdminError(
+        f"the name server has no broker {name}",
+        f"Its brokers: {', '.join(broker.name for broker in brokers)}",
+    )
+
+
+def find_own(brokers: Sequence[Broker], name: str) -> Broker:
+    """Like `find`, but raise AdminError for a Java broker too."""
+    if not (broker := find(brokers, name)).is_own:
+        raise AdminError(f"{name} is a Java broker", "Migrate its topics: ledgermq move -h")
+    return broker

@@ -248,14 +248,14 @@ def order(cluster: Cluster) -> Iterator[Finding]:
             Verdict.CARE,
             f"order of topics {_listed(names)}",
             "with the number of queues that producers see, the queue of a key changes",
-            "Migrate them one by one with ledgermq move switch: sends to them fail meanwhile",
+            "Migrate them one by one with ledgermq move switch: sends to them may fail for 35 s",
         )
     if any(c.get("orderMessageEnable") == "true" for c in cluster.name_servers.values()):
         yield Finding(
             Verdict.CARE,
             "orderMessageEnable=true at the name server",
             f"producers use only the queues that it lists: {_listed(cluster.order_values)}",
-            "ledgermq move copy adds the new brokers there",
+            "ledgermq move switch puts the new brokers there",
         )
 
 

@@ -1,11 +1,12 @@
 """Decides whether a drained broker may stop."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.client.subscription import RETRY_PREFIX
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 
-from .facts import PERM_WRITE
+from .placement import open_queues
 from .uncounted import Uncounted
 
 
@@ -37,6 +38,10 @@ class Remaining:
         """Whether no message is left."""
         return not self.lines()
 
+    def without(self, groups: Collection[str]) -> "Remaining":
+        """Return a copy without the backlog of these consumer groups."""
+        return replace(self, unread={g: n for g, n in self.unread.items() if g not in groups})
+
     def lines(self) -> list[str]:
         """Return a line for each kind of remaining messages."""
         groups = sorted((name, count) for name, count in self.unread.items() if count)
@@ -61,6 +66,24 @@ def behind(ends: Mapping[int, tuple[int, int]], done: Mapping[int, int]) -> int:
     return sum(max(end - max(done.get(q, 0), begin), 0) for q, (begin, end) in ends.items())
 
 
+def implied_readers(
+    topics: Mapping[str, TopicConfig], groups: Collection[str], known: Iterable[tuple[str, str]]
+) -> set[tuple[str, str]]:
+    """Return the pairs (topic, consumer group) whose messages a broker must deliver.
+
+    A consumer group has no offset in a topic before it has read there, so offsets do not show all.
+
+    Args:
+        topics: all topics of the broker, including retry topics.
+        groups: the consumer groups of the cluster.
+        known: the pairs that have offsets at any broker.
+    """
+    pairs = {*known, *((n, t.attributes.get(KEEP_UNREAD_FOR, "")) for n, t in topics.items())}
+    pairs |= {(f"{RETRY_PREFIX}{group}_{topic}", group) for topic, group in pairs}
+    pairs |= {(RETRY_PREFIX + group, group) for group in groups}
+    return {(topic, group) for topic, group in pairs if topic in topics and group in groups}
+
+
 def topics_without_other_broker(
     mine: Mapping[str, TopicConfig], others: list[Mapping[str, TopicConfig]]
 ) -> list[str]:
@@ -70,9 +93,7 @@ def topics_without_other_broker(
         mine: the topics of the broker to drain.
         others: the topics of each other broker.
     """
-    elsewhere = {name for table in others for name, topic in table.items() if _is_open(topic)}
-    return sorted(name for name, topic in mine.items() if _is_open(topic) and name not in elsewhere)
-
-
-def _is_open(topic: TopicConfig) -> bool:
-    return bool(topic.perm & PERM_WRITE)
+    elsewhere = {name for table in others for name, topic in table.items() if open_queues(topic)}
+    return sorted(
+        name for name, topic in mine.items() if open_queues(topic) and name not in elsewhere
+    )

@@ -1,4 +1,4 @@
-"""The part of `ledgermq move copy` that copies users and their rules."""
+"""Copies users and their rules to a new broker."""
 
 from collections.abc import Sequence
 
@@ -28,16 +28,21 @@ async def copy_users(
             for name, home in sorted(homes.items()):
                 wanted, existing = rules[home].get(name, []), known_rules.get(name, [])
                 with plan.recording_rejection(f"user {name}"):
-                    user = await users.user_to_copy(session, home, name)
                     if name not in known:
+                        user = await users.user_to_copy(session, home, name)
                         await session.call_broker(
                             address, *Change.put_user(name, user, is_new=True)
                         )
                         plan.users.add(name)
-                    elif await users.get_user(session, address, name) != user:
+                    elif not await _is_same(session, name, home, address):
                         plan.different.append(f"user {name}")
                         continue
                     if wanted and not existing:
                         await session.call_broker(address, *Change.put_rules(name, wanted))
                     elif not users.same_rules(wanted, existing):
                         plan.different.append(f"the rules of user {name}")
+
+
+async def _is_same(session: Session, name: str, one: str, other: str) -> bool:
+    """Compare a user at two brokers; the passwords too, if a Super user asks."""
+    return await users.get_user(session, one, name) == await users.get_user(session, other, name)

@@ -1,10 +1,10 @@
 """`ledgermq move` against a name server and brokers with set answers."""
 
-import sys
 from functools import partial
 
 import pytest
 
+from ledgermq.admin.move import draining
 from ledgermq.admin.move.command import move
 from ledgermq.admin.move.facts import TopicTable
 from ledgermq.client.admin.session import Session
@@ -23,9 +23,6 @@ from tests.support.brokers import start_name_server
 from tests.support.ports import reserve_port
 
 from .conftest import run_command
-
-# The package has commands with the names of these modules.
-drain, switch = (sys.modules[f"ledgermq.admin.move.{name}"] for name in ("drain", "switch"))
 
 TOPICS = TopicTable(
     topic_config_table={
@@ -56,6 +53,8 @@ def answers(topics=TOPICS, groups=GROUPS):
         Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG: groups.encode(),
         Code.GET_BROKER_CONSUME_STATS: STATS.encode(),
         Code.GET_ALL_DELAY_OFFSET: b"{}",
+        Code.GET_ALL_CONSUMER_OFFSET: b"{}",
+        Code.QUERY_TOPIC_CONSUME_BY_WHO: b"{}",
         Code.GET_TOPIC_STATS_INFO: b"{}",
         Code.GET_CONSUME_STATS: b"{}",
         Code.UPDATE_AND_CREATE_TOPIC: b"",
@@ -93,9 +92,8 @@ async def ours(java, name_server, make_broker):
 
 @pytest.fixture(autouse=True)
 def no_waits(monkeypatch):
-    for module in (drain, switch):
-        monkeypatch.setattr(module, "OLD_ROUTES_MS", 0)
-        monkeypatch.setattr(module, "ROUND_S", 0)
+    monkeypatch.setattr(draining, "OLD_ROUTES_MS", 0)
+    monkeypatch.setattr(draining, "ROUND_S", 0)
 
 
 def created(broker):

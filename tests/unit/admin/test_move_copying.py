@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgermq.admin.move.copying import plan, wanted_topics, with_brokers
+from ledgermq.admin.move.copying import plan, wanted_topics
 from ledgermq.admin.move.facts import Broker, Cluster, Members
 from ledgermq.admin.move.remaining import Remaining, behind, topics_without_other_broker
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
@@ -87,11 +87,6 @@ def test_ordered_topics():
     members = {"g": Members(1, orderly=True, topics=frozenset("D")), "h": Members(1)}
     cluster = Cluster({}, (broker(*topics),), members, {"E": "broker-a:4"})
     assert cluster.ordered_topics() == set("ABDE")
-
-
-def test_queues_at_the_name_server_get_the_new_brokers():
-    assert with_brokers("broker-a:4", {"RaftNode00": 4}) == "RaftNode00:4;broker-a:4"
-    assert with_brokers("RaftNode00:2;broker-a:4", {"RaftNode00": 4}) == "RaftNode00:2;broker-a:4"
 
 
 def test_what_is_left():

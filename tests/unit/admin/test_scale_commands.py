@@ -1,0 +1,292 @@
+"""spreadTopic and retireGroup with two real broker groups."""
+
+import asyncio
+
+import pytest
+
+from ledgermq import Admin, Consumer, Producer, Reject, SimpleConsumer
+from ledgermq.admin.move import draining, moving, options
+from ledgermq.client.errors import AdminError
+from tests.support import until
+
+from .conftest import CLUSTER, GROUP, SECOND, mqadmin
+
+KEYS = 8
+
+
+@pytest.fixture(autouse=True)
+def short_waits(monkeypatch):
+    monkeypatch.setattr(draining, "OLD_ROUTES_MS", 0)
+    monkeypatch.setattr(draining, "ROUND_S", 0.05)
+
+
+class Shop:
+    """An operator and a producer, with the topic T in the first of two groups."""
+
+    def __init__(self, groups, name_server, table, admin, producer):
+        self.groups, self.name_server, self.admin = groups, name_server, admin
+        self.producer, self._table = producer, table
+
+    async def run(self, line, code=0, env=None):
+        result = await mqadmin(*line.split(), "-n", self.name_server, env=env)
+        assert result.code == code, result.out + result.err
+        return result
+
+    async def create(self, name, more="-r 2 -w 2"):
+        await self.run(f"updateTopic -b {GROUP} -t {name} {more}")
+        await until(lambda: self._table.route(name), what="the route")
+
+    async def queues(self, name="T"):
+        """Return the write queues by group."""
+        found = await self.admin.settings(name)
+        return {group: one.queues * one.writable for group, one in found.items()}
+
+    async def send(self, *numbers):
+        for number in numbers:
+            sends = (self.producer.send("T", str(number), key=f"k{k}") for k in range(KEYS))
+            await asyncio.gather(*sends)
+
+    async def join(self, group, topic="T"):
+        """Give a consumer group offsets, without a consumer."""
+        await self.admin.reset(group, topic, "earliest")
+
+    async def consume(self, group, count):
+        """Return the numbers of each key as an ordered consumer gets them."""
+        seen = {f"k{k}": [] for k in range(KEYS)}
+
+        async def handle(message):
+            # Without a cut, the new queues would finish first.
+            await asyncio.sleep(0.01 if message.broker_name == GROUP else 0)
+            seen[message.key].append(int(message.body))
+
+        async with Consumer(group, "T", self.name_server, start="earliest", ordered=True) as one:
+            running = asyncio.create_task(one.run(handle))
+            await until(lambda: sum(map(len, seen.values())) >= count * KEYS, what="all messages")
+        await running
+        return list(seen.values())
+
+    async def metadata(self, name):
+        return (await self.groups[name].leader()).metadata
+
+
+@pytest.fixture
+async def shop(groups, name_server, name_server_app):
+    async with Admin(name_server) as admin, Producer("shop", name_server) as producer:
+        found = Shop(groups, name_server, name_server_app.server.table, admin, producer)
+        await found.create("T")
+        yield found
+
+
+async def test_keys_stay_in_order_through_spread_and_retire(shop):
+    await shop.join("stock")
+    await shop.send(0, 1, 2)
+    result = await shop.run(f"spreadTopic -t T -c {CLUSTER}")
+    assert result.lines[0] == f"T accepts messages at {GROUP} (2 queues), {SECOND} (2 queues)."
+    await shop.send(3, 4, 5)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+    metadata = await shop.metadata(GROUP)
+    await until(lambda: not metadata.topics["T"].write_queue_nums, what="the move")
+    await shop.send(6, 7)
+    assert not retiring.done()
+    assert await shop.consume("stock", 8) == [list(range(8))] * KEYS
+    assert (await retiring).lines[-1].startswith(f"The nodes of {GROUP} may stop now.")
+
+
+@pytest.mark.thorough
+async def test_a_new_ordered_group_does_not_wait_for_a_retired_one(shop):
+    await shop.send(0)
+    result = await shop.run(f"retireGroup -b {GROUP}")
+    assert "no consumer group reads T, so nothing waits for their messages" in result.err
+    await shop.send(1, 2)
+    await shop.groups[GROUP].stop()
+    assert await shop.consume("late", 2) == [[1, 2]] * KEYS
+
+
+@pytest.mark.thorough
+async def test_a_simple_consumer_leaves_a_group_that_has_stopped(shop):
+    await shop.run(f"spreadTopic -t T -b {SECOND}")
+    async with SimpleConsumer("mail", "T", shop.name_server, timeout=3600) as consumer:
+        assert await consumer.receive(timeout=0) == []
+        await shop.groups[GROUP].crash()
+        for number in range(3):
+            await shop.producer.send("T", str(number), key="k")
+            [message] = await consumer.receive()
+            assert message.body == str(number).encode()
+
+
+@pytest.mark.thorough
+async def test_a_lost_group_can_be_given_up(shop):
+    await shop.send(0)
+    await shop.run(f"spreadTopic -t T -b {SECOND}")
+    await shop.send(1)
+    assert "is running" in (await shop.run(f"retireGroup -b {GROUP} --lost", 1)).err
+    await shop.groups[GROUP].stop()
+    await shop.run(f"retireGroup -b {GROUP} --lost")
+    assert await shop.consume("stock", 1) == [[1]] * KEYS
+
+
+@pytest.mark.thorough
+async def test_other_numbers_of_queues_and_repetition(shop):
+    await shop.send(0, 1)
+    for queues, numbers in ((5, (2, 3)), (1, (4, 5))):
+        for _ in range(2):
+            await shop.run(f"spreadTopic -t T -w {queues}")
+        assert await shop.queues() == {GROUP: queues}
+        await shop.send(*numbers)
+    assert (await shop.metadata(GROUP)).topics["T"].layout.number == 2
+    assert await shop.consume("stock", 6) == [list(range(6))] * KEYS
+
+
+@pytest.mark.thorough
+async def test_a_new_group_gets_settings_users_and_start_offsets(shop):
+    first = (await shop.groups[GROUP].leader()).config.address
+    await shop.run(f"updateSubGroup -b {first} -g stock -r 3")
+    await shop.run(f"setConsumeMode -b {first} -t T -g stock -m POP -q 2")
+    await shop.run(f"createUser -b {first} -u anna -p secret -t Super")
+    assert "only to a Super user" in (await shop.run(f"spreadTopic -t T -b {SECOND}", 1)).err
+    keys = {"LEDGERMQ_ACCESS_KEY": "anna", "LEDGERMQ_SECRET_KEY": "secret"}
+    await shop.run(f"spreadTopic -t T -b {SECOND}", env=keys)
+    await shop.send(0)
+    second = await shop.metadata(SECOND)
+    assert second.groups["stock"].retry_max_times == 3
+    assert second.offsets_of("stock")["T"] == {0: 0, 1: 0, 65537: 3}
+    address = (await shop.groups[SECOND].leader()).config.address
+    assert "anna" in (await shop.run(f"listUser -b {address}")).out
+
+
+@pytest.mark.thorough
+async def test_an_ordered_topic_gets_a_notice_and_a_new_order_configuration(shop):
+    await shop.create("O", "-r 2 -w 2 -o true")
+    assert "Java" not in (await shop.run(f"spreadTopic -t T -c {CLUSTER}")).err
+    result = await shop.run(f"spreadTopic -t O -c {CLUSTER}")
+    assert "sends to O are refused for up to 35 s" in result.err
+    assert (await shop.metadata(SECOND)).topics["O"].layout.is_strict
+    listed = "updateOrderConf -t O -m get"
+    assert f"[{GROUP}:2;{SECOND}:2]" in (await shop.run(listed)).out
+    # As if the command had been interrupted before its last step.
+    await shop.run(f"updateOrderConf -t O -m put -v {GROUP}:2")
+    await shop.run(f"spreadTopic -t O -c {CLUSTER}")
+    assert (await shop.metadata(SECOND)).topics["O"].layout.number == 2
+    await shop.run(f"retireGroup -b {GROUP}")
+    assert f"[{SECOND}:2]" in (await shop.run(listed)).out
+
+
+@pytest.mark.thorough
+async def test_an_interrupted_spread_changes_no_key_and_can_be_repeated(shop, monkeypatch):
+    async def interrupted(*_, **__):
+        raise AdminError("interrupted", "")
+
+    await shop.send(0)
+    with monkeypatch.context() as patch:
+        patch.setattr(moving, "change_layout", interrupted)
+        await shop.run(f"spreadTopic -t T -c {CLUSTER}", 1)
+    assert (await shop.metadata(SECOND)).topics["T"].write_queue_nums == 0
+    await shop.send(1)
+    await shop.run(f"spreadTopic -t T -c {CLUSTER}")
+    await shop.send(2)
+    assert await shop.consume("stock", 3) == [[0, 1, 2]] * KEYS
+
+
+@pytest.mark.thorough
+async def test_an_abandoned_consumer_group_is_named_and_blocks_no_other(shop):
+    first = (await shop.groups[GROUP].leader()).config.address
+    await shop.run(f"updateSubGroup -b {first} -g old -o true")
+    await shop.join("old")
+    await shop.send(0)
+    result = await shop.run(f"spreadTopic -t T -b {SECOND} --json")
+    assert result.json["waiting"] == ["old"]
+    assert "the consumer group old has no consumer" in result.err
+    await shop.send(1)
+    assert await shop.consume("stock", 2) == [[0, 1]] * KEYS
+    result = await shop.run(f"retireGroup -b {GROUP} --abandon old --json")
+    assert result.json["mayStop"]
+
+
+@pytest.mark.thorough
+async def test_retire_waits_for_tasks_pops_and_delays_and_takes_new_topics(shop, monkeypatch):
+    shown = []
+    monkeypatch.setattr("ledgermq.admin.command.print_line", lambda *lines: shown.extend(lines))
+    monkeypatch.setattr("ledgermq.admin.output.warn", shown.append)
+    await shop.create("Tasks", "-r 3 -w 3 -a +message.type=PRIORITY,+keep.unread.for=tasks")
+    await shop.admin.create_group("tasks")
+    await shop.producer.send("Tasks", "now", priority=2)
+    await shop.producer.send("Tasks", "later", delay=3, priority=1)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+    await until(lambda: any("are not read by tasks" in line for line in shown), what="progress")
+    await until(lambda: any("tasks has no consumer" in line for line in shown), what="its name")
+    await shop.groups[GROUP].create_topic("New", 2)
+    await until(lambda: f"New has moved to {SECOND} (2 queues)." in shown, what="the new topic")
+    async with SimpleConsumer("tasks", "Tasks", shop.name_server, start="earliest") as consumer:
+        messages = []
+        while len(messages) < 2:
+            messages += await consumer.receive(timeout=1)
+        await until(lambda: any("popped" in line for line in shown), what="pops in the progress")
+        assert not retiring.done()
+        for message in messages:
+            await consumer.ack(message)
+    await retiring
+    tasks = (await shop.metadata(SECOND)).topics["Tasks"]
+    assert (tasks.write_queue_nums, tasks.perm, tasks.has_priorities) == (3, 6, True)
+    assert (await shop.metadata(GROUP)).topics["Tasks"].perm == 4
+
+
+@pytest.mark.thorough
+async def test_dead_letters_are_carried_once(shop):
+    def reject(_message):
+        raise Reject("no order")
+
+    sent = await shop.producer.send("T", "nonsense", key="k")
+    async with Consumer("stock", "T", shop.name_server, start="earliest") as consumer:
+        running = asyncio.create_task(consumer.run(reject))
+        while not await shop.admin.dead_letters("stock"):  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    await running
+    [before] = await shop.admin.dead_letters("stock")
+    assert "copied to" not in (await shop.run(f"retireGroup -b {GROUP} --deadLetters leave")).out
+    assert (
+        f"1 dead letters are copied to {SECOND}" in (await shop.run(f"retireGroup -b {GROUP}")).out
+    )
+    assert "copied to" not in (await shop.run(f"retireGroup -b {GROUP}")).out
+    await shop.groups[GROUP].stop()
+    [after] = await shop.admin.dead_letters("stock")
+    assert (after.topic, after.attempts, after.error) == ("T", before.attempts, before.error)
+    assert (after.message.msg_id, after.message.body) == (sent.msg_id, b"nonsense")
+
+
+@pytest.mark.thorough
+async def test_the_operator_is_asked_at_a_terminal(shop, monkeypatch):
+    monkeypatch.setattr(options, "can_ask", lambda is_confirmed: not is_confirmed)
+    for line in (f"spreadTopic -t T -c {CLUSTER} --ordered", f"retireGroup -b {GROUP} --ordered"):
+        result = await shop.run(line, 1)
+        assert result.err.index("refused for up to 35 s") < result.err.index("[y/N]")
+    assert "T" not in (await shop.metadata(SECOND)).topics
+    await shop.run(f"spreadTopic -t T -c {CLUSTER} --yes")
+
+
+@pytest.mark.thorough
+async def test_broadcasting_consumers_find_new_queues_first(shop, monkeypatch):
+    async def is_broadcasting(_session, group):
+        return group == "cache"
+
+    monkeypatch.setattr(moving, "is_broadcasting", is_broadcasting)
+    monkeypatch.setattr(moving, "FIND_QUEUES_S", 0)
+    await shop.join("cache")
+    assert "broadcasting consumers of cache" in (await shop.run("spreadTopic -t T -w 4")).err
+    assert "broadcasting" not in (await shop.run("spreadTopic -t T -w 3")).err
+
+
+@pytest.mark.thorough
+async def test_what_is_refused(shop):
+    for line, code, text in (
+        ("spreadTopic -t T", 2, "give either -c"),
+        (f"spreadTopic -t T -b {GROUP} -c {CLUSTER}", 2, "give either -c"),
+        ("spreadTopic -t T -b Typo", 1, f"Its brokers: {GROUP}, {SECOND}"),
+        ("spreadTopic -t T -c Typo", 1, "the cluster Typo has no"),
+        (f"spreadTopic -t TBW102 -c {CLUSTER}", 1, "no broker group has the topic TBW102"),
+        ("retireGroup -b Typo", 1, "has no broker Typo"),
+    ):
+        assert text in (await shop.run(line, code)).err
+    await shop.run(f"retireGroup -b {SECOND}")
+    assert f"{SECOND} is left out" in (await shop.run(f"spreadTopic -t T -c {CLUSTER}")).err
+    assert "is the last ledgermq broker group" in (await shop.run(f"retireGroup -b {GROUP}", 1)).err
+    assert await shop.queues() == {GROUP: 2}
