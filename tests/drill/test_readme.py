@@ -78,3 +78,19 @@ def test_python_client(reader: Reader) -> None:
     assert shown["ask.py"] == "ANYBODY THERE?\n"
     assert "no blanks in names" in shown["errors.py"]
     assert "next: " in shown["errors.py"]
+
+
+@pytest.mark.timeout(600)
+def test_scale_out_and_in(reader: Reader) -> None:
+    page, shown = "docs/scale.md", {}
+    reader.install()
+    blocks = blocks_of(ROOT / page)
+    [steps] = [block for block in blocks if block.text.startswith("# steps.py")]
+    for block in blocks:
+        run = reader.run if block.language == "python" else reader.type
+        shown[block.text] = run(block, page)
+        if "spreadTopic" in block.text:
+            reader.run(steps, page)  # as the text says
+    assert "RaftNode00 (8 queues), RaftNode01 (8 queues)" in output_of(shown, "spreadTopic")
+    assert output_of(shown, "# check.py") == "20 of 20 keys in order\n"
+    assert "The nodes of RaftNode00 may stop now" in output_of(shown, "retireGroup")

@@ -9,6 +9,8 @@ A step is a line `NAME,as=LABEL,topic=T,key=value,…`:
 - `consume`: a push consumer of a `group`, with a `tag` or an `sql` filter, whose listener takes
   `pause` seconds.
 - `receive`: a simple consumer of a `group`; Python's asks for `batch` messages at a time.
+- Python only: `stream` sends FIFO messages in `groups` groups, with the event `acked` for each;
+  `suspend` blocks the listeners of push consumers until `resume`.
 
 Consumers go on until the process ends. They refuse messages by their bodies: `refused` the first
 time, `dead` always. A simple consumer makes `refused` visible again after 1 s, and hides `hidden`

@@ -3,11 +3,13 @@
 python grpc_driver.py HOST:PORT [tls]
 """
 
+import itertools
 import json
 import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import Any
 
 from rocketmq import (
@@ -67,6 +69,7 @@ class Listener(MessageListener):
         self.refused: set[str] = set()
 
     def consume(self, message: Message) -> ConsumeResult:
+        resumed.wait()
         report_received(self.label, message)
         time.sleep(self.pause_s)
         body = message.body.decode()
@@ -162,7 +165,36 @@ def persist(producer: Producer, label: str, message: Message) -> Any:
             time.sleep(0.2)
 
 
-STEPS = {"consume": consume, "receive": receive, "send": send}
+def stream(label: str, topic: str, groups: str) -> None:
+    """Send FIFO messages until the process ends; a send that fails is not repeated."""
+    producer = Producer(CONFIGURATION, (topic,), **TLS)
+    producer.startup()
+
+    def send_all() -> None:
+        for number in itertools.count():
+            time.sleep(0.04)
+            message, body = Message(), f"{label}-{number}"
+            message.topic, message.body = topic, body.encode()
+            message.message_group = f"{label}{number % int(groups)}"
+            try:
+                producer.send(message)
+                report("acked", label, body=body, atMs=time.monotonic() * 1000)
+            except Exception as e:  # noqa: BLE001 - the test names it
+                report("error", label, error=repr(e))
+
+    threading.Thread(target=send_all, daemon=True).start()
+
+
+resumed = threading.Event()
+resumed.set()
+STEPS: dict[str, Callable[..., object]] = {
+    "consume": consume,
+    "receive": receive,
+    "send": send,
+    "stream": stream,
+    "suspend": lambda _label: resumed.clear(),
+    "resume": lambda _label: resumed.set(),
+}
 running = []
 producers: dict[str, Producer] = {}
 for line in sys.stdin:

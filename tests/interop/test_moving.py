@@ -5,10 +5,12 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from tests.drill.keyed_load import KeyedLoad
 from tests.interop.conftest import java_client
 from tests.interop.java_client import Session
 from tests.interop.java_peer import java_group
@@ -91,6 +93,34 @@ def test_a_group_moves_online(java: Cluster, ours: Cluster, tmp_path: Path) -> N
         wanted = bodies(sent) | {"commit-0", "later-commit-0"}
         wait_until(lambda: bodies(read) >= wanted, what="every message at the consumer")
         assert not {"rollback-0", "later-rollback-0"} & bodies(read)
+
+
+def test_producers_of_an_ordered_topic_do_not_wait_for_its_backlog(
+    java: Cluster, ours: Cluster
+) -> None:
+    both = ("-n", f"{java.name_server};{ours.name_server}")
+    where = ("-n", java.name_server, "-b", OLD)
+    run("mqadmin", "updateTopic", *where, "-t", "Steps", "-o", "true", "-r", "4", "-w", "4")
+    wait_until(lambda: java.route("Steps"), what="the topic's route")
+
+    def is_open_here() -> bool:
+        queues = [q for q in java.route("Steps")["queueDatas"] if q["brokerName"] == NEW]
+        return any(q["perm"] == 6 and q["writeQueueNums"] for q in queues)
+
+    with ThreadPoolExecutor() as pool, KeyedLoad(java.name_server, "Steps") as load:
+        load.add_python_writer()
+        load.add_python_reader()
+        load.wait_for_sends()
+        run("ledgermq", "move", "copy", *both, "--pause", "0")
+        load.suspend()
+        switching = pool.submit(run, "ledgermq", "move", "switch", *both, "-t", "Steps")
+        wait_until(lambda: switching.done() or is_open_here(), 120, "the new queues")
+        load.wait_for_sends()
+        assert not switching.done(), switching.result()
+        load.resume()
+        load.check()
+        assert "not read by python_reader" in switching.result()
+        load.report("switch")
 
 
 def test_topics_move_back(java: Cluster, ours: Cluster) -> None:

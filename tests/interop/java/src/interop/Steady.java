@@ -30,20 +30,24 @@ final class Steady {
     private Steady() {
     }
 
-    /** Options: those of {@link Sending}; kind=chosen (a selector picks the queue). */
+    /**
+     * Options: those of {@link Sending}; kind=chosen (a selector picks the queue by a key); keyCount
+     * (the keys are used in turn; by default each message has its own).
+     */
     static void send(Step step) throws Exception {
         DefaultMQProducer producer = Sending.started(step);
         boolean isChosen = step.text("kind").equals("chosen");
         for (int i = 0; !step.over.await(SEND_PAUSE_MS, TimeUnit.MILLISECONDS); i++) {
             Message message = Sending.message(step, i);
+            int key = i % step.number("keyCount", Integer.MAX_VALUE);
             try {
                 SendResult result = isChosen
-                    ? producer.send(message, (queues, m, key) -> queues.get((int) key % queues.size()), i)
+                    ? producer.send(message, (queues, m, k) -> queues.get((int) k % queues.size()), key)
                     : producer.send(message);
                 if (result.getSendStatus() != SendStatus.SEND_OK) {
                     throw new IllegalStateException(result.toString());
                 }
-                Report.event("acked", step.label, "body", body(message));
+                Report.event("acked", step.label, "body", body(message), "atMs", System.nanoTime() / 1000000);
             } catch (Exception e) {
                 Report.event("error", step.label, "error", e.toString());
             }
