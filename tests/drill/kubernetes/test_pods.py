@@ -102,18 +102,20 @@ class Orders:
             sender.join()
 
     def check(self):
-        """Consume what was sent since the last check: nothing is missing or out of order."""
-        missing, got = set(self._sent), []
+        """Consume what was sent since the last check; return the broker groups that had it."""
+        missing, got, groups = set(self._sent), [], set()
         options = self._options | {"start": "earliest", "ordered": True}
         with self._hosts.inside("client"), sync.Consumer("stock", TOPIC, **options) as consumer:
             for message in consumer:
                 if (number := int(message.body)) in missing:
                     missing.remove(number)
                     got.append(number)
+                    groups.add(message.broker_name)
                 if not missing:
                     break
         assert sorted(got, key=lambda n: n % KEYS) == sorted(self._sent, key=lambda n: n % KEYS)
         self._sent.clear()
+        return groups
 
 
 def create_secrets(plane):
@@ -191,7 +193,7 @@ def scrape(plane):
     return found
 
 
-def test_from_one_group_to_two_with_everything_enabled(plane, kubelet):
+def test_scale_out_and_in_with_everything_enabled(plane, kubelet):
     values, tls = create_secrets(plane)
     plane.create_secret("more", {"hours": "123\n"})
     secret_setting = {"fileReservedTime": {"name": "more", "key": "hours"}}
@@ -216,10 +218,8 @@ def test_from_one_group_to_two_with_everything_enabled(plane, kubelet):
         plane.upgrade(values | {"groups": 2})
         kubelet.wait_for_rollout()
         assert pods.items() < plane.uids("pods").items()
-        groups = "-f broker-leader:10911 -t broker-g1-leader:10921"
-        mqadmin(kubelet, f"copyUser {groups}")
-        mqadmin(kubelet, f"copyAcl {groups}")
-    orders.check()
+        mqadmin(kubelet, f"spreadTopic -t {TOPIC} -c RaftCluster --ordered --yes")
+    assert orders.check() == {"RaftNode00", "RaftNode01"}
     mqadmin(kubelet, "updateTopic -c RaftCluster -t Bills")
     mqadmin(kubelet, "updateSubGroup -c RaftCluster -g billing")
     check_grpc(plane)
@@ -227,6 +227,14 @@ def test_from_one_group_to_two_with_everything_enabled(plane, kubelet):
     metrics = scrape(plane)
     assert metrics.keys() == {name for name in plane.uids("pods") if "dashboard" not in name}
     assert all("process_cpu_seconds_total" in text for text in metrics.values())
+
+    mqadmin(kubelet, "retireGroup -b RaftNode00 --deadLetters carry --yes", pod="broker-g1-0")
+    with orders.sending():
+        plane.upgrade(values | {"groups": 2, "retiredGroups": ["RaftNode00"]})
+        kubelet.wait_for_rollout()
+    assert orders.check() == {"RaftNode01"}
+    assert "broker-0" not in plane.uids("pods")
+    assert "store-broker-0" in plane.uids("pvc")
     for container in kubelet.containers.values():
         assert "ssword" not in container.log.read_text()
 
