@@ -8,9 +8,9 @@ from ledgermq.broker.queues.pulls import PullResult, PullStatus
 from ledgermq.broker.state.metadata import GroupDelete, Offsets, OffsetsPut, Op, TopicDelete
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.ids import NONE
-from tests.sim.invariants import ViolationError
+from tests.sim.invariants import ViolationError, require
 
-from .truth import Place, Truth, op_in
+from .truth import Incarnation, Place, Truth, op_in
 
 if TYPE_CHECKING:
     from ledgermq.broker.group.engine import Replica
@@ -151,6 +151,22 @@ class Promises:
             raise ViolationError(
                 "reads_end", f"{member.name}: next {result.next_offset} of {result.max_offset}"
             )
+
+    def skipped(self, member: "Member", topic: Incarnation, queue_id: int, offsets: range) -> None:
+        """Check that a read passes over no message that the archive must have."""
+        metadata = self._truth.metadata
+        state = metadata.archive
+        if state is None or metadata.creation_index(topic[0]) != topic[1]:
+            return
+        first = max(offsets.start, metadata.expiry.first_offset(topic[0], queue_id))
+        # The state lists only the newest gaps.
+        begin = (
+            state.begin_index if state.gap_count == len(state.gaps) else state.gaps[0].first_index
+        )
+        for place in self._truth.queue(*topic, queue_id)[first : offsets.stop]:
+            in_gap = any(gap.first_index <= place.index <= gap.last_index for gap in state.gaps)
+            what = f"{member.name} skips message {place.queue_offset} of {topic[0]}/{queue_id}"
+            require(in_gap or place.index < begin, "old_reads_skip_nothing", what)
 
     def check_record(
         self, member: "Member", offset: int, record: bytes, queue_offset: int

@@ -36,6 +36,8 @@ class Puller:
         while True:
             await self._pull(self._rng.choice(self._group.all))
             await asyncio.sleep(self._rng.uniform(0, 1))
+            if self._group.archive and self._rng.random() < 0.1:
+                self._offset = self._rng.randint(0, self._offset)
 
     async def _pull(self, member: "Member") -> None:
         header = PullMessageRequest(
@@ -53,7 +55,11 @@ class Puller:
         if reply.code == ResponseCode.SUCCESS:
             self._check(member, reply.body, PullMessageResponse.of(reply).next_begin_offset)
         elif reply.code == ResponseCode.PULL_OFFSET_MOVED:
-            self._offset = PullMessageResponse.of(reply).next_begin_offset
+            skipped = range(self._offset, PullMessageResponse.of(reply).next_begin_offset)
+            topic, queue_id = self._queue
+            if (created := self._group.truth.metadata.creation_index(topic)) is not None:
+                self._group.promises.skipped(member, (topic, created), queue_id, skipped)
+            self._offset = skipped.stop
 
     def _check(self, member: "Member", records: bytes, next_offset: int) -> None:
         self._group.marks[Mark.PULLED] += 1

@@ -4,6 +4,8 @@ from itertools import count, islice
 
 import pytest
 
+from ledgermq.broker.archive import lookup
+from ledgermq.broker.archive.history import ArchiveHistory
 from ledgermq.broker.archive.uploader import Uploader
 from tests.sim.world import S
 
@@ -45,3 +47,12 @@ def test_runs_detect_uploads_of_uncommitted_entries(monkeypatch: pytest.MonkeyPa
     )
     seeds = (run_seed(seed).violation for seed in SEEDS)
     assert "uploads_are_committed" in seeds
+
+
+@pytest.mark.thorough
+def test_runs_detect_reads_that_trust_an_incomplete_catalog(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(lookup, "_may_hide", lambda *_: False)
+    monkeypatch.setattr(ArchiveHistory, "is_complete", lambda *_: False)
+    assert "old_reads_skip_nothing" in (run_seed(seed).violation for seed in SEEDS)

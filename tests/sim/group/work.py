@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.layout.store import LayoutStore
+from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.queues.pulls import PullStatus
 from ledgermq.broker.state.layouts import advanced
@@ -367,6 +368,9 @@ class Work:
         reader = member.replica.reader
         low = member.call(reader.min_offset, *place) or 0
         high = member.call(reader.max_offset, *place) or 0
+        if self._group.archive and self._rng.random() < 0.7:
+            low, high = 0, low
+            self.retain(only_archived=True)
         wanted = self._rng.randint(max(low - 1, 0), max(low, high) + 1)
         self._count("reads")
         self._spawn(member, self.read_at(member, *place, wanted))
@@ -377,15 +381,24 @@ class Work:
         assert replica is not None
         reader = replica.reader
         limits: dict[str, Any] = {"max_count": 32, "max_bytes": 1 << 18, "codes": None}
+        created = replica.metadata.creation_index(topic)
         try:
             found = reader.find(topic, queue_id, wanted, **limits)
             if found is None:
                 found = await reader.find_later(topic, queue_id, wanted, **limits)
             if found.status is not PullStatus.FOUND:
+                self._check_skip(member, topic, created, queue_id, range(wanted, found.next_offset))
                 return found.next_offset
+            if found.records:
+                self._count("reads from the archive")
             data = reader.read_nowait(topic, queue_id, found)
             if data is None:
                 data = await reader.read(topic, queue_id, found)
+        except ArchiveReadError as e:
+            # The store fails and stalls, but it damages nothing; neither does the catalog.
+            if "damaged" in e.remark or "catalog" in e.remark:
+                self._group.read_failed(member, e)
+            return wanted
         except (LedgerMQError, OSError) as e:
             self._group.read_failed(member, e)
             return wanted
@@ -396,6 +409,15 @@ class Work:
         except ViolationError as e:
             self._group.fail(e)
         return found.next_offset
+
+    def _check_skip(
+        self, member: "Member", topic: str, created: int | None, queue_id: int, offsets: range
+    ) -> None:
+        group = self._group
+        if created is not None and not group.rules.void:
+            group.checked(
+                lambda: group.promises.skipped(member, (topic, created), queue_id, offsets)
+            )
 
     def view(self) -> None:
         """Check the ends of all queues at a random node."""
@@ -427,7 +449,7 @@ class Work:
         self._group.tell(member.name, "SIGTERM")
         self._spawn(member, member.terminate())
 
-    def retain(self) -> None:
+    def retain(self, *, only_archived: bool = False) -> None:
         """Move the begin of the log to the first entry of a later file."""
         member = self._leader()
         if member is None or member.replica is None:
@@ -438,7 +460,10 @@ class Work:
         except LedgerMQError as e:
             self._group.read_failed(member, e)
             return
-        wanted = [i for i in found if replica.metadata.log_begin < i <= replica.dispatcher.applied]
+        state, last = replica.metadata.archive, replica.dispatcher.applied
+        if only_archived:
+            last = state.next_index if state and not self._group.settings.clients else 0
+        wanted = [i for i in found if replica.metadata.log_begin < i <= last]
         if not wanted:
             return
         self._count("retention")
