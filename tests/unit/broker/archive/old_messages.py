@@ -32,7 +32,7 @@ class CountingStore(MemoryStore):
 class Archived(Brokers):
     """Keeps a log file until `archive` is called. All nodes use `store`."""
 
-    def __init__(self, folder: Path, **more: Any) -> None:
+    def __init__(self, folder: Path, store: CountingStore | None = None, **more: Any) -> None:
         settings = ARCHIVED | {
             "mapped_file_size_consume_queue": 200_000,
             "clean_resource_interval_ms": 20,
@@ -40,7 +40,18 @@ class Archived(Brokers):
             "delete_when": (),
         }
         super().__init__(folder, **settings | more)
-        self.store = CountingStore()
+        self.store = store or CountingStore()
+
+    async def start(self, name: str = "n0") -> BrokerApp:
+        with using(self.store):
+            return await super().start(name)
+
+    async def restart_with(self, **changes: Any) -> BrokerApp:
+        """Restart a group of one with other settings."""
+        await self.stop()
+        self._more |= changes
+        await self.start()
+        return await self.leader()
 
     async def fill(self, topic: str, count: int, queue_id: int = 0, size: int = 10) -> None:
         """Send messages whose body starts with their number; the tag is "odd" or "even"."""
@@ -53,19 +64,29 @@ class Archived(Brokers):
 
     async def archive(self) -> None:
         """Wait until all messages so far have left the log of every node."""
+        end_pos = await self.complete_file()
+        if (await self.leader()).config.has_archive:
+            await uploaded(self)
+        await self.removed(end_pos)
+
+    async def complete_file(self) -> int:
+        """Fill the log's last file; return the previous end of the log."""
         app = await self.leader()
-        end_pos = app.engine.end_pos
+        end_pos: int = app.engine.end_pos
         await self.create_topic("Filler")
         while app.engine.end_pos // FILE_BYTES == end_pos // FILE_BYTES:
             await self.send("Filler", bytes(16_000))
-        if app.config.has_archive:
-            await uploaded(self)
+        return end_pos
+
+    async def removed(self, end_pos: int) -> None:
+        """Let all nodes remove the log up to a position."""
+        app = await self.leader()
 
         def is_removed() -> bool:
             app.engine.remove_expired()
             return all(node.engine.begin_pos >= end_pos for node in self.apps.values())
 
-        await until(is_removed, what="the removal of archived files")
+        await until(is_removed, timeout_s=30, what="the removal of log files")
 
     async def read(
         self, app: BrokerApp, topic: str = "T", offset: int = 0, **more: Any
@@ -94,7 +115,7 @@ class Archived(Brokers):
 async def archived(folder: Path, **more: Any) -> AsyncIterator[Archived]:
     """Run a group that has the topic T, with two queues."""
     group = Archived(folder, **more)
-    with using(group.store):
+    with using(group.store):  # for early snapshots
         async with group:
             await group.create_topic("T", queues=2)
             yield group

@@ -4,20 +4,21 @@ import asyncio
 import shutil
 import sqlite3
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import downloads, lookup
+from ledgermq.broker.log.retention_rules import RetentionRules
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.request_tasks import MAX_RUNNING
 from tests.support import until
-from tests.support.requests import pull_request, send_request
+from tests.support.requests import pull_request, send_request, topic_request
 
 from .old_messages import Archived, archived, numbers, queue_request
 
@@ -83,6 +84,10 @@ async def test_offsets_by_time_resets_and_statistics(tmp_path: Path) -> None:
     async with archived(tmp_path) as group:
         app = await group.leader()
         await three_pieces(group)
+        last = queue_request(
+            Code.SEARCH_OFFSET_BY_TIMESTAMP, timestamp=(1 << 63) - 1, boundaryType="upper"
+        )
+        assert (await group.ask(app, last)).ext["offset"] == "29"
         await group.fill("T", 5)
         times = [message.store_timestamp_ms for message in await group.read(app)]
         for at in sorted({t + step for t in times for step in (-1, 0, 1)}):
@@ -177,11 +182,7 @@ async def test_archive_that_starts_late_moves_consumers_to_its_first_message(
     async with archived(tmp_path, tiered_storage_level="DISABLE") as group:
         await group.fill("T", 4)
         await group.archive()
-        await group.stop()
-        group.apps["n0"] = app = BrokerApp(
-            replace(group.config("n0"), tiered_storage_level="NOT_IN_DISK")
-        )
-        await app.start()
+        app = await group.restart_with(tiered_storage_level="NOT_IN_DISK")
         await until(lambda: app.metadata.archive, what="the start of the archive")
         await group.fill("T", 3)
         await group.archive()
@@ -195,9 +196,7 @@ async def test_archive_that_starts_late_moves_consumers_to_its_first_message(
 async def test_node_without_the_keys_rejects_old_pulls(tmp_path: Path) -> None:
     async with archived(tmp_path) as group:
         await three_pieces(group)
-        await group.stop()
-        group.apps["n0"] = app = BrokerApp(replace(group.config("n0"), tiered_store_file_path=None))
-        await app.start()
+        app = await group.restart_with(tiered_store_file_path=None)
         await group.send("T", b"30")
         reply = await group.ask(app, pull_request("T", 0))
         assert (reply.code, "objectStoreBucket" in reply.remark) == (1, True), reply.remark
@@ -299,3 +298,26 @@ async def test_start_reads_only_the_new_directories(tmp_path: Path) -> None:
         await group.fill("T", 10)
         await group.archive()
         assert len(await group.read(await group.leader())) == 40
+
+
+@thorough
+async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) -> None:
+    async with archived(tmp_path) as group:
+        app = await group.leader()
+        await group.ask(app, topic_request("T", 2, attributes="+keep.unread.for=Kept"))
+        await group.fill("T", 2)
+        await group.archive()
+        group.store.denied = {"put"}
+        await group.fill("T", 3)
+        end_pos = await group.complete_file()
+        with patch.object(RetentionRules, "is_forced", return_value=True):  # as on a full disk
+            await group.removed(end_pos)
+        group.store.denied = set()
+        await group.fill("T", 4)
+        await group.archive()
+
+        assert (await group.ask(app, pull_request("T", 0))).ext["nextBeginOffset"] == "2"
+        reply = await group.ask(app, pull_request("T", 2))
+        assert (reply.code, reply.ext["nextBeginOffset"], reply.ext["minOffset"]) == (21, "5", "0")
+        assert numbers(await group.read(app, offset=5)) == [0, 1, 2, 3]
+        assert numbers(await group.read(app, "%RETRY%Kept_T")) == [0, 1, 0, 1, 2]
