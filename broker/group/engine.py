@@ -379,8 +379,10 @@ class Replica(Engine):
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
-        for task in filter(None, (self.sweeper, self.uploader, self._history)):
+        for task in filter(None, (self.sweeper, self.uploader)):
             await task.close()
+        if self._history is not None:
+            await self._history.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
         if self._retaining is not None:

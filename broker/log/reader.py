@@ -26,6 +26,8 @@ from .history import History, OldMessages
 from .record_check import RecordCheck
 
 MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+# The highest time that a request or the catalog can hold.
+_LAST_MS: Final = (1 << 63) - 1
 _FOUND = PullStatus.FOUND
 _TOO_SMALL = PullStatus.OFFSET_TOO_SMALL
 
@@ -397,7 +399,7 @@ class MessageReader:
             upper: of the last message stored then or earlier instead.
         """
         # Store times never decrease along the log.
-        wanted_ms = timestamp_ms + 1 if upper else timestamp_ms
+        wanted_ms = min(timestamp_ms + 1, _LAST_MS) if upper else timestamp_ms
         begin = low = self.min_offset(topic, queue_id)
         high = self.max_offset(topic, queue_id)
         while low < high:
