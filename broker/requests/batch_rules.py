@@ -75,10 +75,13 @@ class BatchRules:
         if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
             return 0, 0
         found = self._node.metadata.topics[topic]
-        is_plain = not (found.has_priorities or is_closed(self._config, found))
+        # The first operands save two calls for most topics.
+        is_special = (found.attributes and found.has_priorities) or (
+            found.order and is_closed(self._config, found)
+        )
         layout = found.stored_layout
         mark = 0 if layout is UNSET else layouts.required_mark(layout)
-        return found.write_queue_nums if is_plain else 0, mark
+        return 0 if is_special else found.write_queue_nums, mark
 
     def destination(
         self, topic: str, queue_id: int, sys_flag: int, properties: bytes

@@ -71,17 +71,17 @@ class Sent:
             self._numbers = {known: number for number, known in enumerate(self.keys)}
         return self._numbers[key]
 
-    def settle(self, offsets: Sequence[int]) -> None:
-        """Record the outcome, which is now sent to the client; no offsets mean an error."""
+    def settle(self, offsets: Sequence[int]) -> int:
+        """Record the outcome, which is now sent to the client; no offsets mean an error.
+
+        Returns:
+            The milliseconds since the arrival.
+        """
         self.offsets = offsets
         self.answered_ms = mono_ms()
         if self.waiting is not None:
             self.waiting.set()
-
-    @property
-    def latency_ms(self) -> int:
-        """Time from the arrival to the response; 0 before `settle`."""
-        return 0 if self.answered_ms is None else self.answered_ms - self.begin_ms
+        return self.answered_ms - self.begin_ms
 
     @property
     def is_rejected(self) -> bool:

@@ -133,8 +133,8 @@ class _Send:
         self._connection.reply(self._command, error)
 
     def _respond(self, queue_id: int, places: Sequence[AppendResult], last: AppendResult) -> None:
-        self.sent.settle([place.physical_offset for place in places])
-        self._node.send_latency.observe(self.sent.latency_ms)
+        latency_ms = self.sent.settle([place.physical_offset for place in places])
+        self._node.send_latency.observe(latency_ms)
         ids = ",".join(self._answers.message_id(place.physical_offset) for place in places)
         unique = property_value(self._header.properties or "", "UNIQ_KEY")
         context = (self._command.opaque, unique, queue_id)

@@ -118,9 +118,9 @@ class SendBatcher(OpenBatch):
         code, is_last = outcome.status, not self._node.pending.pending_count
         for connection, first, sent in parts:
             count = len(sent.keys)
-            sent.settle(batch.offsets(first, count))
+            latency_ms = sent.settle(batch.offsets(first, count))
             connection.send_bytes(batch.responses(first, count, code), is_last=is_last)
-        self._node.send_latency.observe(parts[-1][2].latency_ms, batch.senders)
+        self._node.send_latency.observe(latency_ms, batch.senders)
 
 
 def _reject(batch: SendBatch, parts: list[_Part], error: PeerError) -> None:

@@ -63,7 +63,6 @@ class EntryIndex:
         """Add the units of the next entries, as `EntryBatch.units` returns them."""
         self._tail[1].extend(units)
 
-    @property
     def needs_flush(self) -> bool:
         """Whether enough is buffered for a write."""
         return len(self._tail[1]) >= _BUFFER_BYTES

@@ -194,7 +194,7 @@ class Ledger(LogReader):
         """Move the log's end behind the staged entries, which are in the files."""
         self.end_index, self.end_pos = self.staged_index, self._staged_pos
         self.chain = self._staged_chain
-        if self.index.needs_flush:
+        if self.index.needs_flush():
             # The entries are in the log, so a full disk must not look like a failed append. Index
             # units that find no room stay in memory.
             with suppress(DiskFullError):
