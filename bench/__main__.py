@@ -158,14 +158,13 @@ def prepare_command(patterns: tuple[str, ...]) -> None:
     help="Folder of scale.json.",
 )
 @click.option("--quick", is_flag=True, help="Small numbers, to check that everything runs.")
-def scale_command(
-    out: Path,
-    quick: bool,
-) -> None:
+@click.option("--archive", is_flag=True, help="Measure reads from a growing archive instead.")
+def scale_command(out: Path, quick: bool, archive: bool) -> None:
     """Measure growth with groups, topics and clients; about three minutes."""
     from .scale import run  # noqa: PLC0415 - it needs the tests' cluster
 
-    points = run.all_points(run.QUICK if quick else run.FULL, click.echo)
+    sizes = run.QUICK if quick else run.FULL
+    points = run.archive_points(sizes) if archive else run.all_points(sizes, click.echo)
     out.mkdir(parents=True, exist_ok=True)
     (out / "scale.json").write_text(run.as_json(points), "utf-8")
     click.echo(run.table(points))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from bench import proc
 
-from . import Point, clients, groups, name_server, slope
+from . import Point, archive, clients, groups, name_server, slope
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +23,7 @@ class Sizes:
         groups: numbers of real groups on this machine.
         repeats: minimum number of each request.
         seconds: time for which idle groups are measured.
+        archived: numbers of archived messages in each of 64 queues.
     """
 
     by_groups: list[int]
@@ -31,14 +32,29 @@ class Sizes:
     groups: list[int]
     repeats: int
     seconds: float
+    archived: list[int]
 
 
-FULL = Sizes([10, 100, 1000], [10, 100, 5000, 20_000], [10, 100, 1000], [1, 4, 10], 3000, 20.0)
-QUICK = Sizes([2, 4], [10, 20], [5, 20], [1, 2], 100, 2.0)
+FULL = Sizes(
+    [10, 100, 1000],
+    [10, 100, 5000, 20_000],
+    [10, 100, 1000],
+    [1, 4, 10],
+    3000,
+    20.0,
+    [1000, 10_000],
+)
+QUICK = Sizes([2, 4], [10, 20], [5, 20], [1, 2], 100, 2.0, [100])
+
+
+def archive_points(sizes: Sizes) -> list[Point]:
+    """Measure reads from an archive that grows."""
+    with tempfile.TemporaryDirectory(prefix="ledgermq-scale-") as top:
+        return archive.measure(Path(top), sizes.archived)
 
 
 def all_points(sizes: Sizes, say: Callable[[str], object]) -> list[Point]:
-    """Run all measurements; `say` gets progress messages."""
+    """Run the measurements of groups, topics and clients; `say` gets progress messages."""
     points: list[Point] = []
     with tempfile.TemporaryDirectory(prefix="ledgermq-scale-") as top:
         folder = Path(top)
