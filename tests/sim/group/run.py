@@ -17,6 +17,7 @@ from .group import Group, Logs
 from .member import Member
 from .nemesis import Nemesis
 from .operator import Operator
+from .restorer import Restorer
 from .run_settings import RunSettings, settings_of
 from .traffic import Traffic
 from .user_admin import UserAdmin
@@ -158,6 +159,7 @@ class Run:
         self.nemesis = Nemesis(group)
         self.operator = Operator(group)
         self.user_admin = UserAdmin(group)
+        self.restorer = Restorer(group, group.archive) if group.archive else None
         self.full_disk_rule = FullDiskRule(group)
         self.traffic = Traffic(group) if group.settings.clients else None
 
@@ -179,6 +181,8 @@ class Run:
         self.group.expiry.start()
         if archive := self.group.archive:
             archive.start()
+        if self.restorer:
+            self.restorer.start()
         self.suffer(trouble_us, enough_faults)
         if archive:
             archive.heal()
@@ -204,6 +208,9 @@ class Run:
                 archive.is_complete, ARCHIVE_US, "archive_catches_up", "entries are missing"
             )
             archive.check_end()
+        if restorer := self.restorer:
+            restorer.finish()
+            self._await(lambda: restorer.is_done, ARCHIVE_US, "restores_end", "it still runs")
 
     def suffer(self, trouble_us: int, enough_faults: int) -> None:
         """Run clients and faults until there were enough faults."""
