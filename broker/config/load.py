@@ -1,6 +1,5 @@
 """Reads a broker's configuration, adds the computed defaults, and checks the result."""
 
-import re
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -10,6 +9,7 @@ from typing import Literal
 
 from ledgermq.remoting.listening import EVERY_ADDRESS
 from ledgermq.remoting.process.keys import fields_of, keys_of
+from ledgermq.remoting.process.properties import may_be_secret
 from ledgermq.remoting.process.reading import ConfigReader, Reading, Setting
 
 from .checks import check_combinations, check_kind, suspicious_values, unusable_values
@@ -23,7 +23,6 @@ __all__ = ["FIELD_OF", "KEYS", "BrokerConfig", "inert_keys", "load_config", "rea
 
 KEYS = keys_of(BrokerConfig)
 FIELD_OF = fields_of(BrokerConfig)
-_SECRET = re.compile("password|secret|access.?key|metricsGrpcExporterHeader", re.IGNORECASE)
 
 
 def load_config(
@@ -71,14 +70,10 @@ def inert_keys(*, in_group: bool) -> dict[str, str]:
 
 def _with_ignored_keys(config: BrokerConfig, ignored: Mapping[str, Setting]) -> BrokerConfig:
     """Keep the settings without effect, which `-p` and getBrokerConfig show."""
-    inert = {name: "***" if _is_secret(s) else s.text for name, s in ignored.items()}
+    # A misspelt key can have a secret as its value.
+    inert = {n: "***" if may_be_secret(f"{n}={s.text}") else s.text for n, s in ignored.items()}
     sources = {name: s.place for name, s in ignored.items()}
     return replace(config, inert=inert, sources={**config.sources, **sources})
-
-
-def _is_secret(ignored: Setting) -> bool:
-    """Whether a value must be hidden; a misspelt key can have a secret as its value."""
-    return bool(_SECRET.search(f"{ignored.name}={ignored.text}"))
 
 
 def _with_user_home(config: BrokerConfig, env: Mapping[str, str]) -> BrokerConfig:

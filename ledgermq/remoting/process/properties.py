@@ -30,6 +30,9 @@ _CONTROLS = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 _ESCAPED = str.maketrans({"\\": "\\\\"} | {c: f"\\{name}" for name, c in _CONTROLS.items()})
 # Full-width "=" and ":", which Chinese input methods produce.
 _FULL_WIDTH = ("\uff1d", "\uff1a")
+_SECRET = re.compile(
+    r"password|secret|access.?key|objectStore\w*Key|metricsGrpcExporterHeader", re.IGNORECASE
+)
 
 
 class Property(NamedTuple):
@@ -91,6 +94,11 @@ def parse(text: str, source: str) -> list[Property]:
     return found
 
 
+def may_be_secret(setting: str) -> bool:
+    """Whether the value of a setting that no reader has checked must be hidden."""
+    return bool(_SECRET.search(setting))
+
+
 def parse_all(text: str, source: str) -> tuple[list[Property], list[str]]:
     """Like `parse`, but skip invalid lines: returns the settings and the problems."""
     found: list[Property] = []
@@ -101,9 +109,10 @@ def parse_all(text: str, source: str) -> tuple[list[Property], list[str]]:
         if not key:
             problems.append(f"{source}:{first}: no key before {content[0]!r}; write key = value")
         elif wide and not value and not {"=", ":"} & set(content):
+            shown = f"{content.partition(wide)[0]}{wide}***" if may_be_secret(content) else content
             problems.append(
-                f"{source}:{first}: {content!r} has no '='; {wide} is none. Write"
-                f" {content.replace(wide, '=', 1)}"
+                f"{source}:{first}: {shown!r} has no '='; {wide} is none. Write"
+                f" {shown.replace(wide, '=', 1)}"
             )
         else:
             found.append(Property(key, value, first))

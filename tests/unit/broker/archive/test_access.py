@@ -168,7 +168,7 @@ def test_check_of_a_folder_leaves_it_unmarked(tmp_path: Path) -> None:
 
 def test_mqbroker_checks_the_bucket_and_prints_no_secret(tmp_path, s3: ScriptedS3, capsys) -> None:
     s3.respond = lambda _: s3_error(403, "SignatureDoesNotMatch")
-    settings = s3.settings | {"objectStoreSecretkey": SECRET_KEY, "storePathRootDir": tmp_path}
+    settings = s3.settings | {"objectStoreSecertKey": SECRET_KEY, "storePathRootDir": tmp_path}
     config = load(tmp_path, "\n".join(f"{k}={v}" for k, v in settings.items()))[0]
     for option, code in (("--check", 1), ("-p", 0)):
         with pytest.raises(SystemExit, match=str(code)):
@@ -187,6 +187,7 @@ def test_mqbroker_checks_the_bucket_and_prints_no_secret(tmp_path, s3: ScriptedS
         ("objectStoreEndpoint=http://host/bucket", "without a path"),
         ("objectStoreEndpoint=http://host:port", "without a path"),
         ("objectStoreEndpoint=http://dummy:dummy@host", "contains a user"),
+        ("objectStoreSecretKey\uff1ddummy", "has no '='"),
     ],
 )
 def test_rejects_wrong_values(tmp_path: Path, text: str, problem: str) -> None:
