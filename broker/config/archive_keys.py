@@ -18,10 +18,15 @@ SECRET_KEY_VARIABLE = "LEDGERMQ_OBJECT_STORE_SECRET_KEY"
 _BUCKET = re.compile(r"\w[\w.-]*(/\w[\w.-]*)*", re.ASCII)
 
 
-def endpoint(text: str) -> str:
-    """The URL of an S3 server; https unless it names a scheme."""
+def _refuse_keys(text: str) -> None:
+    """Other tools take keys in a URL. Unlike the other errors, this one does not quote the text."""
     if "@" in text:
         raise ValueError("contains a user. Put the keys into objectStoreKeyFile")
+
+
+def endpoint(text: str) -> str:
+    """The URL of an S3 server; https unless it names a scheme."""
+    _refuse_keys(text)
     url = text.rstrip("/") if "://" in text else f"https://{text.rstrip('/')}"
     try:
         parts = urlsplit(url)
@@ -35,6 +40,7 @@ def endpoint(text: str) -> str:
 
 def bucket(text: str) -> str:
     """The name of a bucket, and optionally a folder in it."""
+    _refuse_keys(text)
     if not _BUCKET.fullmatch(name := text.removeprefix("s3://").rstrip("/")):
         raise ValueError(f"is {text!r}. Write it like my-bucket, or my-bucket/folder")
     return name

@@ -187,6 +187,7 @@ def test_mqbroker_checks_the_bucket_and_prints_no_secret(tmp_path, s3: ScriptedS
         ("objectStoreEndpoint=http://host/bucket", "without a path"),
         ("objectStoreEndpoint=http://host:port", "without a path"),
         ("objectStoreEndpoint=http://dummy:dummy@host", "contains a user"),
+        ("objectStoreBucket=s3://dummy:dummy@bucket", "contains a user"),
         ("objectStoreSecretKey\uff1ddummy", "has no '='"),
     ],
 )
