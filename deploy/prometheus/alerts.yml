@@ -72,7 +72,7 @@ groups:
           description: "See the cause: mqadmin doctor"
 
       - alert: LedgermqArchiveGap
-        expr: delta(max by (cluster, node_id) (ledgermq_archive_gap_bytes)[1h:1m]) > 0
+        expr: max by (cluster, node_id) (ledgermq_archive_gap_bytes) > min_over_time(max by (cluster, node_id) (ledgermq_archive_gap_bytes)[1h:1m])
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.node_id }} has removed messages that its archive lacks"
