@@ -30,6 +30,9 @@ from .work import TOPICS
 if TYPE_CHECKING:
     from .group import Group
 
+# 72 real hours, for the runs in which clocks step. The brokers ignore steps of a few seconds, and
+# these would be most of 72 simulated hours.
+REAL_FILE_TIME = {"file_reserved_hours": 72 * 3_600_000 // HOUR_MS}
 _HOURS = (5, 20, 60, 150)
 # Consumers must get all messages of the kept topics, whatever their retention time is.
 _TOPICS = (*TOPICS, *(s.topic for s in SUBSCRIPTIONS if s.kept))

@@ -25,7 +25,7 @@ from tests.sim.world import World
 from . import archive
 from .broker import simulated_globals
 from .deliveries import Deliveries
-from .expiry import Expiry
+from .expiry import REAL_FILE_TIME, Expiry
 from .knowledge import Written
 from .marks import Mark, Marks
 from .member import Member, make_config
@@ -91,6 +91,7 @@ class Group:
             "max_pending_send_bytes": 8 << 20,
             "clean_file_forcibly_enable": c.clean_forcibly,
             **(archive.CONFIG if c.archive else {}),
+            **(REAL_FILE_TIME if c.expiry and not c.clients else {}),
         }
         for machine in machines:
             machine.disk.miss_chance = c.miss_chance
@@ -168,8 +169,6 @@ class Group:
 
     def removes(self, name: NodeId, index: int) -> None:
         if not self.settings.clients:
-            if self.settings.expiry:
-                return  # an hour lasts 100 ms, so the clocks' steps of seconds are days
             # All messages of such a run are younger than `fileReservedTime`.
             raise ViolationError("young_messages_stay", f"{name} removes all below {index}")
         self.deliveries.removes(self.members[name], index)
