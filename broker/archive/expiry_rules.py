@@ -11,10 +11,10 @@ from .format import Block, DataObject, Directory
 
 @dataclass(frozen=True, slots=True)
 class ExpiryRules:
-    """The rules by the topics' present retention times.
+    """The rules by the topics' retention times and first offsets in one state.
 
     Attributes:
-        metadata: the committed state.
+        metadata: a committed state.
         expired_ms: retention time in hours, or `DEFAULT_HOURS` -> latest expired store time.
     """
 

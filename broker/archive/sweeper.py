@@ -1,16 +1,18 @@
 """The leader expires old messages in the archive, and deletes the objects that nothing needs.
 
-A daily sweep follows the committed directories from the newest to the oldest, a batch at a time. It
-commits the queues' new first offsets, and only then deletes objects. First offsets never fall, so a
-deposed leader deletes nothing that its successor needs. Only the group's own generation is listed:
-an ancestor may belong to a group that still runs.
+A daily sweep follows the committed directories from the newest to the oldest, a batch at a time,
+and commits the queues' new first offsets. It deletes an object only if the snapshot of a day ago
+shows it as expired. First offsets never fall, so neither the present leader nor a group that is
+restored to the last day needs that object, even if a deposed leader deletes it.
+
+Only the group's own generation is listed: an ancestor may belong to a group that still runs.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -19,14 +21,16 @@ from ledgermq.broker.interfaces import not_leader
 from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.retention_rules import AgeClock
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.broker.queues.queue_snapshot import decode_payload
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.override import override
 
 from . import names
 from .expiry_rules import ExpiryRules
-from .format import DamagedObjectError, Directory, Span, decode_directory
+from .format import DamagedObjectError, Directory, Span, decode_directory, decode_snapshot
 from .names import Kind, Name
-from .store import PAGE, MissingError, ObjectStore, StoreError, UnavailableError, list_all
+from .store import PAGE, MissingError, ObjectStore, StoreError, list_all
 
 if TYPE_CHECKING:
     from ledgermq.broker.group.node import Node
@@ -52,6 +56,8 @@ class _Sweep:
         directory: name of the next directory to read; "" after the last.
         end_index: the objects from this entry on are done, or are not committed yet.
         restore_index: the restore points that must stay need the entries from this one on.
+        restore_state: the metadata of the oldest of these restore points.
+        is_trimmed: whether the committed trim covers the last directory that was read.
         expired: of the newest piece that has expired together with all older ones read so far.
         deleted: number of deleted objects.
     """
@@ -60,8 +66,15 @@ class _Sweep:
     directory: str
     end_index: int
     restore_index: int = 0
+    restore_state: Metadata = field(default_factory=Metadata)
+    is_trimmed: bool = False
     expired: Span | None = None
     deleted: int = 0
+
+    def previous(self, directory: Directory) -> str:
+        """Return the directory to read after this one; "" where every reader stops."""
+        is_last = directory.span.end_pos <= self.restore_state.expiry.begin_pos
+        return "" if is_last else directory.previous
 
 
 class Sweeper(LeaderTask):
@@ -131,17 +144,18 @@ class Sweeper(LeaderTask):
                 sweep = _Sweep(state.generation, state.directory, state.next_index)
             try:
                 await self._continue(sweep)
-            except (UnavailableError, PeerError) as e:
+            except (MissingError, DamagedObjectError) as e:
+                self._failed(e, ". Put back a copy, then run mqadmin deleteExpiredCommitLog")
+            except Exception as e:  # noqa: BLE001 - the status must show a defect, too
                 self._failed(e)
                 continue
-            except (StoreError, LedgerMQError) as e:
-                self._failed(e)
             sweep, hours = None, _SWEEP_HOURS
 
-    def _failed(self, error: Exception) -> None:
-        problem = f"expired objects are not deleted: {error}"
+    def _failed(self, error: Exception, advice: str = "") -> None:
+        problem = f"expired objects are not deleted: {str(error) or repr(error)}{advice}"
         if problem != self.problem:
-            log.warning("%s", problem)
+            trace = None if isinstance(error, StoreError | LedgerMQError) else error
+            log.warning("%s", problem, exc_info=trace)
         self.problem = problem
         self.failures += 1
 
@@ -150,16 +164,14 @@ class Sweeper(LeaderTask):
         await self._sweep_snapshots(sweep)
         while sweep.directory:
             try:
-                batch = await self._read_batch(sweep.directory)
+                batch = await self._read_batch(sweep)
             except MissingError:
-                if sweep.directory.startswith(f"{sweep.generation}/"):
+                if sweep.directory.startswith(f"{sweep.generation}/") and not sweep.is_trimmed:
                     raise
-                break  # the owner of an ancestor, or an operator, has deleted the rest
+                break  # an earlier sweep, an ancestor's owner or an operator has deleted the rest
             await self._sweep_batch(sweep, batch)
-        if sweep.expired is not None:
-            if sweep.expired.end_pos > self._metadata.expiry.begin_pos:
-                await self._node.trim_archive(sweep.expired.end_pos)
-            sweep.end_index = sweep.expired.first_index  # readers stop at this directory
+        if sweep.expired is not None and not self._is_trimmed(sweep.expired):
+            await self._node.trim_archive(sweep.expired.end_pos)
         for kind in (Kind.DIRECTORY, Kind.DATA):
             await self._delete(sweep, kind, range(sweep.end_index))
         if sweep.deleted:
@@ -178,6 +190,8 @@ class Sweeper(LeaderTask):
         promised = await self._snapshot_for(sweep, self._expired_ms(min(hours, RESTORE_HOURS)))
         oldest = await self._snapshot_for(sweep, self._expired_ms(hours))
         if promised is not None and oldest is not None:
+            _, payload = decode_snapshot(str(promised), await self._store.get(str(promised)))
+            sweep.restore_state.restore(decode_payload(payload).metadata)
             sweep.restore_index = promised.first_index
             first = min(oldest, promised)
             indexes = range(first.first_index + 1)
@@ -196,10 +210,10 @@ class Sweeper(LeaderTask):
 
     # --- pieces -------------------------------------------------------------------------------
 
-    async def _read_batch(self, name: str) -> dict[str, Directory]:
-        """Read directories from `name` on, the newest first."""
+    async def _read_batch(self, sweep: _Sweep) -> dict[str, Directory]:
+        """Read the next directories, the newest first."""
         batch: dict[str, Directory] = {}
-        blocks = 0
+        name, blocks = sweep.directory, 0
         while name and len(batch) < _BATCH_DIRECTORIES and blocks < _BATCH_BLOCKS:
             try:
                 directory = decode_directory(name, await self._store.get(name))
@@ -209,26 +223,24 @@ class Sweeper(LeaderTask):
                 raise
             batch[name] = directory
             blocks += sum(len(data.blocks) for data in directory.objects)
-            name = self._previous(directory)
+            name = sweep.previous(directory)
         return batch
 
-    def _previous(self, directory: Directory) -> str:
-        return "" if self._is_trimmed(directory) else directory.previous
-
-    def _is_trimmed(self, directory: Directory) -> bool:
-        return directory.span.end_pos <= self._metadata.expiry.begin_pos
+    def _is_trimmed(self, span: Span) -> bool:
+        return span.end_pos <= self._metadata.expiry.begin_pos
 
     async def _sweep_batch(self, sweep: _Sweep, batch: dict[str, Directory]) -> None:
         """Expire the batch's old messages; then delete all in its range that is not needed."""
-        rules = ExpiryRules(self._metadata, cache(self._expired_ms))
-        await self._expire(rules, batch)
+        expired_ms = cache(self._expired_ms)
+        await self._expire(ExpiryRules(self._metadata, expired_ms), batch)
+        rules = ExpiryRules(sweep.restore_state, expired_ms)
         kept, expired, whole_index = set(batch), sweep.expired, 0
         for directory in batch.values():
             span = directory.span
             needed = [
                 data.name
                 for data in directory.objects
-                if not self._is_trimmed(directory)
+                if not self._is_trimmed(span)
                 and (span.last.index >= sweep.restore_index or not rules.has_expired(data))
             ]
             kept.update(needed)
@@ -241,8 +253,8 @@ class Sweeper(LeaderTask):
         await self._delete(sweep, Kind.SNAPSHOT, range(min(whole_index, sweep.restore_index)))
         for kind in (Kind.DIRECTORY, Kind.DATA):
             await self._delete(sweep, kind, indexes, lambda name: str(name) in kept)
-        sweep.directory, sweep.end_index = self._previous(oldest), indexes.start
-        sweep.expired = expired
+        sweep.directory, sweep.end_index = sweep.previous(oldest), indexes.start
+        sweep.is_trimmed, sweep.expired = self._is_trimmed(oldest.span), expired
 
     async def _expire(self, rules: ExpiryRules, batch: dict[str, Directory]) -> None:
         raised = rules.raised_offsets(batch.values(), await self._needed(self._metadata.topics))

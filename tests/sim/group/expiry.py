@@ -113,22 +113,25 @@ class Expiry:
 
     def check_delete(self, name: Name, pieces: dict[str, Directory], snapshots: list[Name]) -> None:
         """Check that nothing needs an object; `pieces` are the committed ones, by directory."""
-        metadata = self._group.truth.metadata
-        assert metadata.archive is not None
+        state = self._group.truth.metadata.archive
+        assert state is not None
         if name.kind is Kind.SNAPSHOT:
             require(name not in snapshots[-1:], "restore_point_stays", f"{name} is the newest")
             return
-        is_decided = name.first_index < metadata.archive.next_index
+        is_decided = name.first_index < state.next_index
         require(is_decided, "needed_objects_stay", f"{name} may still be committed")
         found = [data for d in pieces.values() for data in d.objects if data.name == str(name)]
-        if directory := pieces.get(str(name)):
-            is_trimmed = directory.span.end_pos < metadata.expiry.begin_pos
-            require(is_trimmed, "needed_objects_stay", f"readers still need {name}")
-        elif not found:
+        directory = pieces.get(str(name))
+        if directory is None and not found:
             self._group.operations["orphans deleted"] += 1
             return
         is_before = bool(snapshots) and name.last_index < snapshots[-1].first_index
         require(is_before, "restore_point_stays", f"the newest snapshot needs {name}")
+        # The readers of a restored group need all that those of the running group need.
+        metadata = self._metadata_at(max(snapshot.last_index for snapshot in snapshots))
+        if directory is not None:
+            is_trimmed = directory.span.end_pos < metadata.expiry.begin_pos
+            require(is_trimmed, "needed_objects_stay", f"readers still need {name}")
         for block in (block for data in found for block in data.blocks):
             created = metadata.creation_index(block.topic)
             if created is not None and created < block.first_index:
@@ -136,6 +139,13 @@ class Expiry:
                 is_expired = block.first_offset + block.count <= first
                 require(is_expired, "needed_objects_stay", f"{name} has readable messages")
         self._group.marks[Mark.OBJECT_EXPIRED] += 1
+
+    def _metadata_at(self, index: int) -> Metadata:
+        metadata = Metadata()
+        for written in self._group.truth.entries[: index + 1]:
+            if (op := op_in(written)) is not None:
+                metadata.apply(written.index, written.term, encode_op(op))
+        return metadata
 
 
 def _store_ms(record: bytes) -> int:

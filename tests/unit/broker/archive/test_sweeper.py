@@ -17,10 +17,10 @@ from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.archives import ARCHIVED, names_of, uploaded, using
-from tests.support.brokers import Brokers
+from tests.support.brokers import Brokers, pull_all
 from tests.support.memory_store import MemoryStore
 from tests.support.requests import pull_request, topic_request
-from tests.unit.broker.operation.test_archive_restore import verify
+from tests.unit.broker.operation.test_archive_restore import next_ms, restore, verify
 
 SETTINGS = ARCHIVED | {"file_reserved_hours": 0, "clean_resource_interval_ms": 10}
 SETTINGS |= {"delete_when": (), "disk_max_used_percent": 100}
@@ -55,11 +55,15 @@ class Scene:
             await self.group.send("Filler", bytes(15_000))
         self.app.engine.remove_expired()
         await until(lambda: self.app.engine.begin_pos >= end_pos, what="the local removal")
+        await self.snapshot()
+
+    async def snapshot(self) -> None:
+        """Archive a snapshot of the present state."""
         await self.group.send("Filler")
+        index = self.app.dispatcher.applied
         await self.group.stop()  # saves a snapshot
         await self.group.start()
-        begin = self.app.log.begin.index
-        await until(lambda: any(s.first_index == begin for s in self.names(Kind.SNAPSHOT)))
+        await until(lambda: any(s.last_index >= index for s in self.names(Kind.SNAPSHOT)))
         await uploaded(self.group)
 
     async def restore(self, folder: Path) -> dict[str, bytes]:
@@ -88,6 +92,17 @@ class Scene:
         its.run_soon()
         await until(lambda: its.sweeps + its.failures > before, what="a sweep")
         return its.problem
+
+    async def next_day(self) -> None:
+        """The present state becomes the oldest one that must stay restorable."""
+        await self.snapshot()
+        self.expired_ms[RESTORE] = wall_ms()
+
+    async def sweep_two_days(self) -> None:
+        """One sweep expires messages, and the next deletes their objects."""
+        assert await self.sweep() == ""
+        await self.next_day()
+        assert await self.sweep() == ""
 
     def names(self, kind: Kind) -> list[Name]:
         assert self.app.metadata.archive is not None
@@ -132,14 +147,29 @@ async def test_each_topic_expires_after_its_own_time(scene: Scene) -> None:
     for hours, first_offsets, classes in (
         (0, [0, 0, 0], {0, SHORT, LONG}),
         (SHORT, [COUNT, 0, 0], {0, SHORT, LONG}),  # a restore to an hour ago needs them
-        (RESTORE, [COUNT, 0, 0], {0, LONG}),
-        (DEFAULT, [COUNT, COUNT, 0], {LONG}),
+        (DEFAULT, [COUNT, COUNT, 0], {0, LONG}),
+        (LONG, [COUNT, COUNT, COUNT], {LONG}),
         (LONG, [COUNT, COUNT, COUNT], set()),
     ):
+        if hours > RESTORE:
+            await scene.next_day()
         scene.age(hours)
         assert await scene.sweep() == ""
         assert (scene.first_offsets(), scene.old_classes()) == (first_offsets, classes)
         scene.check_restore_points()
+
+
+@pytest.mark.thorough
+async def test_directories_go_a_day_after_the_trim(scene: Scene) -> None:
+    scene.age(LONG)
+    await scene.sweep_two_days()
+    assert scene.names(Kind.DIRECTORY)[0].first_index == 0
+    before_trim = scene.expired_ms[RESTORE]
+    await scene.next_day()
+    for restore_ms in (scene.expired_ms[RESTORE], before_trim):  # a new leader's clock may lag
+        scene.expired_ms[RESTORE] = restore_ms
+        assert await scene.sweep() == ""
+    scene.age(LONG)
     assert await scene.sweep() == ""
     oldest = str(scene.names(Kind.DIRECTORY)[0])
     span = fmt.decode_directory(oldest, scene.store.objects[oldest]).span
@@ -149,12 +179,34 @@ async def test_each_topic_expires_after_its_own_time(scene: Scene) -> None:
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("mistake", ["none", "short time", "deletion"])
+async def test_group_restored_to_before_a_sweep_has_all_its_messages(
+    scene: Scene, tmp_path: Path, mistake: str
+) -> None:
+    await scene.put("Short", f"+reserve.time={LONG}")
+    await scene.next_day()
+    scene.age(DEFAULT)
+    before_ms = await next_ms()
+    if mistake == "short time":
+        await scene.put("Short", f"+reserve.time={SHORT}")
+    elif mistake == "deletion":
+        await scene.group.delete_topic("Short")
+    assert await scene.sweep() == ""
+    generation = (await uploaded(scene.group)).generation
+    copy = Brokers(tmp_path / "copy", **ARCHIVED)
+    await restore(copy, scene.store, generation, before_ms)
+    async with copy:
+        for topic in ATTRIBUTES:
+            assert len(await pull_all(copy, topic, 0)) == COUNT
+
+
+@pytest.mark.thorough
 @pytest.mark.parametrize("hours", [RESTORE, DEFAULT, LONG])
 async def test_what_is_left_can_be_read_and_verified(scene: Scene, hours: int) -> None:
     scene.age(hours)
     await scene.fill()
-    assert await scene.sweep() == ""
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
+    await scene.sweep_two_days()
     await scene.group.stop()
     scene.group.config("n0").archive_catalog_file.unlink(missing_ok=True)
     app = await scene.group.start()
@@ -178,10 +230,10 @@ async def test_present_attributes_decide_and_deleted_topics_keep_their_time(scen
     await scene.group.delete_topic("Long")
     await scene.put("Long", f"+reserve.time={SHORT}")
     scene.age(DEFAULT)
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
     assert (scene.first_offsets(), scene.old_classes()) == ([0, 0, 0], {0, SHORT, LONG})
     await scene.put("Plain", f"+reserve.time={SHORT}")
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
     assert (scene.first_offsets(), scene.old_classes()) == ([0, COUNT, 0], {SHORT, LONG})
 
 
@@ -201,7 +253,7 @@ async def test_unread_messages_that_are_kept_stay(scene: Scene) -> None:
     await scene.put("Short", "+keep.unread.for=CG")
     await scene.app.node.put_offsets({("CG", "Short", 0): 1})
     scene.age(LONG)
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
     assert (scene.first_offsets(), scene.old_classes()) == ([1, COUNT, COUNT], {SHORT})
 
 
@@ -225,23 +277,25 @@ async def test_only_orphans_of_the_own_generation_are_deleted(scene: Scene) -> N
 
 
 @pytest.mark.thorough
-async def test_failures_are_reported_and_a_later_sweep_goes_on(scene: Scene) -> None:
+async def test_failures_are_reported_and_a_later_sweep_goes_on(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store = scene.store
     scene.age(LONG)
     lost = str(scene.names(Kind.DIRECTORY)[1])
     content = store.objects.pop(lost)
     assert f"{lost}: the object is missing" in await scene.sweep()
     assert scene.names(Kind.DATA)[0].first_index == 0
-    store.objects[lost], store.denied = content, {"delete"}
+    store.objects[lost] = content
+    await scene.sweep()
+    await scene.next_day()
+    store.denied = {"delete"}
+    monkeypatch.setattr(sweeper, "_PAUSE_HOURS", 0.01 / 3600)
     assert "delete is denied" in await scene.sweep()
     assert "delete is denied" in scene.app.replica.node_state()["archiveProblem"]
     store.denied, store.failure_rate = set(), 0.03
-    await until(lambda: _succeeds(scene), what="a whole sweep")
+    await until(lambda: not scene.app.replica.sweeper.problem, what="a retry that nobody requests")
     assert scene.old_classes() == set()
-
-
-async def _succeeds(scene: Scene) -> bool:
-    return not await scene.sweep()
 
 
 @pytest.mark.thorough
@@ -249,7 +303,7 @@ async def test_restored_group_deletes_nothing_of_its_ancestor(scene: Scene, tmp_
     ancestor = await scene.restore(tmp_path / "backup")
     await scene.fill()
     scene.age(LONG)
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
     assert (scene.first_offsets(), scene.old_classes()) == ([2 * COUNT] * 3, set())
     assert ancestor.items() <= scene.store.objects.items()
 
@@ -261,6 +315,6 @@ async def test_sweep_ends_where_the_ancestor_is_deleted(scene: Scene, tmp_path: 
     for name in ancestor:
         del scene.store.objects[name]
     scene.age(LONG)
-    assert await scene.sweep() == ""
+    await scene.sweep_two_days()
     assert scene.old_classes() == set()
     assert scene.app.metadata.expiry.begin_pos > 0
