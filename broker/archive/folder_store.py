@@ -175,7 +175,7 @@ class FolderStore(ObjectStore):
                 found = (self._root / name).stat()
             except FileNotFoundError:
                 continue  # deleted meanwhile
-            yield Listed(name, found.st_size, found.st_mtime_ns // 1_000_000)
+            yield Listed(name, found.st_size)
 
     def _children(self, prefix: str, after: str) -> Iterator[str]:
         """Yield the files, and the folders with "/", that can have a name above `after`."""

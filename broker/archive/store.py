@@ -34,11 +34,10 @@ class DeniedError(StoreError):
 
 
 class Listed(NamedTuple):
-    """An object in a listing; `modified_ms` is by the store's clock, in ms since 1970."""
+    """An object in a listing."""
 
     name: str
     size: int
-    modified_ms: int
 
 
 class ObjectStore(Protocol):

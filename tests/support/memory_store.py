@@ -34,7 +34,7 @@ class MemoryStore(ObjectStore):
         max_delay_s: a call waits up to this time before its effect, and again after it.
     """
 
-    def __init__(self, rng: Random | None = None, wall_ms: Callable[[], int] = lambda: 0) -> None:
+    def __init__(self, rng: Random | None = None) -> None:
         self.place = "memory:"
         self.objects: dict[str, bytes] = {}
         self.calls = Counter[str]()
@@ -43,8 +43,7 @@ class MemoryStore(ObjectStore):
         self.denied: set[str] = set()
         self.failure_rate = self.max_delay_s = 0.0
         self.timeout_s = 60.0
-        self._rng, self._wall_ms = rng or Random(0), wall_ms
-        self._modified_ms: dict[str, int] = {}
+        self._rng = rng or Random(0)
 
     @override
     async def prepare(self) -> None:
@@ -53,7 +52,7 @@ class MemoryStore(ObjectStore):
     @override
     async def put(self, name: str, data: bytes) -> None:
         async with self._call("put", name):
-            self.objects[name], self._modified_ms[name] = bytes(data), self._wall_ms()
+            self.objects[name] = bytes(data)
 
     @override
     async def get(self, name: str) -> bytes:
@@ -72,7 +71,7 @@ class MemoryStore(ObjectStore):
     async def list(self, prefix: str, after: str = "", limit: int = PAGE) -> list[Listed]:
         async with self._call("list", prefix):
             names = sorted(n for n in self.objects if n.startswith(prefix) and n > after)[:limit]
-            return [Listed(n, len(self.objects[n]), self._modified_ms.get(n, 0)) for n in names]
+            return [Listed(n, len(self.objects[n])) for n in names]
 
     @override
     async def delete(self, name: str) -> None:

@@ -35,7 +35,7 @@ class SimArchive(MemoryStore):
 
     def __init__(self, group: "Group", patches: ExitStack) -> None:
         self._random = Random(group.seed ^ 0x6172)
-        super().__init__(self._random, lambda: group.all[0].machine.right_ms)
+        super().__init__(self._random)
         self.timeout_s = 3.0
         self._group = group
         self._is_healed = False
