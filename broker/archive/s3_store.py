@@ -1,6 +1,10 @@
 """An S3 bucket as an `ObjectStore`, through obstore (the extra `s3`)."""
 
 import asyncio
+import atexit
+import sys
+import threading
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
@@ -21,6 +25,7 @@ if TYPE_CHECKING:
 
 # Few and quick: the callers retry, and report the cause meanwhile.
 _RETRIES = 2
+_EXIT_WAIT_S = 2.0
 
 
 class S3Store(ObjectStore):
@@ -78,7 +83,7 @@ class S3Store(ObjectStore):
             pages = self._client.list(prefix, offset=after or None, chunk_size=min(limit, PAGE))
             async for page in pages:
                 found += [
-                    Listed(item["path"], item["size"], int(item["last_modified"].timestamp() * 1e3))
+                    Listed(item["path"], item["size"])
                     for item in page
                     if item["path"] > after  # obstore drops a final "/" of `after`
                 ]
@@ -146,6 +151,20 @@ def _client(config: ArchiveKeys, keys: Credentials | None) -> obstore.store.S3St
             f"no client for the bucket {bucket} can be made. Check the environment variables that"
             " begin with AWS_, and those that name a proxy or certificates"
         ) from None
+
+
+@atexit.register
+def _wait_for_obstore_threads() -> None:
+    """Let obstore's threads return from Python code, or the interpreter's exit aborts the process.
+
+    The thread that has passed the last result to the event loop may still wait for the GIL.
+    """
+    end_s = time.monotonic() + _EXIT_WAIT_S
+    while time.monotonic() < end_s:
+        time.sleep(0.005)
+        in_python = sys._current_frames().keys()
+        if in_python <= {thread.ident for thread in threading.enumerate()}:
+            return
 
 
 def _provider(keys: Credentials) -> "Callable[[], S3Credential]":

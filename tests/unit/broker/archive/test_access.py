@@ -1,6 +1,7 @@
 """Wrong settings of an archive are found with their cause, and no text contains a secret."""
 
 import ssl
+import subprocess
 import sys
 import threading
 import traceback
@@ -213,3 +214,32 @@ def test_master_is_refused_with_the_hint(tmp_path: Path) -> None:
     text = "tieredStoreFilePath=/archive\n"
     assert "a group of one node" in read_standalone(tmp_path, text).problems[0]
     assert not read_standalone(tmp_path, text + "tieredStorageLevel=DISABLE").problems
+
+
+_LATE_THREAD = """
+import asyncio, sys, time
+from ledgermq.broker.archive.open_store import open_store
+from ledgermq.broker.config.archive_keys import ArchiveKeys
+
+class Loop(asyncio.SelectorEventLoop):
+    def call_soon_threadsafe(self, *args, **more):
+        super().call_soon_threadsafe(*args, **more)
+        time.sleep(0.1)
+        print("returned", flush=True)
+
+async def main():
+    keys = ArchiveKeys(object_store_bucket="b", object_store_endpoint=sys.argv[1])
+    await open_store(keys).put("name", b"")
+
+Loop().run_until_complete(main())
+"""
+
+
+@pytest.mark.thorough
+def test_exit_waits_for_the_thread_that_passed_the_last_result(
+    s3: ScriptedS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(ACCESS_KEY_VARIABLE, ACCESS_KEY)
+    monkeypatch.setenv(SECRET_KEY_VARIABLE, SECRET_KEY)
+    command = [sys.executable, "-c", _LATE_THREAD, s3.url]
+    assert "returned" in subprocess.check_output(command, text=True)
