@@ -5,7 +5,7 @@ It uses only the event loop's timers and the given random numbers, so it runs in
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
