@@ -19,6 +19,7 @@ from ledgermq.remoting.bodies.registration import (
     RegisterBrokerBody,
     TopicConfig,
     TopicConfigSerializeWrapper,
+    retired_topic,
 )
 from ledgermq.remoting.bodies.route import ClusterInfo, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue
@@ -225,6 +226,8 @@ class Registrar:
 
     async def _request(self, broker_id: int) -> RemotingCommand:
         mask = self._config.broker_permission
+        if retired_topic(self._config.broker_name) in self._metadata.topics:
+            mask &= ~topics.PERM_WRITE
         wrapper = TopicConfigSerializeWrapper(
             topic_config_table={
                 name: _masked(config, mask)

@@ -14,6 +14,7 @@ from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     MESSAGE_TYPE,
     RESERVE_TIME,
+    RESERVE_TIME_IN_EFFECT,
     TopicConfig,
     TopicConfigList,
     TopicConfigSerializeWrapper,
@@ -202,7 +203,9 @@ def topic_config(
 ) -> RemotingCommand:
     """351: the settings of one topic."""
     topic = _existing(broker, TopicRequest.of(command).topic)
-    return response(ResponseCode.SUCCESS, body=topic.encode())
+    hours = broker.metadata.expiry.hours(topic.topic_name)
+    ext = {RESERVE_TIME_IN_EFFECT: str(hours)} if hours else None
+    return response(ResponseCode.SUCCESS, ext=ext, body=topic.encode())
 
 
 async def topic_stats(

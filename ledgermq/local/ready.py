@@ -12,9 +12,9 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NODE, WAITING_FOR, KVTable
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import CallerError, LedgerMQError
+from ledgermq.remoting.errors import CallerError, LedgerMQError, PeerError
 from ledgermq.remoting.listening import EVERY_ADDRESS
 from ledgermq.remoting.process.daemon import DaemonParser, apply_java_opt
 from ledgermq.remoting.process.properties import decode, parse_all
@@ -33,6 +33,10 @@ _PORTS = {
 }
 _CATCH_UP_S = 1.0
 _PAUSE_S = 0.05
+_KEYS_HINT = (
+    ". Its own files must have keys that it accepts: innerClientAuthenticationCredentials, or an"
+    " account in plain_acl.yml"
+)
 
 # Connects to an address, with the TLS and the keys that a server itself has.
 Connect = Callable[[str], NameServer]
@@ -112,33 +116,47 @@ def _proxy_trouble(address: str, connect: Connect) -> str:
 
 def _broker_trouble(address: str, connect: Connect, *, alive: bool) -> str:
     """Return why a broker is not ready, "" if it is; a follower is when it has caught up."""
-    state = _figures(address, connect)
-    if state is None:
-        return "does not answer"
-    if alive:
-        return ""
+    try:
+        state = _figures(address, connect)
+        if state is None:
+            return "does not answer"
+        return "" if alive else _state_trouble(state, address, connect)
+    except PeerError as e:
+        if alive:
+            return ""
+        trouble = f"rejects the request for its state: {e.remark}"
+        return trouble + (_KEYS_HINT if e.code == ResponseCode.NO_PERMISSION else "")
+
+
+def _state_trouble(state: Mapping[str, str], address: str, connect: Connect) -> str:
     if waiting := state.get(WAITING_FOR):
         return f"waits for {waiting}"
     if NODE not in state or state["brokerActive"] == "true":
         return ""  # without a group, or the leader
-    leader = _figures(state[LEADER], connect) if LEADER in state else None
+    try:
+        leader = _figures(state[LEADER], connect) if LEADER in state else None
+    except PeerError:
+        return ""  # it has other keys while a rolling restart changes them, which must go on
     if leader is None:
         return "has no leader"
     # It soon has what its leader had committed, unless it is behind. Older releases do not say it.
     wanted, end_s = int(leader.get(COMMIT_INDEX, 0)), time.monotonic() + _CATCH_UP_S
-    while state and (behind := wanted - int(state[COMMIT_INDEX])) > 0:
+    while (behind := wanted - int(state[COMMIT_INDEX])) > 0:
         if time.monotonic() >= end_s:
             return f"is {behind} entries behind its leader"
         time.sleep(_PAUSE_S)
-        state = _figures(address, connect)
-    return "" if state else "does not answer"
+        if not (state := _figures(address, connect) or {}):
+            return "does not answer"
+    return ""
 
 
 def _figures(address: str, connect: Connect) -> Mapping[str, str] | None:
-    """Return a broker's figures (28), None without an answer."""
+    """Return a broker's figures (28), None without an answer; raise PeerError if it rejects."""
     with closing(connect(address)) as server:
         try:
             reply = server.ask(request(RequestCode.GET_BROKER_RUNTIME_INFO))
-            return KVTable.decode(reply.body).table
+            if reply.code == ResponseCode.SUCCESS:
+                return KVTable.decode(reply.body).table
         except (OSError, LedgerMQError):
             return None
+    raise PeerError(reply.code, reply.remark or f"code {reply.code}")

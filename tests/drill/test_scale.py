@@ -179,9 +179,10 @@ def test_spread_killed_leaders_and_retire(tmp_path: Path, monkeypatch: pytest.Mo
         assert load.report("killed leader") <= {"java"}
 
         load.suspend()
-        with groups.running(f"retireGroup -b {GROUP}"):
+        retire = f"retireGroup -b {GROUP} --abandonTopic {UNORDERED}"
+        with groups.running(retire):
             wait_until(lambda: "has moved" in groups.output, what="a command to interrupt")
-        with groups.running(f"retireGroup -b {GROUP}") as retiring:
+        with groups.running(retire) as retiring:
             wait_until(lambda: "not read by python_reader" in groups.output, 60, "the progress")
             groups.kill_leader(GROUP)
             load.wait_for_sends()

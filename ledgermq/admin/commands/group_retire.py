@@ -9,15 +9,10 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move import dead_letters, placement
-from ledgermq.admin.move.cluster_state import (
-    all_brokers,
-    closed_brokers,
-    order_values,
-    remaining,
-    topics_without_readers,
-)
+from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers, order_values, remaining
+from ledgermq.admin.move.copy import put_topic
 from ledgermq.admin.move.draining import Draining, route_producers_away
-from ledgermq.admin.move.facts import Broker, find_own
+from ledgermq.admin.move.facts import PERM_READ, Broker, find_own
 from ledgermq.admin.move.failover import despite_failover
 from ledgermq.admin.move.moving import (
     copy_accounts_and_groups,
@@ -41,6 +36,8 @@ from ledgermq.admin.move.remaining import Remaining
 from ledgermq.admin.options import BROKER_NAME
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
+from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
+from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
 
 
 @subcommand(
@@ -62,6 +59,13 @@ from ledgermq.client.errors import AdminError
     help="Whether to copy its dead letters to another group; by default ask, or carry.",
 )
 @ABANDON
+@click.option(
+    "--abandonTopic",
+    "abandon_topics",
+    multiple=True,
+    metavar="TOPIC",
+    help="Give up the messages of this topic if no consumer group reads it; may be repeated.",
+)
 @ORDERED
 @click.option(
     "--lost", is_flag=True, help="The group will never run again: only stop waiting for it."
@@ -73,6 +77,7 @@ async def retire_group(
     broker_name: str,
     letters: str | None,
     abandon: Collection[str],
+    abandon_topics: Collection[str],
     *,
     ordered: bool,
     lost: bool,
@@ -86,7 +91,9 @@ async def retire_group(
             await _give_up(common, session, name, is_confirmed=is_confirmed)
             return
         draining = Draining(common, session, name, abandon)
-        retirement = _Retirement(common, session, name, draining, all_ordered=ordered)
+        retirement = _Retirement(
+            common, session, name, draining, abandon_topics, all_ordered=ordered
+        )
         notices, count = await despite_failover(retirement.preview)
         confirm(notices, f"Retire {name}?", is_confirmed=is_confirmed)
         carries = letters != "leave"
@@ -95,9 +102,11 @@ async def retire_group(
             carries = click.confirm(question, default=True, err=True)
         await despite_failover(retirement.move_topics)
         await draining.until_empty(retirement.look)
-        unread = await despite_failover(partial(retirement.finish, carries=carries))
+        await despite_failover(retirement.close)
+        await draining.until_empty(retirement.look)  # it may have got a topic just before
+        await despite_failover(partial(retirement.finish, carries=carries))
     if common.as_json:
-        output.show_json({"broker": name, "mayStop": True, "topicsWithoutConsumerGroup": unread})
+        output.show_json({"broker": name, "mayStop": True})
     else:
         output.print_line(f"The nodes of {name} may stop now. Consumed messages are not copied.")
 
@@ -121,6 +130,7 @@ class _Retirement:
     session: Session
     name: str
     draining: Draining
+    abandon_topics: Collection[str]
     all_ordered: bool
 
     async def preview(self) -> tuple[list[str], int]:
@@ -128,7 +138,12 @@ class _Retirement:
         now = await self._survey()
         strict = [move.topic for move in now.moves if await self._is_strict(now, move)]
         notices = [refusal_notice(strict)] if strict else []
-        if unread := await topics_without_readers(self.session, now.leaving):
+        if ARCHIVE_BEHIND_BYTES in now.leaving.stats:
+            notices.append(
+                f"consumers cannot read the archive of {self.name} once its nodes have stopped, and"
+                " nothing in it expires. To read it later: mqadmin restoreStore --from-archive"
+            )
+        if unread := (await self._remaining(now.leaving)).without_reader:
             notices.append(self._unread_notice(unread))
         letters = await dead_letters.not_carried(self.session, now.leaving)
         return notices, sum(map(len, letters.values()))
@@ -148,19 +163,26 @@ class _Retirement:
 
     async def look(self) -> Remaining:
         """Return what is left. Programs may have created topics there since the last round."""
-        return await remaining(self.session, await self.move_topics())
+        return await self._remaining(await self.move_topics())
 
-    async def finish(self, *, carries: bool) -> list[str]:
-        """Save what only the drained group has; return its topics that no consumer group reads."""
+    async def close(self) -> None:
+        """Keep producers away for good; the name servers forget that at each new registration."""
+        leaving = find_own(await all_brokers(self.session), self.name)
+        name = retired_topic(self.name)
+        mark = TopicConfig(topic_name=name, read_queue_nums=1, write_queue_nums=0, perm=PERM_READ)
+        await put_topic(self.session, leaving.address, mark)
+
+    async def finish(self, *, carries: bool) -> None:
+        """Save what only the drained group has, and let no other group wait for it."""
         now = await self._survey()
         for heir in now.heirs:
             await copy_accounts_and_groups(self.session, [now.leaving], heir)
         if carries and (count := await dead_letters.carry(self.session, now.leaving, now.heirs[0])):
             self.common.progress(f"{count} dead letters are copied to {now.heirs[0].name}.")
         await release(self.session, self.name)
-        if unread := await topics_without_readers(self.session, now.leaving):
-            output.warn(self._unread_notice(unread))
-        return unread
+
+    async def _remaining(self, leaving: Broker) -> Remaining:
+        return (await remaining(self.session, leaving)).without_topics(self.abandon_topics)
 
     async def _survey(self) -> _Survey:
         brokers, closed = await all_brokers(self.session), await closed_brokers(self.session)
@@ -181,10 +203,11 @@ class _Retirement:
     async def _is_strict(self, now: _Survey, move: Move) -> bool:
         return self.all_ordered or await is_ordered(self.session, now.brokers, move.topic)
 
-    def _unread_notice(self, topics: Sequence[str]) -> str:
+    def _unread_notice(self, topics: Collection[str]) -> str:
         return (
-            f"no consumer group reads {', '.join(topics)}, so nothing waits for their messages at"
-            f" {self.name}. They are gone when its nodes stop"
+            f"no consumer group reads {', '.join(topics)}, and their messages are gone when the"
+            f" nodes of {self.name} stop. The command waits until one has read them. To give them"
+            f" up: {' '.join(f'--abandonTopic {topic}' for topic in topics)}"
         )
 
 
@@ -193,9 +216,13 @@ async def _give_up(
 ) -> None:
     """Release the consumer groups that wait for a broker group whose disks are lost."""
     if name in (await session.cluster_info()).broker_addr_table:
-        raise AdminError(f"{name} is running; nothing was changed", "Retire it without --lost")
+        raise AdminError(
+            f"a node of {name} is running; nothing was changed",
+            "Retire it without --lost. If its majority is lost, stop its other nodes first",
+        )
     confirm([], f"Give up the unread messages of {name}?", is_confirmed=is_confirmed)
-    await despite_failover(partial(release, session, name))
+    if not await despite_failover(partial(release, session, name)):
+        output.warn(f"no topic has a cut that names {name}; check its spelling")
     if common.as_json:
         output.show_json({"broker": name, "lost": True})
     else:

@@ -87,7 +87,13 @@ async def _chosen(
 ) -> list[str]:
     """Return the groups that -b or -c name; without them, those that accept the topic now."""
     if names:
-        return [find_own(brokers, name.strip()).name for name in names.split(",")]
+        named = [find_own(brokers, name.strip()).name for name in names.split(",")]
+        if closed := sorted(await closed_brokers(session) & {*named}):
+            raise AdminError(
+                f"{closed[0]} is retired, or has no write permission; nothing was changed",
+                'To use it again, see docs/scale.md, "Retire a broker group"',
+            )
+        return named
     used = [broker for broker in brokers if open_queues(broker.topics.get(topic))]
     if not cluster:
         return [broker.name for broker in used]

@@ -1,7 +1,6 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Collects the state of the cluster, on which the moves are decided."""
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
@@ -21,7 +20,7 @@ from ledgermq.remoting.bodies.group import (
     DelayOffsetTable,
     SubscriptionGroupTable,
 )
-from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
+from ledgermq.remoting.bodies.registration import RETIRED_PREFIX
 from ledgermq.remoting.bodies.route import UNDELIVERED, ClusterInfo, KVTable, TopicList
 from ledgermq.remoting.bodies.stats import (
     BrokerConsumeStats,
@@ -39,7 +38,7 @@ from ledgermq.remoting.headers.topic import TopicRequest
 
 from .facts import PERM_WRITE, Broker, Cluster, Members, TopicTable
 from .failover import NoLeaderError
-from .remaining import Remaining, behind, implied_readers
+from .remaining import Remaining, behind, implied_readers, needs_reader
 from .uncounted import uncounted
 
 # Request of RocketMQ 5 for the number of timer messages of each topic.
@@ -195,7 +194,7 @@ async def with_details(session: Session, broker: Broker) -> Broker:
         topics={
             topic: found
             for topic, found in sorted(topics.topic_config_table.items())
-            if topic not in system and not topic.startswith(_OF_GROUPS)
+            if topic not in system and not topic.startswith((*_OF_GROUPS, RETIRED_PREFIX))
         },
         static_topics=frozenset(topics.topic_queue_mapping_detail_map or ()),
         groups={group: found for group, found in sorted(groups.items()) if is_own_group(group)},
@@ -254,8 +253,10 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
     known = await runtime_stats(session, address)
     stored = known.get("msgPutTotalTodayNow", "")
     if broker.is_own:
-        groups = await _own_backlog(session, address)
-        return Remaining(groups, stored, undelivered=known.get(UNDELIVERED, ""))
+        if known.get("brokerActive") == "false":  # it would report nothing as undelivered
+            raise NoLeaderError(f"{address} no longer leads {broker.name}", "Repeat the command")
+        left = await _own_backlog(session, await with_details(session, broker))
+        return replace(left, stored=stored, undelivered=known.get(UNDELIVERED, ""))
     groups = await unread(session, address)
     broker = await with_config(session, replace(broker, stats=known))
     response = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
@@ -277,19 +278,26 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
     )
 
 
-async def _own_backlog(session: Session, address: str) -> dict[str, int]:
-    """Like `unread`, but also in the topics where a consumer group has no offset yet."""
-    found = Counter(await unread(session, address))
-    counted = await stored_offsets(session, address)
-    elsewhere = await session.ask_leaders(RequestCode.GET_ALL_CONSUMER_OFFSET)
-    known = [pair for response in elsewhere.values() for pair in _by_reader(response.body)]
-    topics = (await topic_table(session, address)).topic_config_table
-    # `unread` has a row for each consumer group of the broker.
-    groups = {*found, *(group for _, group in known if is_own_group(group))}
-    for topic, group in sorted(implied_readers(topics, groups, known) - counted.keys()):
-        rows = await _progress(session, address, group, topic)
-        found[group] += sum(row.lag for row in rows.values())
-    return {g: n for g, n in found.items() if n and not await is_broadcasting(session, g)}
+async def _own_backlog(session: Session, broker: Broker) -> Remaining:
+    """Count from the offsets: 317 omits some groups, and the topics that they do not read now."""
+    table = (await topic_table(session, broker.address)).topic_config_table
+    topics = {n: t for n, t in table.items() if n in broker.topics or n.startswith(_OF_GROUPS)}
+    bounds = {topic: await _ends(session, broker.address, topic) for topic in topics}
+    counts = {topic: count for topic, ends in bounds.items() if (count := behind(ends, {}))}
+    known = [(t, g) for t in counts for g in await groups_of(session, t) if is_own_group(g)]
+    readers = implied_readers(topics, broker.groups, known)
+    offsets = await stored_offsets(session, broker.address)
+    backlogs: dict[str, dict[str, int]] = {}
+    for topic, group in sorted(readers):
+        if count := behind(bounds[topic], offsets.get((topic, group), {})):
+            backlogs.setdefault(group, {})[topic] = count
+    read = {topic for topic, _ in readers}
+    return Remaining(
+        {g: sum(n.values()) for g, n in backlogs.items() if not await is_broadcasting(session, g)},
+        stored="",
+        topics={group: list(found) for group, found in backlogs.items()},
+        without_reader={t: n for t, n in counts.items() if t not in read and needs_reader(t)},
+    )
 
 
 async def stored_offsets(session: Session, address: str) -> dict[tuple[str, str], dict[int, int]]:
@@ -301,16 +309,6 @@ async def stored_offsets(session: Session, address: str) -> dict[tuple[str, str]
 def _by_reader(body: bytes) -> dict[tuple[str, str], dict[int, int]]:
     table = ConsumerOffsetTable.decode(body).offset_table
     return {name.partition("@")[::2]: offsets for name, offsets in table.items()}
-
-
-async def topics_without_readers(session: Session, broker: Broker) -> list[str]:
-    """Return the topics that have messages at a broker, but no consumer group."""
-    found = []
-    for topic, settings in broker.topics.items():
-        if KEEP_UNREAD_FOR not in settings.attributes and not await groups_of(session, topic):
-            ends = await _ends(session, broker.address, topic)
-            found += [topic] if any(first < end for first, end in ends.values()) else []
-    return found
 
 
 async def queue_ends(session: Session, address: str, topic: str) -> list[int]:

@@ -67,9 +67,14 @@ def wanted_topics(brokers: Iterable[Broker]) -> tuple[dict[str, TopicConfig], di
             elif (known := found.get(name)) is None or topic.write_queue_nums > (
                 known.write_queue_nums
             ):
-                kept = {k: v for k, v in topic.attributes.items() if k != RESERVE_TIME}
-                found[name] = msgspec.structs.replace(topic, attributes=kept)
+                found[name] = without_reserve_time(topic)
     return {name: topic for name, topic in found.items() if name not in left_out}, left_out
+
+
+def without_reserve_time(topic: TopicConfig) -> TopicConfig:
+    """Return a copy of the topic without a retention time of its own."""
+    kept = {name: value for name, value in topic.attributes.items() if name != RESERVE_TIME}
+    return msgspec.structs.replace(topic, attributes=kept)
 
 
 def read_only(topic: TopicConfig) -> TopicConfig:

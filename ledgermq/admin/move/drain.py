@@ -61,7 +61,8 @@ async def drain(
 
         async def look() -> Remaining:
             await route_producers_away(session, name)
-            return await remaining(session, find(await leading_brokers(session), name))
+            found = await remaining(session, find(await leading_brokers(session), name))
+            return found.without_topics(found.without_reader)  # as at a Java broker
 
         draining, left = Draining(common, session, name, abandon), []
         if watch:
@@ -73,7 +74,8 @@ async def drain(
         output.show_json({"broker": name, "left": left, "mayStop": watch})
     elif watch:
         output.print_line(
-            f"{name} may stop now. Its dead letters and consumed messages are not copied."
+            f"{name} may stop now. Its dead letters, consumed messages and messages that no"
+            " consumer group reads are not copied."
         )
     else:
         output.print_line("Producers leave it within 35 s. To wait until it may stop: --watch")

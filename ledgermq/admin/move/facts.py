@@ -8,7 +8,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import NODE
 
-PERM_WRITE = 2
+PERM_READ, PERM_WRITE = 4, 2
 # Prefix of the version that a ledgermq broker reports.
 _OWN_VERSION = "ledgermq"
 
@@ -75,6 +75,12 @@ class Broker:
     def user_stores(self) -> tuple[str, ...]:
         """The addresses that store users; in a ledgermq group, only the leader."""
         return (self.address,) if NODE in self.stats else (self.address, *self.followers)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a ledgermq broker rejects sends because its disk is full."""
+        limit = float(self.config.get("diskSpaceWarningLevelRatio", 100)) / 100
+        return self.is_own and float(self.stats.get("commitLogDiskRatio", 0)) > limit
 
     def is_on(self, *keys: str) -> bool:
         """Whether one of these keys of the configuration is true."""

@@ -15,14 +15,16 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import QueueEnds
 from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
+from ledgermq.remoting.bodies.registration import RESERVE_TIME_IN_EFFECT, TopicConfig
 from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.headers.topic import TopicRequest
 
 from .cluster_state import all_brokers, order_values, queue_ends, stored_offsets
 from .copy import FIND_QUEUES_S, create_missing, put_topic
-from .copying import plan
+from .copying import plan, without_reserve_time
 from .facts import PERM_WRITE, Broker, is_marked_ordered
 from .order_values import order_value, put_order_value
-from .placement import Move, open_queues, staged
+from .placement import Move, check_disks, open_queues, staged
 from .users import copy_users
 
 # Under this queue id, the offsets of a consumer group store its `setConsumeMode`: 0 for pull, else
@@ -47,8 +49,10 @@ async def stage(session: Session, brokers: Sequence[Broker], moves: Sequence[Mov
     """Give groups what they need before they get queues; producers notice nothing.
 
     Raises:
-        AdminError: a group rejects a user, a consumer group or a topic.
+        AdminError: a group's disk is full, or it rejects a user, a consumer group or a topic.
     """
+    for move in moves:
+        check_disks(brokers, move)
     growing: set[str] = set()
     for broker in brokers:
         mine = [move for move in moves if move.queues.get(broker.name)]
@@ -62,10 +66,26 @@ async def stage(session: Session, brokers: Sequence[Broker], moves: Sequence[Mov
         for move in mine:
             if (settings := staged(move, broker)) != broker.topics.get(move.topic):
                 is_new = move.topic not in broker.topics
+                if is_new:
+                    settings = await _without_ignored_retention(session, brokers, settings)
                 await put_topic(session, broker.address, settings, is_new=is_new)
         for source in sources:
             await _copy_pop_modes(session, source, broker, added)
     await _wait_for_broadcasting_consumers(session, sorted(growing))
+
+
+async def _without_ignored_retention(
+    session: Session, brokers: Sequence[Broker], topic: TopicConfig
+) -> TopicConfig:
+    """Drop a `reserve.time` that has no effect: a new group would remove messages by it."""
+    code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic.topic_name)
+    for broker in brokers:
+        known = broker.topics.get(topic.topic_name)
+        if broker.is_own and known and known.reserve_hours:
+            response = await session.call_broker(broker.address, code, header)
+            if response.field(RESERVE_TIME_IN_EFFECT) == str(topic.reserve_hours):
+                return topic
+    return without_reserve_time(topic)
 
 
 async def copy_accounts_and_groups(
@@ -161,8 +181,12 @@ async def _add_start_offsets(session: Session, address: str, topic: str) -> None
                 await session.put_offset(address, group, topic, queue_id, 0)
 
 
-async def release(session: Session, name: str, only: str = "") -> None:
-    """Make all groups stop waiting for the broker `name`, in every topic or in the topic `only`."""
+async def release(session: Session, name: str, only: str = "") -> bool:
+    """Make all groups stop waiting for the broker `name`; return whether a layout named it.
+
+    This applies to every topic, or to the topic `only`.
+    """
+    is_named = False
     for broker in await all_brokers(session):
         for topic, settings in broker.topics.items():
             layout = settings.layout
@@ -170,3 +194,5 @@ async def release(session: Session, name: str, only: str = "") -> None:
                 continue
             if name in layout.queues or any(name in cut.ends for cut in layout.cuts):
                 await forget_broker(session, topic, name, [broker.name])
+                is_named = True
+    return is_named

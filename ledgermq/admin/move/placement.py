@@ -126,6 +126,19 @@ def _missing(queues: Mapping[str, int], brokers: Sequence[Broker]) -> list[str]:
     return sorted(name for name, count in queues.items() if count and name not in running)
 
 
+def check_disks(brokers: Sequence[Broker], move: Move) -> None:
+    """Raise AdminError if a move adds a group whose disk is full, or leaves only such groups."""
+    used = [broker for broker in brokers if move.queues.get(broker.name)]
+    full = [broker for broker in used if broker.is_full]
+    for broker in full:
+        if len(full) == len(used) or not open_queues(broker.topics.get(move.topic)):
+            raise AdminError(
+                f"the disk of {broker.name} is full, so it would reject the messages of"
+                f" {move.topic}",
+                f"Free space at {broker.address}, and repeat the command",
+            )
+
+
 def staged(move: Move, broker: Broker) -> TopicConfig:
     """Return a topic's settings at a group before the move: consumers see the new queues already.
 

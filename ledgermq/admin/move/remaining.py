@@ -1,13 +1,19 @@
 """Decides whether a drained broker may stop."""
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
+from ledgermq.client.admin.dead_letters import DEAD
 from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 
 from .placement import open_queues
 from .uncounted import Uncounted
+
+# The topic of Celery's transient messages, in any virtual host; see `celery_transport/inbox.py`.
+_CELERY_BUS = re.compile(r"(.*-)?celery-bus(-[0-9a-f]{8})?")
+_NAMED_TOPICS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +29,8 @@ class Remaining:
         undelivered: the kinds of pending messages that a ledgermq broker reports in place of
             `delayed`, `transactions` and `timers`.
         uncounted: kinds of messages that the broker may hold, but that cannot be counted.
+        topics: consumer group -> the topics of its backlog; only at a ledgermq broker.
+        without_reader: topic that no consumer group reads -> its messages; likewise.
     """
 
     unread: Mapping[str, int]
@@ -32,6 +40,8 @@ class Remaining:
     timers: int = 0
     undelivered: str = ""
     uncounted: Sequence[Uncounted] = ()
+    topics: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    without_reader: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_empty(self) -> bool:
@@ -42,10 +52,19 @@ class Remaining:
         """Return a copy without the backlog of these consumer groups."""
         return replace(self, unread={g: n for g, n in self.unread.items() if g not in groups})
 
+    def without_topics(self, topics: Collection[str]) -> "Remaining":
+        """Return a copy in which these topics need no consumer group."""
+        left = {topic: n for topic, n in self.without_reader.items() if topic not in topics}
+        return replace(self, without_reader=left)
+
     def lines(self) -> list[str]:
         """Return a line for each kind of remaining messages."""
         groups = sorted((name, count) for name, count in self.unread.items() if count)
-        found = [f"{count} messages are not read by {name}" for name, count in groups]
+        found = [f"{n} messages are not read by {name}{self._where(name)}" for name, n in groups]
+        found += [
+            f"{count} messages of {topic} have no consumer group"
+            for topic, count in sorted(self.without_reader.items())
+        ]
         for count, what in (
             (self.delayed, "delayed messages and retries are not due"),
             (self.transactions, "transactions are open"),
@@ -54,6 +73,19 @@ class Remaining:
             found += [f"{count} {what}"] if count else []
         found += [f"cannot count {kind.subject}. {kind.next_step}" for kind in self.uncounted]
         return found + ([f"it still holds {self.undelivered}"] if self.undelivered else [])
+
+    def _where(self, group: str) -> str:
+        topics = self.topics.get(group, ())
+        more = ", …" if len(topics) > _NAMED_TOPICS else ""
+        return f", in {', '.join(topics[:_NAMED_TOPICS])}{more}" if topics else ""
+
+
+def needs_reader(topic: str) -> bool:
+    """Whether a topic's messages are lost if no consumer group reads them.
+
+    Dead letters are copied instead, and processes read Celery's bus without a consumer group.
+    """
+    return not topic.startswith(DEAD) and not _CELERY_BUS.fullmatch(topic)
 
 
 def behind(ends: Mapping[int, tuple[int, int]], done: Mapping[int, int]) -> int:
@@ -75,13 +107,14 @@ def implied_readers(
 
     Args:
         topics: all topics of the broker, including retry topics.
-        groups: the consumer groups of the cluster.
-        known: the pairs that have offsets at any broker.
+        groups: the consumer groups of the broker.
+        known: the pairs that have offsets or consumers at any broker.
     """
-    pairs = {*known, *((n, t.attributes.get(KEEP_UNREAD_FOR, "")) for n, t in topics.items())}
+    pairs = set(known)
+    pairs |= {(n, g) for n, t in topics.items() if (g := t.attributes.get(KEEP_UNREAD_FOR))}
     pairs |= {(f"{RETRY_PREFIX}{group}_{topic}", group) for topic, group in pairs}
     pairs |= {(RETRY_PREFIX + group, group) for group in groups}
-    return {(topic, group) for topic, group in pairs if topic in topics and group in groups}
+    return {(topic, group) for topic, group in pairs if topic in topics}
 
 
 def topics_without_other_broker(

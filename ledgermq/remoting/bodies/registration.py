@@ -4,6 +4,7 @@
 Source: docs/reference/remoting.md §5.1.
 """
 
+import re
 import struct
 import zlib
 from typing import Final, Self
@@ -45,6 +46,16 @@ KEEP_UNREAD_FOR: Final = "keep.unread.for"
 MESSAGE_TYPE: Final = "message.type"
 # How many hours the messages of a topic are kept; -1 and 0 stand for the broker's default.
 RESERVE_TIME: Final = "reserve.time"
+# Field of the response to 351: the hours of `reserve.time`, if the broker applies them.
+RESERVE_TIME_IN_EFFECT: Final = "lmqReserveTime"
+
+RETIRED_PREFIX: Final = "%RETIRED%"
+_MAX_TOPIC_CHARS = 127
+
+
+def retired_topic(broker_name: str) -> str:
+    """Return the topic whose existence makes this broker register without write permission."""
+    return (RETIRED_PREFIX + re.sub(r"[^\w-]", "_", broker_name, flags=re.ASCII))[:_MAX_TOPIC_CHARS]
 
 
 class TopicConfig(Body):

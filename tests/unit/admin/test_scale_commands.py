@@ -1,12 +1,14 @@
 """spreadTopic and retireGroup with two real broker groups."""
 
 import asyncio
+import shutil
 
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reject, SimpleConsumer
 from ledgermq.admin.move import draining, moving, options
-from ledgermq.client.errors import AdminError
+from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
 
 from .conftest import CLUSTER, GROUP, SECOND, mqadmin
@@ -18,6 +20,15 @@ KEYS = 8
 def short_waits(monkeypatch):
     monkeypatch.setattr(draining, "OLD_ROUTES_MS", 0)
     monkeypatch.setattr(draining, "ROUND_S", 0.05)
+
+
+@pytest.fixture
+def shown(monkeypatch):
+    """The progress and the warnings of a command, while it runs."""
+    found = []
+    monkeypatch.setattr("ledgermq.admin.command.print_line", lambda *lines: found.extend(lines))
+    monkeypatch.setattr("ledgermq.admin.output.warn", found.append)
+    return found
 
 
 class Shop:
@@ -95,11 +106,90 @@ async def test_keys_stay_in_order_through_spread_and_retire(shop):
 @pytest.mark.thorough
 async def test_a_new_ordered_group_does_not_wait_for_a_retired_one(shop):
     await shop.send(0)
-    result = await shop.run(f"retireGroup -b {GROUP}")
-    assert "no consumer group reads T, so nothing waits for their messages" in result.err
+    await shop.run(f"retireGroup -b {GROUP} --abandonTopic T")
     await shop.send(1, 2)
     await shop.groups[GROUP].stop()
     assert await shop.consume("late", 2) == [[1, 2]] * KEYS
+
+
+@pytest.mark.thorough
+async def test_messages_without_a_consumer_group_are_waited_for(shop, shown):
+    await shop.create("celery-bus")
+    await shop.producer.send("celery-bus", "an event")
+    await shop.send(0)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP} --yes"))
+    await until(lambda: f"{KEYS} messages of T have no consumer group" in shown, what="progress")
+    assert shown[0].endswith("To give them up: --abandonTopic T")
+    assert await shop.consume("late", 1) == [[0]] * KEYS
+    await retiring
+
+
+@pytest.mark.thorough
+async def test_backlogs_that_the_broker_does_not_list_are_waited_for(shop, shown):
+    await shop.create("Tasks", "-a +keep.unread.for=unborn")
+    await shop.create("Other")
+    await shop.producer.send("Tasks", "task")
+    for group in ("busy", "deleted"):
+        await shop.admin.create_group(group)
+        await shop.join(group)
+    await shop.send(0)
+    leader = await shop.groups[GROUP].leader()
+    await leader.node.delete_group("deleted", False)
+    expected = {f"{KEYS} messages are not read by {group}, in T" for group in ("busy", "deleted")}
+    expected.add("1 messages are not read by unborn, in Tasks")
+    async with Consumer("busy", "Other", shop.name_server):
+        retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+        await until(lambda: expected <= {*shown}, what="the backlogs")
+    for group, topic in (("busy", "T"), ("deleted", "T"), ("unborn", "Tasks")):
+        assert not retiring.done()
+        await shop.admin.reset(group, topic, "latest")
+    await retiring
+
+
+@pytest.mark.thorough
+async def test_a_retired_group_gets_no_messages_until_its_mark_is_deleted(shop, name_server_app):
+    def writable():
+        route = name_server_app.server.table.route("New")
+        return route and {q.broker_name: bool(q.perm & 2) for q in route.queue_datas}
+
+    await shop.run(f"retireGroup -b {GROUP}")
+    await shop.run(f"updateTopic -c {CLUSTER} -t New")
+    await until(lambda: len(writable() or ()) == 2, what="both registrations")
+    assert writable() == {GROUP: False, SECOND: True}
+    assert f"{GROUP} is retired" in (await shop.run(f"spreadTopic -t T -b {GROUP}", 1)).err
+    await shop.run(f"deleteTopic -c {CLUSTER} -t %RETIRED%{GROUP}")
+    await until(lambda: writable()[GROUP], what="the write permission")
+    await shop.run(f"spreadTopic -t T -b {GROUP}")
+    assert await shop.queues() == {GROUP: 2, SECOND: 0}
+
+
+@pytest.mark.thorough
+async def test_only_a_retention_time_that_has_effect_is_copied(shop):
+    await shop.create("Timed", "-a +reserve.time=2")
+    node = (await shop.groups[GROUP].leader()).node
+    await node.put_topic(TopicConfig(topic_name="Imported", attributes={"reserve.time": "1"}))
+    await shop.run(f"retireGroup -b {GROUP}")
+    expiry = (await shop.metadata(SECOND)).expiry
+    assert (expiry.hours("Timed"), expiry.hours("Imported")) == (2, 0)
+
+
+@pytest.mark.thorough
+async def test_no_topic_moves_to_a_full_disk(shop, monkeypatch):
+    measure = shutil.disk_usage
+
+    def usage(folder):
+        found = measure(folder)
+        return found._replace(used=found.total, free=0) if SECOND in str(folder) else found
+
+    monkeypatch.setattr(shutil, "disk_usage", usage)
+    with pytest.raises(ClientError, match="disk is"):  # noqa: PT012
+        await shop.run(f"updateTopic -b {SECOND} -t Probe")
+        while True:
+            await asyncio.sleep(0.1)
+            await shop.producer.send("Probe", "fill", timeout=1)
+    for line in (f"spreadTopic -t T -c {CLUSTER}", f"retireGroup -b {GROUP}"):
+        assert f"the disk of {SECOND} is full" in (await shop.run(line, 1)).err
+    assert await shop.queues() == {GROUP: 2}
 
 
 @pytest.mark.thorough
@@ -121,7 +211,8 @@ async def test_a_lost_group_can_be_given_up(shop):
     await shop.send(1)
     assert "is running" in (await shop.run(f"retireGroup -b {GROUP} --lost", 1)).err
     await shop.groups[GROUP].stop()
-    await shop.run(f"retireGroup -b {GROUP} --lost")
+    assert "check its spelling" in (await shop.run("retireGroup -b Typo --lost")).err
+    assert not (await shop.run(f"retireGroup -b {GROUP} --lost")).err
     assert await shop.consume("stock", 1) == [[1]] * KEYS
 
 
@@ -203,10 +294,7 @@ async def test_an_abandoned_consumer_group_is_named_and_blocks_no_other(shop):
 
 
 @pytest.mark.thorough
-async def test_retire_waits_for_tasks_pops_and_delays_and_takes_new_topics(shop, monkeypatch):
-    shown = []
-    monkeypatch.setattr("ledgermq.admin.command.print_line", lambda *lines: shown.extend(lines))
-    monkeypatch.setattr("ledgermq.admin.output.warn", shown.append)
+async def test_retire_waits_for_tasks_pops_and_delays_and_takes_new_topics(shop, shown):
     await shop.create("Tasks", "-r 3 -w 3 -a +message.type=PRIORITY,+keep.unread.for=tasks")
     await shop.admin.create_group("tasks")
     await shop.producer.send("Tasks", "now", priority=2)

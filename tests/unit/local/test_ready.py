@@ -9,6 +9,10 @@ import pytest
 
 from ledgermq.local import cli, processes, ready
 from ledgermq.proxy.http2.server import GrpcServer
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import response
+from ledgermq.remoting.registry import ProcessorRegistry
+from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.tls.contexts import ServerTls
 from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
@@ -68,6 +72,20 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
             "does not answer",
             "has no leader",
         ]
+
+
+async def test_a_broker_that_rejects_the_request_is_only_alive(proc: Path) -> None:
+    registry = ProcessorRegistry()
+    rejection = response(ResponseCode.NO_PERMISSION, "wrong password")
+    registry.add(RequestCode.GET_BROKER_RUNTIME_INFO, lambda *_: rejection)
+    server = RemotingServer(registry, host="127.0.0.1")
+    [port] = await server.start([0])
+    show_process(proc, 1, "mqbroker", port)
+    [(_, trouble)] = await asyncio.to_thread(lambda: [*ready.states()])
+    [(_, if_alive)] = await asyncio.to_thread(lambda: [*ready.states(alive=True)])
+    await server.close()
+    assert trouble.startswith("rejects the request for its state: wrong password. Its own files")
+    assert if_alive == ""
 
 
 async def test_servers_that_take_only_tls(tmp_path: Path, proc: Path) -> None:
