@@ -90,9 +90,14 @@ def url(cluster: Cluster, traffic: None, tmp_path_factory: pytest.TempPathFactor
 
 
 @pytest.fixture
-def page(url: str) -> Iterator[Page]:
+def problems() -> list[str]:
+    """The errors in the browser's console."""
+    return []
+
+
+@pytest.fixture
+def page(url: str, problems: list[str]) -> Iterator[Page]:
     """A browser with the dashboard; the test fails if its console has an error."""
-    problems: list[str] = []
     with browser_page(problems) as opened:
         opened.goto(url)
         yield opened
@@ -147,7 +152,7 @@ def press(page: Page, button: str, **fields: str) -> None:
     expect(dialog).to_have_count(0)
 
 
-def test_topics_by_clicks(page: Page) -> None:
+def test_topics_by_clicks(page: Page, problems: list[str]) -> None:
     toast = page.locator("#toasts p").last
     page.get_by_role("link", name="Topics").click()
     press(page, "New topic", Topic="Payments", Queues="2")
@@ -172,6 +177,7 @@ def test_topics_by_clicks(page: Page) -> None:
     dialog.get_by_label("Queues").fill("3")
     dialog.get_by_role("button", name="Change", exact=True).click()
     expect(page.get_by_text("mqadmin spreadTopic -t Payments")).to_be_visible()
+    assert "409" in problems.pop()
     dialog.get_by_label("If keys would lose their order").select_option(label="Change anyway")
     dialog.get_by_role("button", name="Change", exact=True).click()
     expect(dialog).to_have_count(0)

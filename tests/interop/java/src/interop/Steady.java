@@ -40,6 +40,7 @@ final class Steady {
         for (int i = 0; !step.over.await(SEND_PAUSE_MS, TimeUnit.MILLISECONDS); i++) {
             Message message = Sending.message(step, i);
             int key = i % step.number("keyCount", Integer.MAX_VALUE);
+            message.setKeys(step.text("keys", "key") + key); // the Python client orders by it
             try {
                 SendResult result = isChosen
                     ? producer.send(message, (queues, m, k) -> queues.get((int) k % queues.size()), key)
