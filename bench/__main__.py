@@ -14,7 +14,7 @@ measured. Ctrl-C ends a run; the result file has the measurements so far.
 import json
 import sys
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -124,7 +124,7 @@ def list_command(patterns: tuple[str, ...]) -> None:
         took = time_shown(run.expected_s())
         click.echo(f"{group.name}: {', '.join(SIDES[s].title for s in group.sides)}; {took}")
         for row in group.rows:
-            bar = report.bar({"bar": row.bar, "aim": row.aim, "at_most": row.at_most})
+            bar = report.bar(asdict(row))
             other = f"{row.ours} : {row.theirs}" if row.theirs else row.ours
             click.echo(f"  {row.name:32} {row.metric:16} {other:28} {bar}".rstrip())
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from .pairs import Spread, ratios, spread
+from .pairs import Spread, differences, ratios, spread
 from .shapes import Row
 
 EXIT_HELD, EXIT_MISSED, EXIT_UNMEASURED = 0, 1, 3
@@ -23,7 +23,7 @@ class Line:
     Attributes:
         value: of our side; None if it was never measured.
         theirs: of the other side.
-        ratio: ours : theirs in each round; our value if the row has no other side.
+        ratio: ours : theirs in each round, or their difference; our value without another side.
         pairs: the ratio of each round.
         errors: failed sends or reads in all samples of the row.
     """
@@ -57,7 +57,7 @@ def line(row: Row, samples: Iterable[Sample]) -> Line:
         return Line(row, value, None, value, tuple(ours.values()), errors)
     theirs = _by_round(mine, row.theirs, row.compared_load, row.metric)
     errors += _errors(mine, row.theirs, row.compared_load)
-    pairs = ratios(ours, theirs)
+    pairs = (differences if row.subtracts else ratios)(ours, theirs)
     return Line(row, value, spread(list(theirs.values())), spread(pairs), tuple(pairs), errors)
 
 
@@ -101,6 +101,7 @@ def as_json(found: Line) -> dict[str, Any]:
         "bar": row.bar,
         "aim": row.aim,
         "at_most": row.at_most,
+        "subtracts": row.subtracts,
         "detailed": row.detailed,
         "holds": found.holds,
         "errors": found.errors,

@@ -36,6 +36,11 @@ def turns(sides: Sequence[str], rounds: int) -> Iterator[tuple[int, str]]:
             yield number, side
 
 
+def differences(ours: dict[int, float], theirs: dict[int, float]) -> list[float]:
+    """Return ours minus theirs for each round that both sides measured, in order."""
+    return [ours[n] - theirs[n] for n in sorted(set(ours) & set(theirs))]
+
+
 def ratios(ours: dict[int, float], theirs: dict[int, float]) -> list[float]:
     """Return the ratio of each round that both sides measured, in order.
 

@@ -14,6 +14,7 @@ _STEPS = (1, 2, 5)
 def charts(result: Mapping[str, Any]) -> dict[str, str]:
     """Return the SVG of each group by its name; rows without a ratio are left out."""
     rows = [row for row in result["rows"] if row["ratio"] and row["theirs"]]
+    rows = [row for row in rows if not row.get("subtracts")]
     groups = dict.fromkeys(row["group"] for row in rows)
     sides = result.get("sides", {})
     return {g: chart(g, [r for r in rows if r["group"] == g], sides) for g in groups}

@@ -112,7 +112,8 @@ def bar(row: Mapping[str, Any]) -> str:
         return ""
     sign = "at most" if row["at_most"] else "at least"
     aim = f", aim {row['aim']:g}" if row["aim"] is not None else ""
-    return f"{sign} {row['bar']:,g}{aim}"
+    more = f"{_UNITS[row['metric']]} more" if row.get("subtracts") else ""
+    return f"{sign} {row['bar']:,g}{more}{aim}"
 
 
 def _table(result: Mapping[str, Any], rows: list[Mapping[str, Any]]) -> str:
@@ -133,12 +134,13 @@ def _cells(row: Mapping[str, Any], sides: Mapping[str, str]) -> list[str]:
     other = sides.get(row["theirs"], row["theirs"]) if row["theirs"] else ""
     if row["theirs"] and row["their_load"] != row["load"]:
         other += f", {row['their_load']}"
+    kind = "difference: " if row.get("subtracts") else ""
     return [
         row["name"] + (f" ({row['errors']:,} errors)" if row["errors"] else ""),
         value(ours["median"], row["metric"]) if ours else "",
         other,
         value(theirs["median"], row["metric"]) if theirs else "",
-        ratio(row["ratio"]) if row["theirs"] else "",
+        kind + ratio(row["ratio"]) if row["theirs"] else "",
         bar(row),
         verdict(row),
     ]

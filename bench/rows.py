@@ -221,9 +221,10 @@ def _archive_group() -> Group:
             row = Row(f"{name}-{place}-{load.name}", name, load.name, "", side, OURS, at_most=True)
             rows += [
                 replace(row, name=f"{row.name}-cpu", metric="leader_cpu_us", bar=1.2),
-                replace(row, name=f"{row.name}-memory", metric="leader_peak_mb"),
+                replace(row, name=f"{row.name}-memory", metric="leader_peak_mb", bar=64,
+                        subtracts=True),
                 replace(row, name=f"{row.name}-p99", metric="p99_us"),
-            ]
+            ]  # fmt: skip
     return Group(name, (OURS, OURS_FOLDER, OURS_BUCKET), loads, tuple(rows))
 
 

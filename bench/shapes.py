@@ -73,6 +73,7 @@ class Row:
         bar: required median; None: only for information.
         aim: desired median.
         at_most: whether smaller values are better.
+        subtracts: the bar is for ours minus theirs, instead of their ratio.
         detailed: the table also shows throughput and latencies of both sides.
     """
 
@@ -86,6 +87,7 @@ class Row:
     bar: float | None = None
     aim: float | None = None
     at_most: bool = False
+    subtracts: bool = False
     detailed: bool = False
 
     @property

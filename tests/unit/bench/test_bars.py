@@ -7,6 +7,8 @@ import pytest
 from bench import bars
 from tests.unit.bench.builders import pairs, row, sample
 
+AT_MOST_5_MORE = {"at_most": True, "bar": 5, "subtracts": True}
+
 
 @pytest.mark.parametrize(
     ("changes", "values", "holds"),
@@ -16,6 +18,8 @@ from tests.unit.bench.builders import pairs, row, sample
         pytest.param({}, [(19, 10), (50, 10), (19, 10)], False, id="one good pair is not enough"),
         pytest.param({"at_most": True, "bar": 0.5}, [(5, 10)], True, id="small enough"),
         pytest.param({"at_most": True, "bar": 0.5}, [(6, 10)], False, id="too large"),
+        pytest.param(AT_MOST_5_MORE, [(7, 1), (9, 4), (9, 10)], True, id="small difference"),
+        pytest.param(AT_MOST_5_MORE, [(106, 100)], False, id="large difference"),
         pytest.param({"bar": None}, [(1, 10)], None, id="for information"),
         pytest.param({}, [(1, None)], None, id="no pair"),
     ],
