@@ -26,7 +26,7 @@ class CountedStore(ObjectStore):
         await self._store.prepare()
 
     @override
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
         await self._counted("put").put(name, data)
 
     @override

@@ -5,9 +5,13 @@ the caller nor the end of the process waits for, and the number of these threads
 """
 
 import asyncio
+import errno
+import fcntl
 import heapq
+import mmap
 import os
 import secrets
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -27,6 +31,8 @@ T = TypeVar("T")
 MARK = "ledgermq-archive"
 MAX_THREADS = 8
 _PART_BYTES = 4 << 20
+# From this size on, direct I/O saves more than its additional write costs.
+_DIRECT_BYTES = 1 << 20
 # A put writes its file here, and renames it when it is complete.
 _INCOMING = ".incoming"
 # An incoming file of this age is what a killed process has left.
@@ -52,7 +58,7 @@ class FolderStore(ObjectStore):
         await self._in_thread(MARK, self._write_mark)
 
     @override
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
         await self._call(name, lambda: self._write(self._root / name, data))
 
     @override
@@ -143,7 +149,7 @@ class FolderStore(ObjectStore):
         except FileNotFoundError:
             raise MissingError(self.place, name, "the object is missing") from None
 
-    def _write(self, path: Path, data: bytes) -> None:
+    def _write(self, path: Path, data: bytes | memoryview) -> None:
         incoming = self._root / _INCOMING
         self._make_folder(incoming)
         _remove_abandoned(incoming)
@@ -151,7 +157,7 @@ class FolderStore(ObjectStore):
         temporary = incoming / secrets.token_hex(8)
         try:
             with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT, _FILE_MODE), "wb") as file:
-                _write_through(file, data)
+                _write_through(file, memoryview(data)[_write_direct(file.fileno(), data) :])
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
@@ -199,13 +205,32 @@ def _reaches(name: str, after: str) -> bool:
     return name > after or (name.endswith("/") and after.startswith(name))
 
 
-def _write_through(file: BinaryIO, data: bytes) -> None:
+def _write_direct(fd: int, data: bytes | memoryview) -> int:
+    """Write the whole pages of `data` without a copy in the page cache; return how many bytes.
+
+    That is 0 if the file system has no direct I/O, or if `data` does not start at a page.
+    """
+    if sys.platform != "linux" or len(data) < _DIRECT_BYTES:
+        return 0
+    flags = fcntl.fcntl(fd, fcntl.F_GETFL)
+    try:
+        fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT)
+        return os.write(fd, memoryview(data)[: len(data) - len(data) % mmap.PAGESIZE])
+    except OSError as e:
+        if e.errno != errno.EINVAL:
+            raise
+        return 0
+    finally:
+        fcntl.fcntl(fd, fcntl.F_SETFL, flags)
+
+
+def _write_through(file: BinaryIO, data: memoryview) -> None:
     """Write and flush in parts, and drop each from the page cache.
 
     The next part reuses the pages, which takes a third of the CPU time and leaves the log cached.
     """
     for at in range(0, len(data) or 1, _PART_BYTES):
-        file.write(memoryview(data)[at : at + _PART_BYTES])
+        file.write(data[at : at + _PART_BYTES])
         file.flush()
         flush_to_disk(file.fileno(), data_only=True)
         if hasattr(os, "posix_fadvise"):  # not on macOS

@@ -186,7 +186,7 @@ class Encoded(NamedTuple):
     """An object to upload."""
 
     name: str
-    data: bytes
+    data: bytes | memoryview
 
 
 def encode_manifest(manifest: Manifest) -> Encoded:

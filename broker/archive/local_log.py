@@ -9,11 +9,14 @@ from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
 from ledgermq.compiled import IS_COMPILED
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
+from ledgermq.dledger.store.entry import Buffer
+from ledgermq.dledger.store.entry_batch import EntryBatch
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.remoting.errors import LedgerMQError, StorageError
 
 from .format import Encoded, Mark, Span, Tail, encode_tail
 from .names import Name
+from .piece_memory import PieceMemory
 from .pieces import Piece, build_piece
 from .sorting import sort_entries
 
@@ -49,18 +52,27 @@ class _Chunks:
     # Position and size of the chunks, once they are checked.
     checked: list[tuple[int, int]] = field(default_factory=list)
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[Buffer]:
         return self._read_again() if self.checked else self._read_and_check()
 
-    def _read_and_check(self) -> Iterator[bytes]:
-        reached, room = self.first - 1, self.max_bytes
-        while reached < self.last and room > 0:
+    def _read_and_check(self) -> Iterator[Buffer]:
+        """Like `Ledger.read_entries` in a loop, without its copy and its reads of the index."""
+        ledger, index, room = self.ledger, self.first, self.max_bytes
+        pos, chain = ledger.header_of(index).pos, ledger.end_before(index)[1]
+        while index <= self.last and room > 0:
             size = min(room, _CHUNK_BYTES)
-            chunk, reached = self.ledger.read_entries(reached + 1, self.last, size)
-            self.checked.append((entry.decode(chunk).pos, len(chunk)))
-            room -= len(chunk)
+            batch = EntryBatch(ledger.data.read(pos, size), allow_partial=True)
+            count, chain = batch.count_valid(0, index, pos, size, chain)
+            if count := min(count, self.last - index + 1):
+                chunk = memoryview(batch.data)[: batch.end_of(count)]
+            else:  # the entry is larger, written by Java, or damaged
+                data, reached = ledger.read_entries(index, self.last, size)
+                chunk, count = memoryview(data), reached - index + 1
+                chain = ledger.end_before(reached + 1)[1]
+            self.checked.append((pos, len(chunk)))
+            index, pos, room = index + count, pos + len(chunk), room - len(chunk)
             yield chunk
-        self.last = reached
+        self.last = index - 1
 
     def _read_again(self) -> Iterator[bytes]:
         """Read the checked bytes from the page cache, without the cost of a second check."""
@@ -76,6 +88,7 @@ class LocalLog:
     def __init__(self, log_server: LogServer) -> None:
         self._ledger = log_server.ledger
         self._thread = log_server.host.threads(1, "archive")
+        self._memory = PieceMemory()
 
     async def place(self, index: int) -> Place:
         """Describe one entry."""
@@ -108,7 +121,7 @@ class LocalLog:
         chunks = self._chunks(first, last, PIECE_BYTES)
 
         def make() -> Piece:
-            contents = sort_entries(chunks, hours_of)
+            contents = sort_entries(chunks, hours_of, self._memory)
             return build_piece(generation, previous, self._span(chunks), contents)
 
         return await self._in_thread(first, make)
@@ -117,6 +130,10 @@ class LocalLog:
         """Return whether the entries from `first` up to byte `end_pos` make a full piece."""
         pos, file_bytes = (await self.place(first)).pos, self._ledger.data.segment_bytes
         return end_pos - pos >= PIECE_BYTES or pos // file_bytes < end_pos // file_bytes
+
+    def free_memory(self) -> None:
+        """Free the memory that is kept for the next piece."""
+        self._memory = PieceMemory()
 
     def close(self) -> None:
         """Wait for the running read."""

@@ -39,7 +39,7 @@ def build_piece(generation: str, previous: str, span: Span, contents: list[Sorte
     """Name and describe the sorted entries of `span`; for `previous` see `Directory`."""
     described, objects = [], []
     for hours, blocks, data in contents:
-        pages = _pages(memoryview(data), blocks[-1].at + blocks[-1].size, span.pos)
+        pages = _pages(data, blocks[-1].at + blocks[-1].size, span.pos)
         crc = crc32(msgspec.msgpack.encode((blocks, pages)))
         name = str(span_name(generation, Kind.DATA, span, hours, crc))
         described.append(DataObject(name, hours, len(data), blocks, pages))

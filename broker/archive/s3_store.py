@@ -52,7 +52,7 @@ class S3Store(ObjectStore):
         pass
 
     @override
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
         async with self._call("s3:PutObject", name):
             # One request: an interrupted multipart upload would leave invisible parts.
             await self._client.put_async(name, data, use_multipart=False)

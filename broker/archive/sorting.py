@@ -5,18 +5,20 @@ result is in memory as a whole, and no step holds the GIL for long.
 """
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import astuple, dataclass
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import Final, NamedTuple
 
 from ledgermq.broker.queues.tags_codes import is_queued
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
+from ledgermq.dledger.store.entry import Buffer
 from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.message.record import peek_record
 
 from .format import Block
+from .piece_memory import PieceMemory
 
 # A block takes no further entry once it has this size.
 BLOCK_BYTES: Final = 128 << 10
@@ -31,10 +33,12 @@ class SortedObject(NamedTuple):
 
     hours: int
     blocks: list[Block]
-    data: bytes
+    data: memoryview
 
 
-def sort_entries(chunks: Iterable[bytes], hours_of: Callable[[str], int]) -> list[SortedObject]:
+def sort_entries(
+    chunks: Iterable[Buffer], hours_of: Callable[[str], int], memory: PieceMemory
+) -> list[SortedObject]:
     """Return the data objects for consecutive entries; `chunks` yields the same ones twice."""
     sorter = EntrySorter(BLOCK_BYTES)
     for chunk in chunks:
@@ -43,10 +47,10 @@ def sort_entries(chunks: Iterable[bytes], hours_of: Callable[[str], int]) -> lis
     hours = {topic: hours_of(topic) if topic else 0 for topic in {block[0] for block in measured}}
     order = sorted((hours[block[0]], block[0], block[1], n) for n, block in enumerate(measured))
     classes = {h: [row[3] for row in rows] for h, rows in groupby(order, key=lambda row: row[0])}
-    sorter.allocate(list(classes.values()))
+    contents = sorter.allocate(list(classes.values()), memory.take)
     for chunk in chunks:
         sorter.fill(chunk)
-    places, contents = sorter.finish()
+    places = sorter.finish()
     return [
         SortedObject(h, [Block(*measured[n][:7], *places[n]) for n in numbers], data)
         for (h, numbers), data in zip(classes.items(), contents, strict=True)
@@ -67,8 +71,8 @@ class _Measure:
 
 @dataclass(slots=True)
 class _Target:
-    data: bytearray
-    table: bytearray
+    data: memoryview
+    rows: Iterator[int]
     at: int
     size: int = 0
     crc: int = 0
@@ -86,13 +90,13 @@ class EntrySorter:
         # The block number of each entry.
         self._numbers: list[int] = []
         self._targets: dict[int, _Target] = {}
-        self._objects: list[tuple[bytearray, bytearray]] = []
         self._filled_entries = self._filled_bytes = 0
 
-    def measure(self, chunk: bytes) -> None:
+    def measure(self, chunk: Buffer) -> None:
         """Assign whole, checked entries to blocks."""
-        for at, header in entry.walk(chunk):
-            peek = peek_record(chunk, at + entry.HEADER_BYTES)
+        data = bytes(chunk)
+        for at, header in entry.walk(data):
+            peek = peek_record(data, at + entry.HEADER_BYTES)
             topic = peek.topic.decode() if is_queued(peek.sys_flag) else ""
             queue_id, offset = (peek.queue_id, peek.queue_offset) if topic else (0, 0)
             number, store_ms = self._open.get((topic, queue_id)), peek.store_timestamp_ms
@@ -114,27 +118,31 @@ class EntrySorter:
         """Return the blocks by number."""
         return [astuple(block) for block in self._blocks]
 
-    def allocate(self, objects: list[list[int]]) -> None:
-        """Create the objects; each lists the numbers of its blocks, in their order."""
-        for numbers in objects:
-            data, table, at = bytearray(sum(self._blocks[n].size for n in numbers)), bytearray(), 0
-            self._objects.append((data, table))
-            for number in numbers:
-                self._targets[number] = _Target(data, table, at)
-                at += self._blocks[number].size
+    def allocate(
+        self, objects: list[list[int]], take: Callable[[list[int]], list[memoryview]]
+    ) -> list[memoryview]:
+        """Return a buffer from `take` for each object; it lists its blocks' numbers, in order."""
+        blocks = [[self._blocks[number] for number in numbers] for numbers in objects]
+        contents = take([sum(b.size + b.count * ROW.size for b in own) for own in blocks])
+        for numbers, own, data in zip(objects, blocks, contents, strict=True):
+            *starts, table_at = accumulate((block.size for block in own), initial=0)
+            rows = iter(range(table_at, len(data), ROW.size))
+            for number, at in zip(numbers, starts, strict=True):
+                self._targets[number] = _Target(data, rows, at)
+        return contents
 
-    def fill(self, chunk: bytes) -> None:
+    def fill(self, chunk: Buffer) -> None:
         """Copy the next entries into their blocks."""
         for at, header in entry.walk(chunk):
             target = self._targets[self._numbers[self._filled_entries]]
             start, data = target.at + target.size, chunk[at : at + header.size]
             target.data[start : start + header.size] = data
-            target.table += ROW.pack(self._filled_bytes, start)
+            ROW.pack_into(target.data, next(target.rows), self._filled_bytes, start)
             target.size, target.crc = target.size + header.size, crc32(data, target.crc)
             self._filled_entries += 1
             self._filled_bytes += header.size
 
-    def finish(self) -> tuple[list[tuple[int, int, int]], list[bytes]]:
-        """Return `at`, `size` and `crc` of each block, and the content of each object."""
+    def finish(self) -> list[tuple[int, int, int]]:
+        """Return `at`, `size` and `crc` of each block."""
         targets = (self._targets[number] for number in range(len(self._blocks)))
-        return [(t.at, t.size, t.crc) for t in targets], [b"".join(o) for o in self._objects]
+        return [(t.at, t.size, t.crc) for t in targets]

@@ -59,7 +59,7 @@ class ObjectStore(Protocol):
         mark, so that the mount point of an unmounted folder does not pass for an empty archive.
         """
 
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
         """Create or replace an object, atomically and durably."""
 
     async def get(self, name: str) -> bytes:

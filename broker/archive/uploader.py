@@ -143,6 +143,7 @@ class Uploader(LeaderTask):
         next_index, pos = (state.next_index, state.end_pos) if state else (begin.index, begin.pos)
         self._progress = _Progress("", next_index, pos, self._log.wall_ms())
         self.status.problem = ""
+        self._local.free_memory()
         super().lead(ready)
 
     @override
@@ -160,6 +161,8 @@ class Uploader(LeaderTask):
                 if backoff_s or await self._is_due():
                     await self._round()
                     self._succeeded()
+                elif not self.behind_bytes:
+                    self._local.free_memory()
                 backoff_s = 0.0
             except StorageError as e:
                 self._on_damage(e)

@@ -1,7 +1,7 @@
 # cython: language_level=3, boundscheck=False, wraparound=False
 """Twin of `EntrySorter` in `broker/archive/sorting.py`."""
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.buffer cimport PyBUF_SIMPLE, PyBUF_WRITABLE, Py_buffer, PyBuffer_Release, PyObject_GetBuffer
 from cpython.mem cimport PyMem_Free, PyMem_Realloc
 from libc.string cimport memcmp, memcpy
 
@@ -9,21 +9,6 @@ from ._bytes cimport int32_t, int64_t, load32, store32, uint8_t, uint32_t
 from ._checksum cimport crc32
 from ._entry cimport ENTRY_HEADER_BYTES, entry_index, entry_size, is_whole_entry
 from ._record cimport PREPARED, ROLLBACK, TRANSACTION_MASK, Record, read_record
-
-cdef extern from *:
-    """
-    #include <stdint.h>
-    #include <sys/mman.h>
-
-    /* A fault for each page of 4 KiB would cost more than sorting the entries. */
-    static void prefer_huge_pages(char *start, size_t size) {
-    #ifdef MADV_HUGEPAGE
-        size_t skipped = -(uintptr_t) start % 4096;
-        if (size >= (4 << 20)) madvise(start + skipped, size - skipped, MADV_HUGEPAGE);
-    #endif
-    }
-    """
-    void prefer_huge_pages(char *start, size_t size)
 
 cdef enum:
     ROW_BYTES = 8
@@ -51,6 +36,18 @@ cdef void *_grown(void *array, size_t size) except NULL:
     return array
 
 
+cdef class _Held:
+    """Keeps the memory of a buffer valid."""
+
+    cdef Py_buffer view
+
+    def __cinit__(self, buffer, int flags):
+        PyObject_GetBuffer(buffer, &self.view, flags)
+
+    def __dealloc__(self):
+        PyBuffer_Release(&self.view)
+
+
 cdef class EntrySorter:
     cdef int64_t block_bytes, filled_bytes
     cdef Block *found
@@ -59,7 +56,7 @@ cdef class EntrySorter:
     # The next row of each object's position table.
     cdef uint8_t **next_rows
     cdef Py_ssize_t block_count, block_room, count, room, filled_entries
-    # The topic of each block; the content of each object.
+    # The topic of each block; the `_Held` content of each object.
     cdef list topics, contents
     # Topic -> queue id -> number of the queue's last block; and the same for the last entry's topic.
     cdef dict open_by_topic, open_blocks
@@ -75,9 +72,10 @@ cdef class EntrySorter:
         PyMem_Free(self.numbers)
         PyMem_Free(self.next_rows)
 
-    def measure(self, bytes chunk not None):
-        cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(chunk)
-        cdef const uint8_t *end = p + PyBytes_GET_SIZE(chunk)
+    def measure(self, chunk):
+        cdef _Held held = _Held(chunk, PyBUF_SIMPLE)
+        cdef const uint8_t *p = <const uint8_t *>held.view.buf
+        cdef const uint8_t *end = p + held.view.len
         cdef Record record
         cdef Block *block
         if self.next_rows != NULL:
@@ -130,32 +128,40 @@ cdef class EntrySorter:
             )
         return made
 
-    def allocate(self, list objects not None):
+    def allocate(self, list objects not None, take):
         cdef Py_ssize_t n, number
         cdef int64_t size, count
         cdef Block *block
-        cdef uint8_t *content
+        cdef _Held held
         listed = sorted([item for numbers in objects for item in numbers])
         if self.next_rows != NULL or listed != list(range(self.block_count)):
             raise ValueError("each block must be in one object")
         self.next_rows = <uint8_t **>_grown(NULL, len(objects) * sizeof(uint8_t *))
-        for n, numbers in enumerate(objects):
+        tables_at, sizes = [], []
+        for numbers in objects:
             size = count = 0
             for number in numbers:
                 block = &self.found[number]
                 block.at = size
                 size, count = size + block.size, count + block.count
-            self.contents.append(PyBytes_FromStringAndSize(NULL, size + count * ROW_BYTES))
-            content = <uint8_t *>PyBytes_AS_STRING(self.contents[n])
-            prefer_huge_pages(<char *>content, size)
-            self.next_rows[n] = content + size
+            tables_at.append(size)
+            sizes.append(size + count * ROW_BYTES)
+        contents = take(sizes[:])
+        for n, (numbers, content) in enumerate(zip(objects, contents, strict=True)):
+            held = _Held(content, PyBUF_WRITABLE)
+            if held.view.len != sizes[n]:
+                raise ValueError("a buffer has the wrong size")
+            self.contents.append(held)
+            self.next_rows[n] = <uint8_t *>held.view.buf + <int64_t>tables_at[n]
             for number in numbers:
-                self.found[number].content = content
+                self.found[number].content = <uint8_t *>held.view.buf
                 self.found[number].next_row = &self.next_rows[n]
+        return contents
 
-    def fill(self, bytes chunk not None):
-        cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(chunk)
-        cdef const uint8_t *end = p + PyBytes_GET_SIZE(chunk)
+    def fill(self, chunk):
+        cdef _Held held = _Held(chunk, PyBUF_SIMPLE)
+        cdef const uint8_t *p = <const uint8_t *>held.view.buf
+        cdef const uint8_t *end = p + held.view.len
         with nogil:
             while p < end and self.copy(p, end - p):
                 p += entry_size(p)
@@ -188,7 +194,7 @@ cdef class EntrySorter:
             if block.filled != block.size or self.filled_entries != self.count:
                 raise ValueError("these are not the measured entries")
             places.append((block.at, block.size, block.crc))
-        return places, self.contents
+        return places
 
 
 cdef bint _read(const uint8_t *entry, Record *record) noexcept:

@@ -6,6 +6,7 @@ from pathlib import Path
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import Kind
+from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.archive.pieces import build_piece, join_piece
 from ledgermq.broker.archive.sorting import sort_entries
 from ledgermq.broker.operation.archive_restore import restore_from_archive
@@ -56,7 +57,7 @@ def test_the_same_entries_give_the_same_objects() -> None:
     for name in map(str, names):
         directory = fmt.decode_directory(name, OBJECTS[name])
         entries = bytes(join_piece(directory, OBJECTS))
-        contents = sort_entries([entries], lambda topic: HOURS.get(topic, 0))
+        contents = sort_entries([entries], lambda topic: HOURS.get(topic, 0), PieceMemory())
         piece = build_piece(MANIFEST.generation, directory.previous, directory.span, contents)
         assert len(piece.objects) == 2
         assert dict([*piece.objects, piece.encoded]).items() <= OBJECTS.items()

@@ -50,7 +50,7 @@ class MemoryStore(ObjectStore):
         pass
 
     @override
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
         async with self._call("put", name):
             self.objects[name] = bytes(data)
 

@@ -74,7 +74,8 @@ class SimArchive(MemoryStore):
     # --- changes ------------------------------------------------------------------------------
 
     @override
-    async def put(self, name: str, data: bytes) -> None:
+    async def put(self, name: str, data: bytes | memoryview) -> None:
+        data = bytes(data)
         self._group.checked(lambda: self._check_put(name, data))
         try:
             await super().put(name, data)

@@ -14,6 +14,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ledgermq.broker.archive import sorting
+from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.group import member_changes
 from ledgermq.broker.group.record_check import count_usual_entries
 from ledgermq.broker.interfaces import OutgoingRecord
@@ -509,9 +510,10 @@ def test_sorted_entries_are_the_same(rows, cut, objects) -> None:
         sorter.measure(data[:at])
         sorter.measure(data[at:])
         numbers = range(len(sorter.blocks()))
-        sorter.allocate([list(numbers[n::objects])[::-1] for n in range(objects)])
+        order = [list(numbers[n::objects])[::-1] for n in range(objects)]
+        contents = sorter.allocate(order, PieceMemory().take)
         sorter.fill(data)
-        return sorter.blocks(), sorter.finish()
+        return sorter.blocks(), sorter.finish(), contents
 
     pure, twin = pair_of(sorting.EntrySorter)
     assert sort(twin) == sort(pure)
@@ -520,7 +522,7 @@ def test_sorted_entries_are_the_same(rows, cut, objects) -> None:
 def test_sorter_refuses_entries_that_it_has_not_measured() -> None:
     sorter = sorting.EntrySorter(400)
     sorter.measure(make_entries([("A", 0, 0, b"x")])[1])
-    sorter.allocate([[0]])
+    sorter.allocate([[0]], PieceMemory().take)
     with pytest.raises(ValueError, match="not the measured entries"):
         sorter.fill(make_entries([("A", 0, 0, b"longer")])[1])
     with pytest.raises(ValueError, match="not the measured entries"):

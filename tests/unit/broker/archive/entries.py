@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from ledgermq.broker.archive.format import Mark, Span
+from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.archive.pieces import Piece, build_piece
 from ledgermq.broker.archive.sorting import sort_entries
 from ledgermq.dledger.store import entry
@@ -43,4 +44,4 @@ def make_entries(rows: Iterable[Row], before: Mark = START, pos: int = 0) -> tup
 def make_piece(
     span: Span, entries: bytes, hours_of: Callable[[str], int] = lambda _: 0, previous: str = ""
 ) -> Piece:
-    return build_piece(GENERATION, previous, span, sort_entries([entries], hours_of))
+    return build_piece(GENERATION, previous, span, sort_entries([entries], hours_of, PieceMemory()))

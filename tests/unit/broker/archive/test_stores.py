@@ -10,6 +10,7 @@ import pytest
 
 from ledgermq.broker.archive.folder_store import MARK, MAX_THREADS, FolderStore, UnmarkedError
 from ledgermq.broker.archive.open_store import open_store
+from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.archive.store import (
     PAGE,
     MissingError,
@@ -58,6 +59,15 @@ async def test_puts_reads_and_deletes(store: ObjectStore) -> None:
         await store.get("a=2E/b")
     with pytest.raises(MissingError):
         await store.get_range("a=2E/b", 0, 1)
+
+
+@pytest.mark.parametrize("start", [0, 1], ids=["aligned for direct I/O", "not aligned"])
+async def test_puts_a_large_buffer(store: ObjectStore, start: int) -> None:
+    content = os.urandom((1 << 20) + 5000)
+    [buffer] = PieceMemory().take([len(content)])
+    buffer[:] = content
+    await store.put("a", buffer[start:])
+    assert await store.get("a") == content[start:]
 
 
 async def test_lists_by_whole_name_from_any_place(store: ObjectStore) -> None:
