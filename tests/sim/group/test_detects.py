@@ -17,6 +17,7 @@ from ledgermq.broker.delivery.transactions import TransactionService
 from ledgermq.broker.delivery.unread import UnreadMessages
 from ledgermq.broker.group.dispatch import Dispatcher
 from ledgermq.broker.interfaces import AppendResult, OnDone
+from ledgermq.broker.layout.store import LayoutStore
 from ledgermq.broker.log.pending_appends import PendingAppends
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.requests import handlers, pop
@@ -33,6 +34,7 @@ from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.hard_state import HardState
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.segments import Segments
+from ledgermq.remoting.bodies.registration import TopicConfig
 
 from .run import run_seed
 from .run_settings import has_clients
@@ -111,7 +113,24 @@ def answer_before_the_write(self: OffsetBuffer, offsets: FlatOffsets, on_done: O
     on_done(AppendResult(0, 0))
 
 
+def committed_ends(self: LayoutStore, topic: TopicConfig) -> list[int]:
+    end = self._node.pending._queue_end
+    return [end(topic.topic_name, i) for i in range(topic.read_queue_nums)]
+
+
+def ends_too_late(real: Callable[..., list[int]]) -> Callable[..., list[int]]:
+    return lambda store, topic: [end + 1 for end in real(store, topic)]
+
+
 CASES = [
+    pytest.param(
+        LayoutStore, "_ends", committed_ends, {"old_sends_are_before_the_cut"},
+        id="a cut overlooks uncommitted messages",
+    ),
+    pytest.param(
+        LayoutStore, "_ends", ends_too_late, {"cuts_are_committed"},
+        id="a cut waits for a message that was not sent",
+    ),
     pytest.param(
         AgeClock, "now_ms", go_by_the_own_clock, {"young_messages_stay"},
         id="files age by the leader's clock",

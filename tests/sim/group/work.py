@@ -1,24 +1,20 @@
 """Operations of clients and operators: send, read, commit offsets, create topics and more."""
 
 from collections.abc import Coroutine
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
-from ledgermq.broker.layout.store import LayoutStore
 from ledgermq.broker.log.history import ArchiveReadError
-from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.queues.pulls import PullStatus
-from ledgermq.broker.state.layouts import advanced
 from ledgermq.broker.state.metadata import LogBegin
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.ids import pack_host
 from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, ProcessGone
 
+from .cuts import Cuts
 from .member import DELAYS_MS
 
 if TYPE_CHECKING:
@@ -32,8 +28,8 @@ GROUPS = ("G0", "G1", "G2")
 _BORN_HOST = pack_host("10.1.1.1:4711")
 # Bursts of these sizes are appended together, as the delivery services append their copies.
 _TOGETHER = (4, 16)
-# Of so many runs, one changes the queues of its topics by layout changes.
-_LAYOUT_SHARE = 3
+# Of so many runs, one changes the queues of its topics by layout changes, with this weight.
+_LAYOUT_SHARE, _LAYOUT_WEIGHT = 3, 15
 
 # (weight, method)
 _OPERATIONS = [
@@ -61,9 +57,9 @@ class Work:
         self._group = group
         self._rng = group.rng
         self._bodies = 0
-        self._layouts: dict[BrokerNode, LayoutStore] = {}
+        self._cuts = Cuts(group) if group.seed % _LAYOUT_SHARE == 1 else None
         self._stopped = False
-        self._operations = _OPERATIONS
+        self._operations = _OPERATIONS + [(_LAYOUT_WEIGHT, "change_layout")] * bool(self._cuts)
 
     def leave_out(self, *names: str) -> None:
         """Exclude these operations."""
@@ -176,6 +172,8 @@ class Work:
         replica = member.replica
         assert replica is not None
         self._count("sends")
+        if self._cuts:
+            self._cuts.accepts(replica, record)
 
         def done(result: AppendResult | PeerError) -> None:
             self._answered([record], [result])
@@ -236,6 +234,8 @@ class Work:
                     self._count("refused")
                     return
                 group.promises.acked(record.topic, record.queue_id, record.body, result)
+                if self._cuts:
+                    self._cuts.acked(record, result)
             group.observer.acknowledged()
         except ViolationError as e:
             group.fail(e)
@@ -257,27 +257,23 @@ class Work:
             topic_name=name, read_queue_nums=queues, write_queue_nums=queues, perm=6
         )
         self._count("topics put")
-        if name in known and self._group.seed % _LAYOUT_SHARE == 1:
-            self._spawn(member, self._change_layout(member.replica, name, queues))
-        else:
+        if name not in known or not self._cuts:
             self._spawn(member, member.replica.node.put_topic(config))
 
-    async def _change_layout(self, replica: "Replica", topic: str, queues: int) -> None:
-        """Change the number of queues by a cut, or finish the change of an earlier leader."""
-        stored = self._layouts.setdefault(replica.node, LayoutStore(replica.node, "me"))
-        layout = stored.get(topic) or TopicLayout()
-        change = LayoutChange(topic=topic, number=layout.number, queues=layout.queues)
-        if layout.phase >= Phase.PUBLISHED:
-            change = LayoutChange(topic=topic, number=layout.number + 1, queues={"me": queues})
-        cuts = (await stored.cut(change, GROUPS[:1], ())).cuts
-        for queue_id, end in enumerate(cuts[-1].ends.get("me", ()) if cuts else ()):
-            if end > replica.reader.max_offset(topic, queue_id) and stored.get(topic):
-                what = f"{topic}/{queue_id} has a cut at {end}, after its last committed message"
-                self._group.fail(ViolationError("cuts_are_committed", what))
-        for phase in (Phase.OPEN, Phase.PUBLISHED):
-            step = partial(advanced, number=change.number, phase=phase, me="me")
-            await stored.edit_topic(topic, step)
-        self._count("layouts changed")
+    def change_layout(self) -> None:
+        """Change the number of a topic's queues by a cut, with sends during its fence."""
+        member = self._leader()
+        if member is None or member.replica is None or self._cuts is None:
+            return
+        if place := self._queue(member.replica):
+            queues = self._rng.randint(1, 3)
+            self._spawn(member, self._cuts.change(member.replica, place[0], queues))
+            for _ in range(3):
+                self._group.world.schedule(self._rng.randint(1, 5 * MS), self._send_unless_stopped)
+
+    def _send_unless_stopped(self) -> None:
+        if not self._stopped:
+            self.send()
 
     def delete_topic(self) -> None:
         """Delete a topic; `put_topic` soon creates it again."""

@@ -1,0 +1,85 @@
+"""Layout changes in one broker group, and the rules of their cuts."""
+
+from collections import defaultdict
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
+from ledgermq.broker.layout.store import LayoutStore
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state import layouts
+from ledgermq.remoting.bodies.layout import Cut, LayoutChange, Phase, TopicLayout
+from tests.sim.invariants import ViolationError
+
+if TYPE_CHECKING:
+    from ledgermq.broker.group.engine import Replica
+
+    from .group import Group
+
+_ME = "me"
+# A topic's name, the index of its creation, and the number of a cut.
+_CutKey = tuple[str, int | None, int]
+
+
+class Cuts:
+    """Changes layouts as a leader does, and checks each cut against the acknowledged sends."""
+
+    def __init__(self, group: "Group") -> None:
+        self._group = group
+        self._stores: dict[BrokerNode, LayoutStore] = {}
+        self._cuts: dict[_CutKey, Cut] = {}
+        # By body: the cut before which a message must be stored.
+        self._next_cuts: dict[bytes, _CutKey] = {}
+        # The queue ids and offsets of the acknowledged ones.
+        self._before: defaultdict[_CutKey, list[tuple[int, int]]] = defaultdict(list)
+
+    def accepts(self, replica: "Replica", record: OutgoingRecord) -> None:
+        """Record that a leader accepts a send under the layout that it has now."""
+        if topic := replica.metadata.topics.get(record.topic):
+            created = replica.metadata.creation_index(record.topic)
+            number = layouts.layout_of(topic).number + 1
+            self._next_cuts[record.body] = record.topic, created, number
+
+    def acked(self, record: OutgoingRecord, result: AppendResult) -> None:
+        """Check a send after SEND_OK."""
+        if key := self._next_cuts.pop(record.body, None):
+            self._before[key].append((record.queue_id, result.queue_offset))
+            self._check_sends(key)
+
+    async def change(self, replica: "Replica", topic: str, queues: int) -> None:
+        """Change the number of queues by a cut, or finish the change of an earlier leader."""
+        stored = self._stores.setdefault(replica.node, LayoutStore(replica.node, _ME))
+        created = replica.metadata.creation_index(topic)
+        layout = stored.get(topic) or TopicLayout()
+        change = LayoutChange(topic=topic, number=layout.number, queues=layout.queues)
+        if layout.phase >= Phase.PUBLISHED:
+            change = LayoutChange(topic=topic, number=layout.number + 1, queues={_ME: queues})
+        layout = await stored.cut(change, ["G0"], ())
+        if replica.metadata.creation_index(topic) != created:
+            return
+        try:
+            for cut in layout.cuts:
+                if _ME in cut.ends:
+                    self._check_cut(replica, (topic, created, cut.number), cut)
+        except ViolationError as e:
+            self._group.fail(e)
+        for phase in (Phase.OPEN, Phase.PUBLISHED):
+            step = partial(layouts.advanced, number=change.number, phase=phase, me=_ME)
+            await stored.edit_topic(topic, step)
+        self._group.operations["layouts changed"] += 1
+
+    def _check_cut(self, replica: "Replica", key: _CutKey, cut: Cut) -> None:
+        if (known := self._cuts.setdefault(key, cut)) != cut:
+            raise ViolationError("cuts_stay", f"{key[0]} had {known}, and now has {cut}")
+        for queue_id, end in enumerate(cut.ends[_ME]):
+            if end > replica.reader.max_offset(key[0], queue_id):
+                what = f"{key[0]}/{queue_id} has a cut at {end}, after its last committed message"
+                raise ViolationError("cuts_are_committed", what)
+        self._check_sends(key)
+
+    def _check_sends(self, key: _CutKey) -> None:
+        if cut := self._cuts.get(key):
+            for queue_id, offset in self._before.pop(key, ()):
+                if offset >= layouts.end_of(cut, _ME, queue_id):
+                    what = f"{key[0]}/{queue_id}/{offset} was accepted before the fence of {cut}"
+                    raise ViolationError("old_sends_are_before_the_cut", what)
