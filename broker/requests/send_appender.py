@@ -3,6 +3,8 @@
 import asyncio
 from collections.abc import Sequence
 
+from msgspec import UNSET
+
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, response
@@ -99,7 +101,10 @@ class _Send:
         """Append the messages, unless the layout of their topic has changed."""
         header = self._header
         topic = self._node.metadata.topics.get(header.topic)
-        if rejection := layout_rejection(topic, self._command, header.layout):
+        layout = UNSET if topic is None else topic.stored_layout
+        if layout is not UNSET and (
+            rejection := layout_rejection(header, layout, oneway=self._command.is_oneway)
+        ):
             self._reject(rejection)
             return
         places: list[AppendResult] = []

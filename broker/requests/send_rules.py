@@ -8,7 +8,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.record_builder import RECORD_FIXED_BYTES
 from ledgermq.broker.state import layouts, topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.layout import Phase
+from ledgermq.remoting.bodies.layout import Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
@@ -121,20 +121,18 @@ def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
 
 
 def layout_rejection(
-    topic: TopicConfig | None, command: RemotingCommand, mark: int | None
+    header: SendMessageRequest, layout: TopicLayout, *, oneway: bool
 ) -> RemotingCommand | None:
     """Return the response to a send whose queue may be chosen by an old layout; else None.
 
     A one-way send is stored, because its sender would not repeat it.
     """
-    if topic is None or (layout := topic.layout) is None or command.is_oneway:
-        return None
-    if layouts.accepts(layouts.required_mark(layout), mark or 0):
+    if oneway or layouts.accepts(layouts.required_mark(layout), header.layout or 0):
         return None
     offer = LayoutChangedResponse(layout=layout.mark if layout.phase is Phase.SETTLED else 0)
     return response(
         ResponseCode.SYSTEM_BUSY,
-        f"the queues of topic {topic.topic_name} have changed, and this send could overtake"
+        f"the queues of topic {header.topic} have changed, and this send could overtake"
         " messages with the same key; retry it for up to 35 s",
         offer.to_ext(),
     )
