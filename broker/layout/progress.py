@@ -34,13 +34,14 @@ class Progress:
         for queue, end in sorted(self._ends(cut), key=lambda found: found[0] != first):
             hold = Hold(consumer_group=group, cut=cut.number, queue=queue, end=end)
             try:
-                begin = await self._retained_begin(cut, queue, end)
-                if begin is None:
-                    continue
-                hold.offset = max(begin, await self._offset(group, queue))
+                hold.offset = await self._offset(group, queue)
+                if hold.offset >= end:
+                    continue  # without the bounds, which may need the archive
+                retained = await self._retained(cut, queue, end)
+                hold.offset, hold.end = max(hold.offset, retained.start), retained.stop
             except PeerError as e:
                 hold.problem = e.remark
-            if hold.offset < end:
+            if hold.offset < hold.end:
                 return hold
         return None
 
@@ -48,7 +49,7 @@ class Progress:
         """Whether no broker has a message from before a cut; False if one does not respond."""
         try:
             for queue, end in self._ends(cut):
-                if await self._retained_begin(cut, queue, end) is not None:
+                if await self._retained(cut, queue, end):
                     return False
         except PeerError:
             return False
@@ -62,10 +63,10 @@ class Progress:
             if end
         ]
 
-    async def _retained_begin(self, cut: Cut, queue: MessageQueue, end: int) -> int | None:
-        """Return a queue's first offset; None if it has no message before `end`."""
+    async def _retained(self, cut: Cut, queue: MessageQueue, end: int) -> range:
+        """Return the offsets before `end` that a queue has; after a restore it may end earlier."""
         bounds = (await self._bounds_at(queue.broker_name, cut)).get(queue.queue_id)
-        return bounds.min_offset if bounds and bounds.min_offset < end else None
+        return range(bounds.min_offset, min(end, bounds.max_offset)) if bounds else range(0)
 
     async def _bounds_at(self, broker_name: str, cut: Cut) -> _Bounds:
         """Return the bounds of a broker's queues, as of some time after the cut."""

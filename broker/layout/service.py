@@ -17,8 +17,9 @@ from .progress import Progress
 from .store import LayoutStore
 from .topic_keeper import TopicKeeper
 
-# Consumers renew their locks every 20 s. A leader knows all locks after this time.
-RELOCK_MS = 25_000
+# Java and Go consumers find a new leader within 30 s, and renew their locks every 20 s. A leader
+# knows all locks after this time.
+RELOCK_MS = 55_000
 
 
 class Layouts:
@@ -67,7 +68,7 @@ class Layouts:
                 self.stored,
                 self.others,
                 groups=lambda: self._node.metadata.groups,
-                has_members=lambda group: self._clients.consumer_group(group) is not None,
+                connected=partial(self._connected_ordered_groups, topic),
                 knows_all_locks=self.knows_all_locks,
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
@@ -97,14 +98,18 @@ class Layouts:
 
     def pull_limit(self, group: str, topic: str, queue_id: int) -> int | None:
         """Return the `limit` of a pull, which does not say whether its consumer is ordered."""
+        return self.limit(group, topic, queue_id) if self._pulls_in_order(group, topic) else None
+
+    def _pulls_in_order(self, group: str, topic: str) -> bool:
         layout, settings = self.stored.get(topic), self._node.metadata.groups.get(group)
         if layout is None or not layout.cuts:
-            return None
+            return False
         is_ordered = group in layout.passed or (settings and settings.consume_message_orderly)
         # Broadcasting consumers keep their offsets themselves, so no broker can let them pass.
-        if not is_ordered or self._clients.message_model(group) == "BROADCASTING":
-            return None
-        return self.limit(group, topic, queue_id)
+        return bool(is_ordered) and self._clients.message_model(group) != "BROADCASTING"
+
+    def _connected_ordered_groups(self, topic: str) -> list[str]:
+        return [g for g in self._clients.groups_of_topic(topic) if self._pulls_in_order(g, topic)]
 
     def is_recorded(self, group: str, topic: str, *, ordered: bool) -> bool:
         """Whether a lock of a consumer group on a topic changes nothing in the layout."""

@@ -21,8 +21,10 @@ from .progress import Progress
 
 log = logging.getLogger(__name__)
 
-# Pauses between rounds: after an error, while a consumer group waits, and otherwise.
-_RETRY_S, _HELD_S, _IDLE_S = 0.1, 0.25, 1.0
+# Pauses between rounds: after an error, while a consumer group waits, while one may soon wait or a
+# change is not settled, and otherwise.
+_RETRY_S, _HELD_S, _WATCH_S = 0.1, 0.25, 1.0
+IDLE_S = 30.0
 # Enough for a failover.
 _QUICK_RETRIES: Final = 50
 # A consumer group without members counts as reading for this long after its last request.
@@ -44,11 +46,9 @@ class TopicKeeper:
         stored: the layouts of this broker group.
         others: all broker groups.
         groups: returns the names of the consumer groups.
-        has_members: returns whether a consumer group has connected members.
+        connected: returns the ordered consumer groups with connected members, which may be pulling
+            from a follower.
         knows_all_locks: returns whether every ordered consumer has locked its queues at this node.
-
-    Attributes:
-        progress: of the consumer groups.
     """
 
     def __init__(
@@ -58,16 +58,16 @@ class TopicKeeper:
         others: OtherGroups,
         *,
         groups: Callable[[], Collection[str]],
-        has_members: Callable[[str], bool],
+        connected: Callable[[], Collection[str]],
         knows_all_locks: Callable[[], bool],
     ) -> None:
         self._topic = topic
         self._stored = stored
         self._others = others
         self._groups = groups
-        self._has_members = has_members
+        self._connected = connected
         self._knows_all_locks = knows_all_locks
-        self.progress = Progress(topic, others)
+        self._progress = Progress(topic, others)
         self._changed = asyncio.Event()
         # By consumer group, on the clock of `mono_ms`: its last held request, and its last rewind.
         self._read_ms: dict[str, int] = {}
@@ -102,12 +102,18 @@ class TopicKeeper:
             except LedgerMQError as e:
                 self._log_rarely("", logging.WARNING, f"layout of topic {self._topic}: {e}")
                 failures += 1
-                await asyncio.sleep(_RETRY_S if failures < _QUICK_RETRIES else _IDLE_S)
+                await asyncio.sleep(_RETRY_S if failures < _QUICK_RETRIES else _WATCH_S)
                 continue
             failures = 0
             with suppress(TimeoutError):
-                async with asyncio.timeout(_HELD_S if self._holds else _IDLE_S):
+                async with asyncio.timeout(self._pause_s(layout)):
                     await self._changed.wait()
+
+    def _pause_s(self, layout: TopicLayout) -> float:
+        if self._holds:
+            return _HELD_S
+        is_behind = any(layouts.next_cut(layout, group) for group in layout.passed)
+        return _WATCH_S if is_behind or layout.presumed or layout.phase < Phase.SETTLED else IDLE_S
 
     async def _round(self, layout: TopicLayout) -> None:
         if layout.phase < Phase.PUBLISHED:
@@ -170,13 +176,12 @@ class TopicKeeper:
         self._rewound_ms = {g: at for g, at in self._rewound_ms.items() if now_ms - at < REWIND_MS}
         cuts = {
             group: cut
-            for group in (layout.passed.keys() | self._read_ms.keys()) - self._rewound_ms.keys()
+            for group in {*self._connected(), *self._read_ms} - self._rewound_ms.keys()
             if (cut := layouts.next_cut(layout, group))
-            and (group in self._read_ms or self._has_members(group))
         }
         first = {group: hold.queue for group, hold in self._holds.items()}
         found = await asyncio.gather(
-            *(self.progress.hold(group, cut, first.get(group)) for group, cut in cuts.items())
+            *(self._progress.hold(group, cut, first.get(group)) for group, cut in cuts.items())
         )
         self._holds = {hold.consumer_group: hold for hold in found if hold}
         for group, hold in self._holds.items():
@@ -195,7 +200,7 @@ class TopicKeeper:
         if not layout.cuts or mono_ms() - self._expiry_ms < EXPIRY_MS:
             return
         oldest = layout.cuts[0]
-        if await self.progress.has_expired(oldest):
+        if await self._progress.has_expired(oldest):
             await self._stored.edit(
                 self._topic, lambda now: replace(now, cuts=[c for c in now.cuts if c != oldest])
             )

@@ -17,7 +17,10 @@ async def prepare(
 ) -> RemotingCommand:
     """77020: do all that can fail before senders wait, and show consumers the new queues."""
     plan, me = LayoutPlan.decode(command.body), broker.config.broker_name
-    _topic(broker, plan.topic)
+    known = _topic(broker, plan.topic)
+    waiting = _ordered_groups(broker, known) | _presumed_groups(broker, plan.topic)
+    # Raises if they are too many. At the cut, that would leave the other groups fenced.
+    layouts.with_passed(layouts.layout_of(known), dict.fromkeys(waiting, 0), broker.metadata.groups)
     layout = await broker.layouts.stored.edit_topic(
         plan.topic, lambda topic: layouts.prepared(topic, plan.queues, me)
     )

@@ -37,7 +37,7 @@ from .pull_rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hol
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
-# A pull is held only briefly at a cut: the next one commits the offset for which other queues wait.
+# A pull at a cut is held only briefly until its offset is committed, which the next pull does.
 _AT_CUT_MS = 1000
 
 # The rest of a pull, to be run as a task; None if it has responded, or waits without a task.
@@ -222,7 +222,7 @@ class Pull:
             # No longer needed; they would use memory while the pull is held.
             command.body, command.remark = b"", None
             self._deadline_ms = mono_ms() + hold_ms(broker.config, header)
-        if self._is_at_cut:
+        if self._is_at_cut and not self._is_committed():
             self._deadline_ms = min(self._deadline_ms, mono_ms() + _AT_CUT_MS)
         self._offset, self._has_room = found.next_offset, False
         held = HeldPull(
@@ -235,6 +235,13 @@ class Pull:
         )
         broker.clients.pulled(header.consumer_group, header.topic, header.queue_id, self._offset)
         return broker.polling.hold(header.topic, header.queue_id, held)
+
+    def _is_committed(self) -> bool:
+        header = self._header
+        stored = self._broker.node.query_offset(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        return (stored or 0) >= self._offset
 
     def _cannot_wait_at(self, found: PullResult) -> bool:
         """Whether the consumer must correct its offset, or more messages are left to scan."""

@@ -22,7 +22,9 @@ from ledgermq.remoting.errors import PeerError
 
 from . import topics
 
-MAX_CUTS: Final = 16
+# A change is refused if the topic has so many cuts, or so many queue ends in all of them.
+MAX_CUTS: Final = 256
+MAX_ENDS: Final = 65_536
 MAX_BROKERS: Final = 64
 MAX_ORDERED_GROUPS: Final = 1024
 
@@ -75,14 +77,22 @@ def prepared(topic: TopicConfig, queues: Mapping[str, int], me: str) -> TopicCon
         problem = f"give each broker group 0 to {topics.MAX_QUEUES} queues"
     elif not any(queues.values()):
         problem = "no broker group would have a write queue"
-    elif len(layout.cuts) >= MAX_CUTS:
-        problem = f"it has {MAX_CUTS} cuts; wait until the messages before the oldest have expired"
+    elif _is_full(layout.cuts):
+        problem = (
+            f"it has {len(layout.cuts)} cuts; wait until the messages before the oldest have"
+            " expired, or lower its reserve.time"
+        )
     else:
         count = max(topic.read_queue_nums, topic.write_queue_nums, queues[me])
         return replace(topic, read_queue_nums=count, stored_layout=layout)
     raise PeerError(
         ResponseCode.INVALID_PARAMETER, f"the layout of topic {name} cannot change: {problem}"
     )
+
+
+def _is_full(cuts: Collection[Cut]) -> bool:
+    count = sum(len(ends) for cut in cuts for ends in cut.ends.values())
+    return len(cuts) >= MAX_CUTS or count >= MAX_ENDS
 
 
 def fenced(topic: TopicConfig, change: LayoutChange, me: str) -> TopicConfig:
@@ -143,9 +153,24 @@ def advanced(
         replace(cut, ends={**(ends or {}), **cut.ends}) if cut.number == number else cut
         for cut in layout.cuts
     ]
+    if phase is Phase.OPEN:
+        cuts = [_not_after(cut, cuts[-1]) for cut in cuts]
     layout = replace(layout, phase=phase, cuts=cuts, settles_ms=settles_ms or layout.settles_ms)
     count = layout.queues[me] if phase is Phase.OPEN else topic.write_queue_nums
     return replace(topic, write_queue_nums=count, stored_layout=layout)
+
+
+def _not_after(cut: Cut, newest: Cut) -> Cut:
+    """Return a cut without the messages that a restored or emptied broker has lost since.
+
+    Otherwise this cut would wait for later messages, which that broker holds back at the newest.
+    """
+    lowered = {
+        name: [min(end, end_of(newest, name, queue_id)) for queue_id, end in enumerate(ends)]
+        for name, ends in cut.ends.items()
+        if name in newest.ends
+    }
+    return replace(cut, ends=cut.ends | lowered)
 
 
 def with_settings(settings: TopicConfig, topic: TopicConfig) -> TopicConfig:

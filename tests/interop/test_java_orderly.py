@@ -54,15 +54,15 @@ def test_queues_keep_their_order(jdk: None, tmp_path: Path, version: str, assign
             assert numbers == sorted(numbers)
 
 
+async def add_queues(name_server: str, topic: str) -> None:
+    async with Session([name_server]) as admin:
+        await change_layout(admin, topic, {GROUP: 8}, is_strict=True)
+
+
 @pytest.mark.parametrize("version", ["4.9.5", "5.5.0"])
 def test_keys_keep_their_order_across_a_cut(jdk: None, tmp_path: Path, version: str) -> None:
     """The consumer finds the backlog and the new queues at once; then its leader is killed."""
     topic = f"Steps_{uuid.uuid4().hex[:6]}"
-
-    async def add_queues(name_server: str) -> None:
-        async with Session([name_server]) as admin:
-            await change_layout(admin, topic, {GROUP: 8}, is_strict=True)
-
     with Cluster(tmp_path / "cluster") as cluster:
         client = java_client(version, cluster, tmp_path)
         with (
@@ -73,7 +73,7 @@ def test_keys_keep_their_order_across_a_cut(jdk: None, tmp_path: Path, version: 
             admin.create_topic(topic, queues=2)
             for number in range(COUNT):
                 if number == COUNT // 2:
-                    asyncio.run(add_queues(cluster.name_server))
+                    asyncio.run(add_queues(cluster.name_server, topic))
                 producer.send(topic, str(number), key=f"k{number % 7}")
             session.begin(f"orderly,as=first,topic={topic},group=G,assigned=client")
 

@@ -1,5 +1,6 @@
 """The official clients for Go and C++, unmodified: each way to send, groups, offsets."""
 
+import asyncio
 import threading
 import uuid
 from collections import Counter
@@ -20,6 +21,7 @@ from tests.interop.old_clients import (
     CppClient,
     GoClient,
 )
+from tests.interop.test_java_orderly import add_queues
 from tests.support import go, wait_until
 from tests.support.cluster import Cluster, ask
 from tests.support.requests import topic_request
@@ -182,3 +184,27 @@ def test_go_consumer_with_a_sql_filter_whose_offsets_are_reset(
         fields = {"topic": topic, "group": f"G_{topic}", "timestamp": "0", "isForce": "true"}
         assert ask(leader.address, request(222, fields)).code == 0
         wait_until(lambda: sorted(_bodies(theirs)) == sorted(wanted * 2), 40, "them once more")
+
+
+def test_go_keeps_the_order_of_keys_across_a_cut(cluster: Cluster, tmp_path: Path) -> None:
+    """The last messages before the cut do not match the filter. Go 2.1.0 would wait for them."""
+    topic = _new("Steps")
+    try:
+        client = GoClient("2.1.2", cluster.name_server, tmp_path)
+    except go.GoMissingError as e:
+        unavailable(str(e))
+    with (
+        sync.Admin(cluster.name_server) as admin,
+        sync.Producer("python", cluster.name_server) as producer,
+    ):
+        admin.create_topic(topic, queues=2)
+        for number in range(140):
+            if number == 70:
+                asyncio.run(add_queues(cluster.name_server, topic))
+            tag = "wanted" if number % 70 < 35 else "other"
+            producer.send(topic, str(number), key=f"k{number % 7}", tag=tag)
+    report = client.run(f"consume,topic={topic},group=G_{topic},count=70,orderly=true,tag=wanted")
+    numbers = [int(body) for body in report.bodies("received", "consume")]
+    for key in range(7):
+        expected = [n for n in range(key, 140, 7) if n % 70 < 35]
+        assert [n for n in numbers if n % 7 == key] == expected

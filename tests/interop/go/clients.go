@@ -111,13 +111,17 @@ func newConsumer(s *step, options ...consumer.Option) rocketmq.PushConsumer {
 
 // consume runs a push consumer until it has got `count` messages; 0: for ever.
 //
-// Options: topic, group, count, sql (a filter).
+// Options: topic, group, count, sql or tag (a filter), orderly=true.
 func consume(s *step) {
-	c := newConsumer(s, consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset))
+	c := newConsumer(s, consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),
+		consumer.WithConsumerOrder(s.options["orderly"] == "true"))
 	got := make(chan struct{}, 1<<16)
 	selector := consumer.MessageSelector{}
 	if sql := s.options["sql"]; sql != "" {
 		selector = consumer.MessageSelector{Type: consumer.SQL92, Expression: sql}
+	}
+	if tag := s.options["tag"]; tag != "" {
+		selector = consumer.MessageSelector{Type: consumer.TAG, Expression: tag}
 	}
 	check(c.Subscribe(s.options["topic"], selector,
 		func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {

@@ -10,13 +10,16 @@ import pytest
 
 from ledgermq import Consumer
 from ledgermq.broker.layout import progress, service, topic_keeper
+from ledgermq.broker.log.reader import MessageReader
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
 from ledgermq.client.admin.session import Session
 from ledgermq.client.routing import instance
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
@@ -34,7 +37,8 @@ from tests.support.standalone import StandaloneBroker
 from .pair import Pair, bodies, draining_topic, pair
 
 pytestmark = pytest.mark.thorough
-WAITS = {"sys_flag": 6, "suspend_timeout_millis": 60_000}
+WAITS = {"sys_flag": 6, "suspend_timeout_millis": 1000}
+WAITS_LONG = WAITS | {"suspend_timeout_millis": 60_000}
 
 
 async def spread(both: Pair) -> None:
@@ -101,11 +105,24 @@ async def test_a_pull_that_was_held_before_the_cut_stops_at_it(tmp_path: Path) -
         await both.lock("A")
         await both.a.send("T", b"old", queue_id=1)
         await both.pulled("A")
-        held = asyncio.create_task(both.pulled("A", **WAITS))
+        held = asyncio.create_task(both.pulled("A", **WAITS_LONG))
         await until(lambda: len(both.a.apps["n0"].requests.polling))
         await both.change(3, 0)
         await both.a.send("T", b"new")
         assert await held == []
+
+
+async def test_a_pull_at_a_cut_returns_early_only_to_commit(tmp_path: Path) -> None:
+    async with pair(tmp_path) as both:
+        await both.lock("A")
+        await spread(both)
+        await both.lock("B")
+        held = asyncio.create_task(both.pulled("B", **WAITS_LONG))
+        for _ in range(2):
+            assert await both.pulled("A", 1, **WAITS_LONG) == []
+        await both.commit("A", 0, 1)
+        await both.commit("A", 1, 1)
+        assert await held == [b"new"]
 
 
 async def test_a_filter_skips_no_message_after_the_cut(tmp_path: Path) -> None:
@@ -217,8 +234,58 @@ async def test_an_old_group_that_is_down_holds_until_it_is_gone(tmp_path: Path, 
         assert await both.released("B") == [b"new"]
 
 
+@pytest.mark.parametrize("cuts_again", [False, True])
+async def test_no_group_waits_for_messages_that_a_broker_has_lost(
+    tmp_path: Path, cuts_again: bool
+) -> None:
+    """The queues of A start again at 0, as after a restore or with new disks."""
+    async with pair(tmp_path) as both:
+        await spread(both)
+        await both.a.delete_topic("T")
+        await both.done("A", topic_request("T", 2))
+        if cuts_again:
+            await both.change(3, 1)
+            await both.a.send("T", b"newest")
+        await both.lock("B")
+        assert await both.released("B") == [b"new"]
+
+
+async def test_a_group_that_has_finished_passes_while_the_archive_is_down(
+    tmp_path: Path, monkeypatch
+) -> None:
+    async def first_offset(*_: object) -> int:
+        raise PeerError(ResponseCode.SYSTEM_ERROR, "the bucket does not respond")
+
+    async with pair(tmp_path) as both:
+        await spread(both)
+        monkeypatch.setattr(MessageReader, "first_offset", first_offset)
+        await both.lock("B")
+        await both.commit("A", 0, 1)
+        await both.commit("A", 1, 1)
+        assert await both.released("B") == [b"new"]
+
+
+async def test_a_group_that_pulls_only_from_a_follower_passes(tmp_path: Path) -> None:
+    async with pair(tmp_path, b_nodes=3) as both:
+        await spread(both)
+        settings = SubscriptionGroupConfig(group_name="CG", consume_message_orderly=True)
+        code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+        await both.done("B", request(code, body=settings.encode()))
+        await both.done("B", heartbeat("CG"))
+        follower = (await both.b.followers())[0]
+
+        async def pulled() -> list[bytes]:
+            return bodies(await both.b.ask(follower, pull_request("T", 0)))
+
+        assert await pulled() == []
+        await both.commit("A", 0, 1)
+        await both.commit("A", 1, 1)
+        assert await until(pulled, what="a pass") == [b"new"]
+
+
 async def test_a_cut_without_messages_before_it_is_removed(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(topic_keeper, "EXPIRY_MS", 0)
+    monkeypatch.setattr(topic_keeper, "IDLE_S", 0.1)
     async with pair(tmp_path) as both:
         await both.change(3, 0)
         await spread(both)

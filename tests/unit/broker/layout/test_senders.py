@@ -8,6 +8,7 @@ import pytest
 
 from ledgermq import Consumer, Producer, sync
 from ledgermq.broker.layout import store
+from ledgermq.broker.state import layouts
 from ledgermq.client.admin.layouts import change_layout, forget_broker, layout_at
 from ledgermq.client.errors import AdminError, NoLeader
 from ledgermq.client.outgoing import Outgoing
@@ -194,7 +195,7 @@ async def test_a_change_ends_without_a_group_that_is_lost(tmp_path: Path) -> Non
 
 
 @pytest.mark.thorough
-async def test_impossible_layouts_change_nothing(tmp_path: Path) -> None:
+async def test_impossible_layouts_change_nothing(tmp_path: Path, monkeypatch) -> None:
     async with pair(tmp_path) as both:
         await both.done("A", topic_request("Jobs", 4, attributes="+message.type=PRIORITY"))
         for topic, queues, problem in (
@@ -207,7 +208,18 @@ async def test_impossible_layouts_change_nothing(tmp_path: Path) -> None:
             with pytest.raises(AdminError, match=problem):
                 await change_layout(both.session, topic, queues, is_strict=False)
         assert (await both.change(2, 0)).number == 0
-        for count in range(3, 19):
+        await both.a.send("T", b"retains all cuts")
+        for count in range(3, 21):
             await both.change(count, 0)
-        with pytest.raises(AdminError, match="it has 16 cuts"):
-            await both.change(1, 1)
+        for group in ("G1", "G2"):
+            await both.lock("B", group)
+        for limit, value, problem in (
+            ("MAX_CUTS", 18, "it has 18 cuts"),
+            ("MAX_ENDS", 200, "it has 18 cuts"),
+            ("MAX_ORDERED_GROUPS", 1, "1 ordered consumer groups"),
+        ):
+            monkeypatch.setattr(layouts, limit, value)
+            with pytest.raises(AdminError, match=problem):
+                await both.change(1, 1)
+            monkeypatch.undo()
+        assert [(await both.layout(name)).number for name in "AB"] == [18, 18]
