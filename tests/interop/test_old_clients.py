@@ -204,7 +204,7 @@ def test_go_keeps_the_order_of_keys_across_a_cut(cluster: Cluster, tmp_path: Pat
             tag = "wanted" if number % 70 < 35 else "other"
             producer.send(topic, str(number), key=f"k{number % 7}", tag=tag)
     report = client.run(f"consume,topic={topic},group=G_{topic},count=70,orderly=true,tag=wanted")
-    numbers = [int(body) for body in report.bodies("received", "consume")]
+    numbers = [int(event["body"]) for event in report.of("received", "consume")]
     for key in range(7):
         expected = [n for n in range(key, 140, 7) if n % 70 < 35]
         assert [n for n in numbers if n % 7 == key] == expected
