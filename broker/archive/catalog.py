@@ -35,7 +35,7 @@ _SCHEMA: Final = f"""
 _SELECT_RUNS: Final = """
     SELECT runs.data, pieces.data FROM runs LEFT JOIN pieces ON end_pos = piece_end
     WHERE topic = :topic AND queue_id = :queue_id AND end_offset > :offset AND last_ms >= :store_ms
-        AND first_index > :after_index AND first_index < :before_index
+        AND first_index >= :from_index AND first_index < :before_index
     ORDER BY end_offset LIMIT :limit
 """
 # Pieces that one call of `remove_expired` removes; lookups wait meanwhile.
@@ -71,12 +71,16 @@ class Run(NamedTuple):
         """Its bytes in the data object."""
         return range(self.blocks[0].at, self.blocks[-1].at + self.blocks[-1].size)
 
+    def block_of(self, offset: int) -> "Run":
+        """Return the block with one of the run's offsets, as a run of its own."""
+        return Run(self.object_name, [next(b for b in self.blocks if offset < _end_offset(b))])
+
 
 class Query(NamedTuple):
     """Selects runs of a queue.
 
     Attributes:
-        after_index: they start after this entry.
+        from_index: they start at this entry or later.
         before_index: they start before this entry.
         offset: they have a message with this offset or a higher one.
         store_ms: they have a message that was stored at this time or later.
@@ -85,7 +89,7 @@ class Query(NamedTuple):
 
     topic: str
     queue_id: int
-    after_index: int
+    from_index: int
     before_index: int
     offset: int
     store_ms: int = 0

@@ -23,8 +23,8 @@ _ENTRY_BYTES: Final = 1024
 # For this time the readers of a failed download get its error without a new GET.
 _FAILED_S: Final = 1.0
 
-# An object's name, and the first byte read.
-Key = tuple[str, int]
+# An object's name, and the bytes that are read; None: all.
+Key = tuple[str, range | None]
 T = TypeVar("T", bound=Sized)
 
 
@@ -38,6 +38,10 @@ class Downloads:
         self._pending: dict[Key, asyncio.Task[Any]] = {}
         self._running = asyncio.Semaphore(MAX_RUNNING)
         self._logged = ""
+
+    def __contains__(self, key: Key) -> bool:
+        """Whether a value is in the cache, or its download has started."""
+        return key in self._cache or key in self._pending
 
     async def get(self, key: Key, download: Callable[[], Awaitable[T]]) -> T:
         """Return a value from the cache, or wait for its download.
@@ -59,8 +63,7 @@ class Downloads:
 
     def prefetch(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> None:
         """Start a download that a reader will probably need, unless many are pending."""
-        is_new = key not in self._cache and key not in self._pending
-        if is_new and len(self._pending) < _MAX_PENDING // 4:
+        if key not in self and len(self._pending) < _MAX_PENDING // 4:
             self._start(key, download)
 
     async def close(self) -> None:

@@ -33,7 +33,8 @@ class ExpiryRules:
         old = (d for d in directories if d.span.last.index < self.metadata.log_begin)
         for block in (b for d in old for data in d.objects for b in data.blocks):
             topic, queue_id = queue = block.topic, block.queue_id
-            if self._has_topic(block) and block.last_ms <= self.expired_ms(expiry.hours(topic)):
+            is_old = block.last_ms <= self.expired_ms(expiry.hours(topic))
+            if is_old and _has_topic(self.metadata, block):
                 end = block.first_offset + block.count
                 end = min(end, needed.get(queue, end))
                 if end > raised.get(topic, {}).get(queue_id, expiry.first_offset(*queue)):
@@ -46,15 +47,21 @@ class ExpiryRules:
         The entries of no topic, and of deleted ones, stay for the object's retention time: a
         restore may need them.
         """
-        first_offset = self.metadata.expiry.first_offset
         return all(
-            block.first_offset + block.count <= first_offset(block.topic, block.queue_id)
-            if self._has_topic(block)
+            not is_readable(self.metadata, block)
+            if _has_topic(self.metadata, block)
             else block.last_ms <= self.expired_ms(data.hours)
             for block in data.blocks
         )
 
-    def _has_topic(self, block: Block) -> bool:
-        """Whether the block's topic exists, and was not deleted since."""
-        created = self.metadata.creation_index(block.topic)
-        return created is not None and created <= block.first_index
+
+def is_readable(metadata: Metadata, block: Block) -> bool:
+    """Whether a block belongs to a present topic, and has not expired completely."""
+    first_offset = metadata.expiry.first_offset(block.topic, block.queue_id)
+    return _has_topic(metadata, block) and first_offset < block.first_offset + block.count
+
+
+def _has_topic(metadata: Metadata, block: Block) -> bool:
+    """Whether the block's topic exists, and was not deleted since."""
+    created = metadata.creation_index(block.topic)
+    return created is not None and created <= block.first_index

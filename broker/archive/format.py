@@ -97,7 +97,7 @@ class Block(_Row, frozen=True, gc=False):
         first_offset: queue offset of the first entry.
         count: number of entries.
         first_index: index of the first entry. The block belongs to the present topic of its name
-            only if this is above `Metadata.creation_index`.
+            only if this is not below `Metadata.creation_index`.
         first_ms: store time of the first entry, ms since 1970.
         last_ms: store time of the last entry.
         at: first byte in the data object.

@@ -26,7 +26,7 @@ _LOCAL_TOPICS: Final = frozenset(
         topics.RECALL_TOPIC, topics.HALF_TOPIC, topics.OP_HALF_TOPIC, topics.POP_TOPIC,
     }
 )  # fmt: skip
-# A reader in the second half of a run reads ahead: one run, or several small ones.
+# The pull that passes the middle of a run reads ahead: one run, or several small ones.
 _AHEAD_RUNS, _AHEAD_BYTES = 4, 128 << 10
 _MAX_KNOWN_QUEUES: Final = 100_000
 
@@ -75,13 +75,21 @@ class ArchiveHistory(History):
         head = self.metadata.archive
         return head is None or (head.is_stopped and self._lookup is None)
 
-    def is_complete(self, topic: str) -> bool:
-        """Whether archive and local log together have every unexpired message of a topic."""
+    def may_have_gap(self, topic: str) -> bool:
+        """Whether the archive may lack messages of a topic after the first one that it has."""
         head, created = self.metadata.archive, self.metadata.creation_index(topic)
-        if head is None or created is None:
+        if head is None or created is None or head.is_stopped:
+            return True
+        return head.gap_count > len(head.gaps) or any(g.last_index >= created for g in head.gaps)
+
+    def is_complete(self, topic: str) -> bool:
+        """Whether archive and local log have every message of a topic from its first offsets on."""
+        head, created = self.metadata.archive, self.metadata.creation_index(topic)
+        if head is None or created is None or self.may_have_gap(topic):
             return False
-        has_gap = head.gap_count > len(head.gaps) or any(g.last_index > created for g in head.gaps)
-        return head.begin_index <= max(created, 0) and not (has_gap or head.is_stopped)
+        # A trim may cover directories that an ancestor has deleted; they raised no first offsets.
+        first_index = head.generation_index if self.metadata.expiry.begin_pos else head.begin_index
+        return first_index <= max(created, 0)
 
     @override
     def below(self, topic: str, queue_id: int, local: ConsumeQueue) -> OldMessages | None:
@@ -107,14 +115,13 @@ class ArchiveHistory(History):
         if self._is_off or not self.metadata.expiry.begin_pos <= pos < self._log.begin.pos:
             return None
         async with self.lookup() as lookup:
-            located = await lookup.locate(pos)
-            if located is None or not lookup.is_visible(located[0]):
+            if (located := await lookup.locate(pos)) is None:
                 return None
             block, at = located
             runs = await lookup.runs(lookup.query(block.topic, block.queue_id, block.first_offset))
             if not runs or block not in runs[0].blocks:
                 return None  # it has expired meanwhile
-            messages = await lookup.messages(runs[0])
+            messages = await lookup.messages(runs[0], block.first_offset)
             return messages.record(messages.offset_at(at))
 
 
@@ -139,15 +146,15 @@ class _OldQueue(OldMessages):
         if self._history.is_complete(self._key[0]):
             return self._lowest
         async with self._history.lookup() as lookup:
-            _, first = await self._next(lookup, lookup.query(*self._key, self._lowest))
-        self._note_first(first)
-        return first
+            return await self._look_up_first(lookup)
 
-    def _note_first(self, offset: int) -> None:
+    async def _look_up_first(self, lookup: Lookup) -> int:
+        _, first = await self._next(lookup, lookup.query(*self._key, self._lowest))
         known = self._history.first_offsets
         if len(known) >= _MAX_KNOWN_QUEUES:
             known.clear()
-        known[self._local] = self._lowest = offset
+        known[self._local] = self._lowest = first
+        return first
 
     async def _next(self, lookup: Lookup, query: Query) -> tuple[list[Run], int]:
         """Return the runs of a query, and the first offset from the query's on that exists."""
@@ -172,20 +179,26 @@ class _OldQueue(OldMessages):
             query = lookup.query(*self._key, offset)
             runs, following = await self._next(lookup, query._replace(limit=1 + _AHEAD_RUNS))
             if following != offset:
-                has_expired = offset < self._history.metadata.expiry.first_offset(*self._key)
-                if self._history.is_complete(self._key[0]) and not has_expired:
-                    await lookup.report_missing(query)
-                if offset == self._lowest:
-                    self._note_first(following)
+                await self._check_absence(lookup, query)
                 return self._moved_to(following)
-            messages = await lookup.messages(runs[0])
+            messages = await lookup.messages(runs[0], offset)
             self._check_topic()
             units = messages.units(offset, units_to_scan(max_count, codes))
             found = select_matches(self._local, offset, units, max_count, max_bytes, codes)
             found.records = b"".join(map(messages.record, found.offsets))
-            if 2 * found.next_offset >= runs[0].offsets.start + runs[0].offsets.stop:
+            middle = (runs[0].offsets.start + runs[0].offsets.stop) / 2
+            if messages.run == runs[0] and offset < middle <= found.next_offset:
                 self._read_ahead(lookup, runs[1:])
             return found
+
+    async def _check_absence(self, lookup: Lookup, query: Query) -> None:
+        """Fail unless a gap, an expiry or the archive's start explains a missing message."""
+        history, topic = self._history, self._key[0]
+        if not history.is_complete(topic):
+            await self._look_up_first(lookup)
+        first = max(self._lowest, history.metadata.expiry.first_offset(*self._key))
+        if query.offset >= first and not history.may_have_gap(topic):
+            await lookup.report_missing(query)
 
     def _moved_to(self, offset: int) -> PullResult:
         status = PullStatus.OFFSET_TOO_SMALL
@@ -215,5 +228,7 @@ class _OldQueue(OldMessages):
             query = lookup.query(*self._key, self._lowest)._replace(store_ms=store_ms)
             runs, offset = await self._next(lookup, query)
             if runs and offset in runs[0].offsets and runs[0].blocks[0].first_ms < store_ms:
-                return max((await lookup.messages(runs[0])).offset_by_time(store_ms), offset)
+                block = next(b for b in runs[0].blocks if b.last_ms >= store_ms)
+                messages = await lookup.messages(runs[0], block.first_offset)
+                return max(messages.offset_by_time(store_ms), offset)
             return offset

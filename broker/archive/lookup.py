@@ -22,6 +22,7 @@ from .catalog import Catalog, Piece, Query, Run
 from .catalog_keeper import CatalogKeeper
 from .coverage import Hole
 from .downloads import Downloads, Key
+from .expiry_rules import is_readable
 from .format import Block, Page, decode_directory
 from .pieces import block_at, checked, find_position, page_of
 from .runs import RunMessages
@@ -85,8 +86,8 @@ class Lookup:
     def query(self, topic: str, queue_id: int, offset: int) -> Query:
         """Return the query for the present topic's messages from `offset` on."""
         created = self._metadata.creation_index(topic)
-        after_index = self.head.next_index if created is None else created
-        return Query(topic, queue_id, after_index, self.head.next_index, offset)
+        from_index = self.head.next_index if created is None else created
+        return Query(topic, queue_id, from_index, self.head.next_index, offset)
 
     async def known_runs(self, query: Query) -> list[Run]:
         """Return the matching runs that the catalog has now; it may lack some."""
@@ -139,8 +140,14 @@ class Lookup:
 
     # --- the objects --------------------------------------------------------------------------
 
-    async def messages(self, run: Run) -> RunMessages:
-        """Return the checked messages of a run."""
+    async def messages(self, run: Run, offset: int) -> RunMessages:
+        """Return the checked messages of a run, or only of its block with `offset`.
+
+        Only a reader at the start of a run downloads all of it. Otherwise readers whose runs do not
+        fit into the cache together would download a whole run for each pull.
+        """
+        if offset != run.offsets.start and _key(run) not in self._downloads:
+            run = run.block_of(offset)
         return await self._downloads.get(_key(run), partial(self._download, run))
 
     def prefetch(self, run: Run) -> None:
@@ -157,30 +164,23 @@ class Lookup:
         return messages
 
     async def locate(self, pos: int) -> tuple[Block, int] | None:
-        """Return the block with the entry at a log position, and the entry's byte in its object."""
+        """Return the readable block with the entry at a log position, and the entry's byte."""
         piece = await self._piece_at(pos)
         if piece is None:
             return None
         name = piece.directory
-        data = await self._downloads.get((name, 0), partial(self._download_directory, name))
+        data = await self._downloads.get((name, None), partial(self._download_directory, name))
         directory = decode_directory(name, data)
         for described in directory.objects:
             page = page_of(described, pos)
-            if page is not None and any(
-                map(self.is_visible, described.blocks)
-            ):  # else it may be deleted
-                download = partial(self._download_page, described.name, page)
-                rows = await self._downloads.get((described.name, page.at), download)
-                if (at := find_position(directory.span, rows, pos)) is not None:
-                    return block_at(described, at), at
+            if page is None or not any(is_readable(self._metadata, b) for b in described.blocks):
+                continue  # an object without a readable block may be deleted
+            key = described.name, range(page.at, page.at + page.size)
+            rows = await self._downloads.get(key, partial(self._download_page, key[0], page))
+            if (at := find_position(directory.span, rows, pos)) is not None:
+                block = block_at(described, at)
+                return (block, at) if is_readable(self._metadata, block) else None
         return None
-
-    def is_visible(self, block: Block) -> bool:
-        """Whether a block belongs to a present topic, and has not expired completely."""
-        created = self._metadata.creation_index(block.topic)
-        first = self._metadata.expiry.first_offset(block.topic, block.queue_id)
-        is_present = created is not None and created < block.first_index
-        return is_present and first < block.first_offset + block.count
 
     async def _download_directory(self, name: str) -> bytes:
         data = await self._store.get(name)
@@ -193,7 +193,7 @@ class Lookup:
 
 
 def _key(run: Run) -> Key:
-    return run.object_name, run.byte_range.start
+    return run.object_name, run.byte_range
 
 
 def _may_hide(hole: Hole, query: Query, found: Run | None) -> bool:
@@ -205,4 +205,4 @@ def _may_hide(hole: Hole, query: Query, found: Run | None) -> bool:
         return False
     if found is not None and found.blocks[0].first_ms < query.store_ms:
         return False  # store times never fall
-    return name.last_index > query.after_index and name.detail >= query.store_ms
+    return name.last_index >= query.from_index and name.detail >= query.store_ms

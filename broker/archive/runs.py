@@ -19,7 +19,7 @@ class RunMessages:
 
     def __init__(self, run: Run, data: bytes) -> None:
         """`data` is the run's `byte_range` of its object."""
-        self._run = run
+        self.run = run
         self._data = data
         self._first_offset, self._data_at = run.offsets.start, run.byte_range.start
         self._units = bytearray()
@@ -35,7 +35,7 @@ class RunMessages:
         Raises:
             DamagedObjectError: it is not what was written, or not what its directory describes.
         """
-        name, start = self._run.object_name, block.at - self._data_at
+        name, start = self.run.object_name, block.at - self._data_at
         view = checked(name, block, self._data, self._data_at)
         topic, offset = block.topic.encode(), block.first_offset
         try:
@@ -73,7 +73,7 @@ class RunMessages:
     def offset_by_time(self, store_ms: int) -> int:
         """Return the queue offset of the first message that was stored then or later."""
         return self._first_offset + bisect_left(
-            self._run.offsets,
+            self.run.offsets,
             store_ms,
             key=lambda offset: peek_record(self.record(offset)).store_timestamp_ms,
         )

@@ -12,6 +12,7 @@ from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.remoting.errors import CallerError
 
+from .expiry_rules import is_readable
 from .format import Block, DamagedObjectError, DataObject, Directory, Manifest, decode_snapshot
 from .generations import ArchiveReader
 from .names import Kind, Name, parse_name
@@ -153,14 +154,8 @@ class Verifier:
 
     def _is_visible(self, block: Block) -> bool:
         """Whether readers can ask for a block. Its age covers expiry after the snapshot."""
-        created = self._metadata.creation_index(block.topic)
-        first_offset = self._metadata.expiry.first_offset(block.topic, block.queue_id)
-        return (
-            created is not None
-            and created < block.first_index
-            and first_offset < block.first_offset + block.count
-            and self._is_younger(block.last_ms, self._hours(block.topic))
-        )
+        is_young = self._is_younger(block.last_ms, self._hours(block.topic))
+        return is_young and is_readable(self._metadata, block)
 
     def _hours(self, topic: str) -> int:
         return self._metadata.expiry.hours(topic) or self._default_hours

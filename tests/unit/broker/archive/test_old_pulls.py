@@ -10,15 +10,21 @@ from unittest.mock import patch
 import pytest
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.archive import downloads, lookup
+from ledgermq.broker.archive import downloads, lookup, sorting
+from ledgermq.broker.archive.format import decode_directory
+from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.log.retention_rules import RetentionRules
+from ledgermq.broker.operation.archive_restore import restore_from_archive
+from ledgermq.broker.operation.import_store import import_java_store
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.request_tasks import MAX_RUNNING
 from tests.support import until
+from tests.support.archives import uploaded
 from tests.support.requests import pull_request, send_request, topic_request
+from tests.unit.broker.operation.test_import_store import java_store, quiet
 
 from .old_messages import Archived, archived, numbers, queue_request
 
@@ -321,3 +327,81 @@ async def test_gap_moves_a_consumer_only_past_the_lost_messages(tmp_path: Path) 
         assert (reply.code, reply.ext["nextBeginOffset"], reply.ext["minOffset"]) == (21, "5", "0")
         assert numbers(await group.read(app, offset=5)) == [0, 1, 2, 3]
         assert numbers(await group.read(app, "%RETRY%Kept_T")) == [0, 1, 0, 1, 2]
+
+
+@thorough
+async def test_imported_topic_starts_with_its_first_message(tmp_path: Path) -> None:
+    """Its creation index is that of a message, not of an earlier record."""
+    group = Archived(tmp_path)
+    await import_java_store(group.config("n0"), [java_store(tmp_path / "java")], quiet)
+    async with group:
+        app = await group.leader()
+        before = [await group.read(app, "GoldA", queue_id=n) for n in (0, 1)]
+        await group.archive()
+        assert app.reader.min_offset("GoldA", 0) == len(before[0]) > 0
+        assert [await group.read(app, "GoldA", queue_id=n) for n in (0, 1)] == before
+        first = min(queue[0].physical_offset for queue in before if queue)
+        assert (
+            await group.ask(app, queue_request(Code.VIEW_MESSAGE_BY_ID, offset=first))
+        ).code == 0
+
+
+@thorough
+async def test_restored_group_moves_consumers_past_what_its_ancestor_deleted(
+    tmp_path: Path,
+) -> None:
+    """Its sweep cannot raise first offsets by directories that no longer exist."""
+    async with archived(tmp_path) as group:
+        await three_pieces(group)
+        config, parent = group.config("n0"), (await uploaded(group)).generation
+        await group.stop()
+        shutil.rmtree(config.store_path_root_dir)
+        await restore_from_archive(config, ArchiveReader(group.store), parent, None)
+        app = await group.start()
+        await group.archive()
+        deleted, kept, *_ = group.objects("dir")
+        del group.store.objects[deleted]
+        span = decode_directory(kept, group.store.objects[kept]).span
+        await app.replica.node.trim_archive(span.pos)
+        app = await restart_without_catalog(group)
+        assert (await group.ask(app, queue_request(FIRST_OFFSET))).ext["offset"] == "10"
+        reply = await group.ask(app, pull_request("T", 0))
+        assert (reply.code, reply.ext["nextBeginOffset"]) == (21, "10")
+
+
+@thorough
+async def test_lost_catalog_row_skips_nothing_in_an_archive_that_started_late(
+    tmp_path: Path,
+) -> None:
+    async with archived(tmp_path, tiered_storage_level="DISABLE") as group:
+        await group.archive()
+        await group.restart_with(tiered_storage_level="NOT_IN_DISK")
+        await three_pieces(group)
+        await group.read(await group.leader())
+        await group.stop()
+        with closing(sqlite3.connect(group.config("n0").archive_catalog_file)) as db, db:
+            db.execute("DELETE FROM runs WHERE end_offset = 20")
+        await group.start()
+        reply = await group.ask_until(await group.leader(), pull_request("T", 10))
+        assert [m.queue_offset for m in decode_records(reply.body)] == list(range(10, 20))
+
+
+@thorough
+async def test_readers_that_overflow_the_cache_do_not_download_a_run_for_each_pull(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cache has room for two of the four runs that are read in turn."""
+    queues, count, size = range(4), 40, 1000
+    monkeypatch.setattr(sorting, "BLOCK_BYTES", 4 * size)
+    monkeypatch.setattr(downloads, "CACHE_BYTES", 3 * count * size)
+    async with archived(tmp_path) as group:
+        await group.create_topic("T", queues=len(queues))
+        for queue_id in queues:
+            await group.fill("T", count, queue_id, size)
+            await group.archive()
+        app, before = await group.leader(), group.store.got_bytes
+        for offset in range(count):
+            for queue_id in queues:
+                command = pull_request("T", offset, queue_id=queue_id, max_msg_nums=1)
+                assert numbers(decode_records((await group.ask(app, command)).body)) == [offset]
+        assert group.store.got_bytes - before < 4 * len(queues) * count * size
