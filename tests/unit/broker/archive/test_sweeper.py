@@ -209,7 +209,8 @@ async def test_what_is_left_can_be_read_and_verified(scene: Scene, hours: int) -
     await scene.sweep_two_days()
     await scene.group.stop()
     scene.group.config("n0").archive_catalog_file.unlink(missing_ok=True)
-    app = await scene.group.start()
+    await scene.group.start()
+    app = await scene.group.leader()
     for topic, own_hours in zip(ATTRIBUTES, (SHORT, DEFAULT, LONG), strict=True):
         first, read = COUNT if own_hours <= hours else 0, list[int]()
         reply = await scene.group.ask(app, pull_request(topic, 0))
