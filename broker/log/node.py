@@ -226,7 +226,10 @@ class BrokerNode(ABC):
 
     async def put_timed_topic(self, config: TopicConfig) -> None:
         """Do the same as `put_topic`, and apply `reserve.time` from now on; only in a group."""
-        raise NotImplementedError
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"reserve.time of topic {config.topic_name} needs a broker group",
+        )
 
     @abstractmethod
     async def create_topic(self, config: TopicConfig) -> None:

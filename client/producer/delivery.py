@@ -185,7 +185,7 @@ class Delivery:
         self._queue_of = queue_of
         self._oneway = oneway
         self._keyed: KeyedSends | None = None
-        if self._key and not oneway:  # nobody would learn that a one-way send was rejected
+        if self._key and not oneway:  # a one-way send gets no rejection, so it cannot retry
             self._keyed = sender.keyed.get(topic) or sender.keyed.setdefault(
                 topic, KeyedSends(sender.instance, topic)
             )
