@@ -17,6 +17,8 @@ from .remaining import Remaining
 # Producers refresh their routes every 30 s, and use the cached route until then.
 OLD_ROUTES_MS = 35_000
 ROUND_S = 5.0
+# Ten minutes: enough for the restart of a broker.
+MAX_FAILED_ROUNDS = 120
 
 
 class Draining:
@@ -46,12 +48,19 @@ class Draining:
         await asyncio.sleep(max(self._changed_ms + OLD_ROUTES_MS - mono_ms(), 0) / 1000)
 
     async def until_empty(self, look: Callable[[], Awaitable[Remaining]]) -> None:
-        """Call `look` in rounds, until nothing is left and no producer can have an old route."""
-        before = None
+        """Call `look` in rounds, until nothing is left and no producer can have an old route.
+
+        Raises:
+            AdminError: `MAX_FAILED_ROUNDS` rounds in a row have failed.
+        """
+        before, failures = None, 0
         while True:
             try:
-                left = await self.show(await look())
+                left, failures = await self.show(await look()), 0
             except AdminError as e:  # an election, or a name server that is restarted
+                failures += 1
+                if failures >= MAX_FAILED_ROUNDS:
+                    raise
                 output.warn(f"{e.problem}; retrying")
                 left = None
             if mono_ms() - self._changed_ms >= OLD_ROUTES_MS and _is_quiet(before, left):
