@@ -84,7 +84,9 @@ def test_a_group_moves_online(java: Cluster, ours: Cluster, tmp_path: Path) -> N
 
         run("ledgermq", "move", "copy", *both, "--pause", "5")
         assert "may stop now" in run("ledgermq", "move", "drain", *both, "-b", OLD, "--watch")
-        for node in java.nodes:
+        # The leader last: a successor would register with write permission again.
+        leader_port = java.broker_ids(OLD)[0].rpartition(":")[2]
+        for node in sorted(java.nodes, key=lambda n: n.address.endswith(f":{leader_port}")):
             java.terminate(node)
         count = len(bodies(sent))
         wait_until(lambda: len(bodies(sent)) > count + 20, what="messages through ledgermq")
