@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from ledgermq.local.chaos.command import _POSSIBLE
 from tests.support import go
 from tests.support.cluster import ROOT
 
@@ -83,7 +82,10 @@ def test_command_of_the_page(shop: Path) -> None:
 
 def test_the_page_lists_every_fault() -> None:
     table = PAGE.read_text().partition("## Faults")[2].partition("\n## ")[0]
-    assert set(re.findall(r"(?<= )`(\w[^`]+)`", table)) == set(_POSSIBLE)
+    # In a process of its own: other tests add their faults to the catalogue.
+    code = "from ledgermq.local.chaos.command import _POSSIBLE; print(*_POSSIBLE, sep='\\n')"
+    possible = subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()
+    assert set(re.findall(r"(?<= )`(\w[^`]+)`", table)) == set(possible)
 
 
 def test_faults_of_links_and_exit_code(shop: Path) -> None:

@@ -97,7 +97,7 @@ def test_fixture_in_a_coroutine_of_anyio(tmp_path: Path) -> None:
 def test_cluster_ends_with_its_test_run(number: signal.Signals, tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(HANGING)
     with own_pytest(tmp_path) as run:
-        folder = read_line(run, "^folder").split()[1]
+        folder = read_line(run, "folder /").split()[-1]
         assert len(processes_in(folder)) == 4
         run.send_signal(number)
     wait_until(lambda: not processes_in(folder), what="the end of all processes")
