@@ -22,7 +22,8 @@ from .config.checks import listeners
 from .config.load import BrokerConfig, read_config
 from .config.machine import ThisMachine, check_in_use, check_machine
 
-_HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check] [--bootstrap]
+_HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check]
+                [--bootstrap [--force]]
  -c,--configFile <arg>       Broker config properties file
  -h,--help                   Print help
  -m,--printImportantConfig   Print important config item
@@ -30,7 +31,8 @@ _HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check] [
  -p,--printConfigItem        Print all config item
  -v,--version                Print the version, and whether it runs compiled functions
     --check                  Check the configuration, this machine and the archive, then exit
-    --bootstrap              This node may vote even with an empty or damaged store; see below
+    --bootstrap              The group continues with this node's log; see below
+    --force                  With --bootstrap: even if another node has a longer log
 
 A single broker:
  mqbroker -n localhost:9876                                    all defaults, store in ~/store
@@ -47,9 +49,9 @@ Before the start:
 
 A group's node with an empty or damaged store does not vote until a leader has brought it up to
 date. If a majority of the nodes is in this state, the group waits, because messages that were
-answered with SEND_OK may be lost. Restore the old stores. If there are none, start the nodes with
-good stores as usual, and start as many others with --bootstrap, once, as are missing for a
-majority. Never use --bootstrap on empty nodes alone: they would form a new, empty group.
+acknowledged may be lost. Restore the old stores. If there are none, give all nodes the same
+dLegerPeers, start them, and restart the one with the longest log once with --bootstrap; mqadmin
+doctor names it. A node refuses --bootstrap while it reaches a node with a longer log.
 Log: broker.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/config.md.
 """
 _NO_PROXY = (
@@ -69,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 class _Broker(Program[BrokerConfig]):
     def __init__(self) -> None:
         super().__init__("broker", _HELP)
-        for flag in ("--check", "--bootstrap", "--enable-proxy"):
+        for flag in ("--check", "--bootstrap", "--force", "--enable-proxy"):
             self.parser.add_argument(flag, action="store_true")
 
     @override
@@ -80,6 +82,8 @@ class _Broker(Program[BrokerConfig]):
     def read(self, path: Path | None, options: Namespace) -> Reading[BrokerConfig]:
         overrides = {"namesrvAddr": options.namesrv} if options.namesrv else {}
         reading = read_config(path, overrides, os.environ)
+        if options.force and not options.bootstrap:
+            reading.problems.append("--force has no effect without --bootstrap. Remove it")
         if options.enable_proxy:  # RocketMQ 5's quick start sets it
             reading.warnings.insert(0, _NO_PROXY)
         return reading
@@ -109,7 +113,9 @@ class _Broker(Program[BrokerConfig]):
     @override
     async def serve(self, config: BrokerConfig, options: Namespace) -> None:
         stopping = stop_signal()
-        app = BrokerApp(config, bootstrap=options.bootstrap, on_waiting=self.announce)
+        app = BrokerApp(
+            config, bootstrap=options.bootstrap, force=options.force, on_waiting=self.announce
+        )
         self.reporter.warn(app.access.warnings(config.bind_address, config.listen_port))
         await app.start()
         self.announce(_boot_line(config))

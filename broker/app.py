@@ -66,6 +66,7 @@ class BrokerApp:
         config: BrokerConfig,
         *,
         bootstrap: bool = False,
+        force: bool = False,
         on_waiting: Callable[[str], None] = log.warning,
         host: Host | None = None,
     ) -> None:
@@ -73,7 +74,8 @@ class BrokerApp:
 
         Args:
             config: the configuration.
-            bootstrap: this node may vote even if its store is new or damaged.
+            bootstrap: let the group continue with this node's log.
+            force: with `bootstrap`, even if another node has a longer log.
             on_waiting: gets a sentence that names the nodes for which a new group waits.
             host: clock, disk and threads; this machine unless given.
 
@@ -97,7 +99,7 @@ class BrokerApp:
             needed_offsets=self._needed_offsets,
         )
         self.mode: Mode = (
-            GroupMode(config, events, host, bootstrap=bootstrap, on_waiting=on_waiting)
+            GroupMode(config, events, host, bootstrap=bootstrap, force=force, on_waiting=on_waiting)
             if config.in_group
             else MasterMode(config, events, host, self.access.sign)
         )

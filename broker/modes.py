@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId
 from ledgermq.remoting.bodies.replication import ReplicationInfo
-from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR
+from ledgermq.remoting.bodies.route import MISSING_COPIES, NEEDS_BOOTSTRAP, WAITING_FOR
 from ledgermq.remoting.connection import Sign
 from ledgermq.remoting.override import override
 
@@ -16,6 +16,7 @@ from .group.engine import Replica, ReplicaEvents
 from .group.exports import Exports
 from .group.forward import Gate
 from .group.hand_over import HandOver
+from .group.member_advice import MemberAdvice
 from .group.member_changes import MemberChanges
 from .group.missing_copies import MissingCopies
 from .group.name_server_watch import NameServerWatch
@@ -126,6 +127,7 @@ class GroupMode(Mode):
         host: Host | None,
         *,
         bootstrap: bool,
+        force: bool,
         on_waiting: Callable[[str], None],
     ) -> None:
         """Open the store; for the arguments see `BrokerApp`."""
@@ -137,12 +139,14 @@ class GroupMode(Mode):
             events,
             host,
             bootstrap=bootstrap,
+            force=force,
             disk_used_ratio=lambda: disk_used_ratio(*config.folders_on_disk),
         )
         self._log = self.replica.log
         self._changes = MemberChanges(self.replica.node)
         self.advance = self._changes.advance
         self._copies = MissingCopies(config.broker_name, self._log)
+        self._advice = MemberAdvice(self._log)
         # Without a group the engine itself keeps its tables in these files.
         self.exports = Exports(config.store_path_root_dir / "config", self.replica.metadata)
         self.name_servers: NameServerWatch | None = None
@@ -172,13 +176,14 @@ class GroupMode(Mode):
     @override
     def broker_id(self) -> int | None:
         # A leader that has stepped down registers as a follower even if there is no new leader, so
-        # that name servers stop listing it as the leader. A node of a new, incomplete group
-        # registers so that operators can ask it which nodes are missing.
+        # that name servers stop listing it as the leader. A node that cannot be elected after its
+        # start registers so that operators can ask it why.
         if self.replica.node.ready:
             return 0
         if self._log.members.is_removed:
             return None
-        registers = self.replica.node.service.now is not Service.STARTING or self.waiting_for
+        has_started = self.replica.node.service.now is not Service.STARTING
+        registers = has_started or self.waiting_for or NEEDS_BOOTSTRAP in self._advice.reports
         return self._config.follower_broker_id if registers else None
 
     @override
@@ -188,7 +193,7 @@ class GroupMode(Mode):
     @override
     def problems(self) -> dict[str, str]:
         found = {WAITING_FOR: self.waiting_for, MISSING_COPIES: self._copies.report}
-        return {name: text for name, text in found.items() if text}
+        return {name: text for name, text in found.items() if text} | self._advice.reports
 
     @override
     async def check_archive(self) -> str:
@@ -213,6 +218,8 @@ class GroupMode(Mode):
         if not waiting_for:
             self._copies.check()
         self._changes.record_stores()
+        if self._advice.check():
+            registrar.changed()
         if self._log.members.is_removed != self._was_removed:
             self._was_removed = not self._was_removed
             registrar.changed()

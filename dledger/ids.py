@@ -26,8 +26,13 @@ class Standing(IntEnum):
     EMPTY = 1
     # The end of the log may lack entries that this member had acknowledged.
     LOST = 2
-    # Entries that were known to be on disk are damaged.
+    # Entries that were known to be on disk are damaged, or a LOST end had a list of members.
     DAMAGED = 3
+
+    @property
+    def may_lack_everything(self) -> bool:
+        """Whether the store may have lost any entry, any list of members, and its term."""
+        return self in (Standing.EMPTY, Standing.DAMAGED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,8 +74,8 @@ class RaftConfig:
     max_batch_bytes: int = 1 << 20
     # Nodes that receive the log and do not vote.
     learners: tuple[NodeId, ...] = ()
-    # Index of the entry that removed this member; None while it is a voter or learner.
-    removed_at: int | None = None
+    # Index of the entry with these voters and learners; NONE for those of the configuration.
+    list_index: int = NONE
 
     @property
     def quorum(self) -> int:

@@ -18,7 +18,8 @@ class ServerConfig:
     Attributes:
         members: the addresses of all members, until the log has a list of them.
         security: what the other members must prove.
-        bootstrap: an operator has confirmed that this store may vote, even after damage.
+        bootstrap: an operator lets the group continue with this log and with `members`.
+        force: with `bootstrap`, even if another node has a longer log.
         features: words that this member announces to the others.
     """
 
@@ -35,6 +36,7 @@ class ServerConfig:
     security: PeerSecurity = NO_DEMANDS
     bootstrap: bool = False
     features: tuple[str, ...] = ()
+    force: bool = False
 
 
 @dataclass(frozen=True, slots=True)

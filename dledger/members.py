@@ -7,7 +7,7 @@ leader and cut the entry off.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.errors import StorageError
@@ -17,12 +17,30 @@ from .ids import NodeId, Standing
 from .membership import MemberList, Members
 from .peers import Peers
 from .raft.core import RaftCore
-from .raft.events import Event, GroupChanged
+from .raft.events import Event, GroupChanged, ListStored
+from .store.ledger import Ledger
 from .store.member_store import MemberStore
 
 log = logging.getLogger(__name__)
 
 _READ_BYTES = 4 << 20
+# A node announces this word, followed by the number of nodes in its dLegerPeers.
+CONFIGURED_WORD = "file"
+
+
+def read_lists(
+    ledger: Ledger, first: int, members_in: Callable[[bytes], list[MemberList]]
+) -> Iterator[MemberList]:
+    """Yield the lists in a log, from entry `first` on.
+
+    Raises:
+        DamagedError: an entry cannot be read.
+    """
+    first = max(first, ledger.begin.index)
+    while first <= ledger.end_index:
+        entries, last = ledger.read_entries(first, ledger.end_index, _READ_BYTES)
+        yield from members_in(entries)
+        first = last + 1
 
 
 class GroupMembers:
@@ -64,6 +82,7 @@ class GroupMembers:
         self._lists = store.lists
         # With `bootstrap`: lists up to this entry are ignored.
         self._ignored = max(core.last_index, store.snapshots.index) if bootstrap else None
+        self._report_stored()
         self.follow()
 
     def find_lists(self, members_in: Callable[[bytes], list[MemberList]]) -> None:
@@ -74,16 +93,14 @@ class GroupMembers:
         """
         if not self._store.lost_lists:
             return
-        ledger, found = self._store.ledger, list[MemberList]()
-        first = max(self._store.snapshots.index + 1, ledger.begin.index)
-        while first <= ledger.end_index:
-            try:
-                entries, last = ledger.read_entries(first, ledger.end_index, _READ_BYTES)
-            except DamagedError as e:
-                self._store.note_damage(e)
-                break
-            found += members_in(entries)
-            first = last + 1
+        found = list[MemberList]()
+        try:
+            # `extend` keeps the lists before the damage.
+            found.extend(
+                read_lists(self._store.ledger, self._store.snapshots.index + 1, members_in)
+            )
+        except DamagedError as e:
+            self._store.note_damage(e)
         self.record(found)
         self.follow()
 
@@ -99,6 +116,25 @@ class GroupMembers:
             # An appended entry replaces all that were at its index or behind it.
             kept = (known for known in self._lists if known.index < found[0].index)
             self._save((*kept, *found))
+
+    def record_leaders_list(self) -> None:
+        """EMPTY follower: store the list of the leader, if it has one, before any of its entries.
+
+        A log that is partly filled has an old list, or none. The store must not take itself for
+        one of a new group then, also after a restart (docs/adr/0002, R5).
+
+        Raises:
+            DiskFullError: no room.
+        """
+        if self._core.standing is Standing.EMPTY and not self._store.lists:
+            found = self._peers.invitation
+            if found is not None:
+                self._store.save_lists((found,))
+                self._report_stored()
+
+    def _report_stored(self) -> None:
+        if self._core.standing is Standing.EMPTY and (self._store.lists or self._lists):
+            self._step(ListStored())
 
     def change(self, members: Members, write: Callable[[], None]) -> None:
         """Leader: use a new list of members; `write` appends its record.
@@ -124,6 +160,13 @@ class GroupMembers:
         """Whether a list is stored whose entry the core does not know yet."""
         return bool(self._lists) and self._lists[-1].index > self._core.last_index
 
+    @property
+    def appended(self) -> GroupChanged | None:
+        """Leader: the list in the entries that `change` is writing, for `Appended`."""
+        if not self.is_changing:
+            return None
+        return GroupChanged(*self._lists[-1].group, self._lists[-1].index)
+
     def restore(self, found: MemberList | None, index: int) -> None:
         """Use the list that the state after entry `index` contains, if any.
 
@@ -132,11 +175,13 @@ class GroupMembers:
         end = max(index, found.index) if found is not None else index
         later = [known for known in self._lists if known.index > end]
         self._lists = (*filter(None, [found]), *later)
+        self._report_stored()
         self.follow()
 
     def _save(self, lists: tuple[MemberList, ...]) -> None:
         self._store.save_lists(lists)
         self._lists = lists
+        self._report_stored()
 
     def on_commit(self) -> None:
         """Disconnect the members that a list has removed, once it is committed."""
@@ -155,21 +200,21 @@ class GroupMembers:
         committed = [found for found in known if found.index <= self._core.commit]
         current = known[len(committed) - 1 :]
         self._lists = tuple(found for found in current if found.is_logged)
-        if self._core.leader not in {None, self._core.self_id} and self._peers.is_invited:
+        if self._core.leader not in {None, self._core.self_id} and self._peers.invitation:
             self._ignored = None
         if self._ignored is not None:
             newer = tuple(found for found in current if found.index > self._ignored)
             current = newer or (self._configured,)
         if current == self._current:
             return
+        if current[-1].group != self.newest.group:
+            log.warning("the group's members are now %s", current[-1].text)
         self._current, self.newest = current, current[-1]
         everyone: Members = {}
         for found in current:
             everyone |= found.members
         self._peers.follow(self.newest, everyone)
-        if self.newest.group != self._core.group:
-            log.warning("the group's members are now %s", self.newest.text)
-            self._step(GroupChanged(*self.newest.group, self.newest.index))
+        self._step(GroupChanged(*self.newest.group, self.newest.index))
 
     def _is_in_log(self, known: MemberList) -> bool:
         # The newest snapshot may be damaged, so that only the log's begin shows what was removed.
@@ -232,6 +277,21 @@ class GroupMembers:
             peer: hellos[peer].boot_id.split("+")[1:] if peer in hellos else None
             for peer in self.now.keys() - {self._core.self_id}
         }
+
+    @property
+    def configured_counts(self) -> dict[str, int]:
+        """The number of nodes in dLegerPeers, at this member and at each that has announced it."""
+        counts = {str(self._core.self_id): len(self._configured.members)}
+        for peer, words in self.announcements.items():
+            for word in words or ():
+                if word.startswith(CONFIGURED_WORD) and word[len(CONFIGURED_WORD) :].isdecimal():
+                    counts[peer] = int(word.removeprefix(CONFIGURED_WORD))
+        return counts
+
+    @property
+    def logged(self) -> Members:
+        """The members of the log's lists that may count, also if `bootstrap` ignores these."""
+        return {i: member for found in self._lists for i, member in found.members.items()}
 
     @property
     def is_misplaced(self) -> bool:

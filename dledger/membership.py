@@ -1,16 +1,18 @@
 """The list of a group's members: ids, addresses and stores.
 
 A group starts with the members in dLegerPeers. The first change in the running group appends a list
-to the log. From then on the newest list in the log is used, and dLegerPeers is ignored.
+to the log. From then on the newest list in the log is used. dLegerPeers then matters only to a node
+that has lost its store.
 """
 
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import msgspec
 
 from ledgermq.remoting.addresses import join_address
 
-from .ids import NONE, NodeId
+from .ids import NONE, NodeId, Standing
 
 
 class Member(NamedTuple):
@@ -67,6 +69,28 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True):
 def configured(members: dict[NodeId, tuple[str, int]]) -> MemberList:
     """Return the list for the members in the configuration file."""
     return MemberList(NONE, NONE, {i: Member(*address) for i, address in members.items()})
+
+
+def is_minority(count: int, voters: int) -> bool:
+    """Return whether so many nodes are no majority of the voters.
+
+    A node's dLegerPeers must name more. Empty nodes start a new group when all nodes in it agree,
+    and that must take more lost disks than the group survives.
+    """
+    return 2 * count <= voters
+
+
+def standing_after_loss(last: tuple[int, int], lists: Iterable[tuple[int, int]]) -> Standing:
+    """Return the standing of a store whose log may have lost its end (docs/adr/0002, R5).
+
+    Any number of LOST voters may elect together, so they must not have lost a list of members: they
+    would take the voters of an older list for all voters.
+
+    Args:
+        last: term and index of the log's last entry.
+        lists: term and index of each list in the store, which has a list before its entry.
+    """
+    return Standing.DAMAGED if any(entry > last for entry in lists) else Standing.LOST
 
 
 def decode_list(text: str) -> MemberList | None:

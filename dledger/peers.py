@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from ledgermq.remoting.addresses import join_address, split_address
@@ -23,6 +24,8 @@ _MESSAGES_WITH_CLOCK = VoteReply, HeartbeatReply
 _FRAMES_WITH_CLOCK = Kind.VOTE_REPLY, Kind.HEARTBEAT_REPLY
 # In `Hello.boot_id`, behind the features: the node's store is new, or the group has not listed it.
 _NEW_STORE = "+new"
+# Time to resolve a name, to connect and to greet.
+_GREETING_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +36,9 @@ class PeerCallbacks:
     on_data_up: Callable[[NodeId], None]
     on_data_down: Callable[[NodeId], None]
     on_died: Callable[[NodeId], None]
+    # The payload of this node's reply to a HELLO, and of another node's reply: see `bootstrap`.
+    report: Callable[[], bytes] = bytes
+    on_report: Callable[[NodeId, tuple[str, int], bytes], None] = lambda _peer, _at, _payload: None
 
 
 class Peers:
@@ -72,8 +78,8 @@ class Peers:
         )
         self._is_new = is_new
         self._started = False
-        # Members that have a newer list than this node, with this node in it: that list's index.
-        self._inviting: dict[NodeId, int] = {}
+        # Members that have a newer list than this node, with this node in it: that list.
+        self._inviting: dict[NodeId, MemberList] = {}
         # The newest list of a member with a certificate, which vouches for the hosts in it.
         self._vouched: Members = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -82,7 +88,11 @@ class Peers:
         # Where clients reach each member, as the member reported.
         self.addresses: dict[NodeId, str] = {self_id: address}
         self._server = LinkServer(
-            check=self._check, answer=self._answer, on_frame=self._on_frame, security=security
+            check=self._check,
+            answer=self._answer,
+            on_frame=self._on_frame,
+            security=security,
+            report=lambda hello: callbacks.report() if hello.group == group else b"",
         )
 
     async def start(self, host: str, port: int) -> None:
@@ -109,7 +119,7 @@ class Peers:
             link.hello = replace(link.hello, members=self._hello.members)
         if not self._started:
             return
-        self._inviting = {p: at for p, at in self._inviting.items() if at > members.index}
+        self._inviting = {p: new for p, new in self._inviting.items() if new.index > members.index}
         places = {i: m[:2] for i, m in everyone.items() if i != self._self_id}
         for peer, link in list(self._control.items()):
             if places.get(peer) != link.place and peer not in self._inviting:
@@ -117,6 +127,17 @@ class Peers:
         for peer, place in places.items():
             if peer not in self._control:
                 self._dial(peer, place)
+
+    async def greet(self, others: Members) -> None:
+        """Wait for the reply of each member that can be reached, and of these other nodes."""
+        for peer, member in others.items():
+            if peer != self._self_id and peer not in self._control:
+                self._dial(peer, member[:2])
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_GREETING_S):
+                for link in list(self._control.values()):
+                    await link.tried.wait()
+        self.follow(self._members, self._everyone)
 
     def _disconnect(self, peer: NodeId) -> None:
         for links in (self._control, self._data):
@@ -148,6 +169,7 @@ class Peers:
             on_down=lambda: self.hang_up(peer),
             on_died=lambda: self._died(peer),
             is_heard=lambda: self.is_heard(peer),
+            on_report=lambda payload: self._callbacks.on_report(peer, address, payload),
             security=self._security,
         )
         self._data[peer] = OutgoingLink(
@@ -170,9 +192,9 @@ class Peers:
                 self._server.drop_peer(peer, channel)
 
     @property
-    def is_invited(self) -> bool:
-        """Whether a newer list than this node's has this node."""
-        return bool(self._inviting)
+    def invitation(self) -> MemberList | None:
+        """A list of another member that is newer than this node's, and has this node."""
+        return next(iter(self._inviting.values()), None)
 
     @property
     def is_outsider(self) -> bool:
@@ -244,7 +266,7 @@ class Peers:
         peer = NodeId(hello.sender)
         newer = self._newer_list(hello)
         if newer is not None:
-            self._inviting[peer] = newer.index
+            self._inviting[peer] = newer
             place = newer.members[peer][:2]
             if peer in self._control and self._control[peer].place != place:
                 self._disconnect(peer)

@@ -17,13 +17,14 @@ from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.latency import CommitTimer
 
 from . import steady
+from .bootstrap import LogComparison, LogEnd
 from .client_reads import ClientReads
 from .errors import CallerError, DamagedError, DiskFullError, InvariantError
 from .flusher import Flusher
 from .host import Host
 from .ids import NodeId, Standing
 from .member import ServerCallbacks, ServerConfig
-from .members import GroupMembers
+from .members import CONFIGURED_WORD, GroupMembers
 from .membership import Members, configured
 from .peers import PeerCallbacks, Peers
 from .raft import effects as fx
@@ -55,6 +56,7 @@ _OTHER_LOG = (
     ". If this repeats, this node has another log than its group: move the store of one of them"
     " away and start it again, and the leader fills it"
 )
+_WAITING = ". No leader yet, waiting for {}. If one is lost, see --bootstrap in mqbroker -h"
 _MARK_INTERVAL_S = 1.0
 # How often a node that may not vote logs the reason.
 _STANDING_LOG_INTERVAL_S = 10.0
@@ -83,6 +85,7 @@ class LogServer:
         self._store = self._open_store()
         self.ledger = self._store.ledger
         self.core = self._make_core()
+        self._comparison = LogComparison(self.core, self._step, self._stop)
         self._peers = self._make_peers()
         self.wall_ms = self._peers.clocks.wall_ms
         # Names of the timers: mark, flush, hold, retry, snapshot, standing.
@@ -218,18 +221,30 @@ class LogServer:
                 on_data_up=lambda peer: self._step(ev.LinkUp(peer)),
                 on_data_down=self._on_data_down,
                 on_died=lambda peer: self._step(ev.PeerDied(peer)),
+                report=lambda: LogEnd.of(self.core, has_bootstrap=config.bootstrap).encode(),
+                on_report=self._on_report,
             ),
             host=self.host,
             security=config.security,
-            features=config.features,
+            features=(*config.features, f"{CONFIGURED_WORD}{len(config.members)}"),
         )
 
     # --- start and stop -----------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Listen for the peers and join the group. OSError: the port is taken."""
+        """Listen for the peers and join the group.
+
+        Raises:
+            OSError: the port is taken.
+            CallerError: `bootstrap` is refused.
+        """
         config = self.config
         await self._peers.start(config.listen_host, config.members[config.raft.self_id][1])
+        if config.bootstrap and config.force:
+            self._step(ev.Bootstrap())
+        elif config.bootstrap:
+            await self._peers.greet(self.members.logged)
+            self._comparison.decide()
         self._ticker.start()
         self._timers.after("mark", _MARK_INTERVAL_S, self._save_mark)
         self._scrubber.start()
@@ -238,6 +253,10 @@ class LogServer:
             self._timers.after("standing", _STANDING_LOG_INTERVAL_S, self._log_standing)
         else:
             self._log_standing()
+
+    def _on_report(self, peer: NodeId, address: tuple[str, int], payload: bytes) -> None:
+        if self.config.bootstrap and not self.config.force:
+            self._comparison.on_report(peer, address, payload)
 
     async def leave(self) -> None:
         """Disconnect from the group. The log can be read, and snapshots saved, until `close`."""
@@ -282,16 +301,11 @@ class LogServer:
         """Log why this node may not vote yet, and which nodes the group waits for."""
         if self.core.standing is Standing.MEMBER:
             return
-        if self.core.needs_operator:
-            log.error(
-                "no leader: too many nodes of this group have an empty or damaged store. Bring"
-                " their disks back, or see --bootstrap in mqbroker -h"
-            )
         others = self.members.waiting_for
         log.warning(
             "no votes from this node until a leader has brought it up to date: %s%s",
             self._store.standing_reason,
-            f". No leader yet, waiting for {others}" if others else "",
+            _WAITING.format(others) if others else "",
         )
         self._timers.after("standing", _STANDING_LOG_INTERVAL_S, self._log_standing)
 
@@ -445,9 +459,8 @@ class LogServer:
                 self._on_written(is_counted=self._counts_written)
                 return
             self._pushed[token] = data
-            # An entry with a list of members counts only once the core uses that list.
-            is_durable = self._counts_written and not self.members.is_changing
-            self._step(ev.Appended(count, token, len(data), is_durable))
+            is_durable, group = self._counts_written, self.members.appended
+            self._step(ev.Appended(count, token, len(data), is_durable, group))
             self.members.follow()
             self._on_written(is_counted=is_durable)
 
@@ -634,6 +647,7 @@ class LogServer:
             self.ledger.truncate(e.truncate_from)
             self._flusher.cut(self.ledger.end_index)
         try:
+            self.members.record_leaders_list()
             found = self._callbacks.members_in(self._payload)
             self.members.record([new for new in found if new.index >= e.first])
             self.ledger.append_copied(self._payload, e.first, self._entries)
@@ -692,6 +706,7 @@ class LogServer:
         if self._saving is not None and not self._saving.done():
             # Two writers would remove each other's temporary files.
             self._saving.exception()
+        self.members.record_leaders_list()
         self._store.snapshots.save(snapshot)
         if not self.core.wants_snapshot(m):
             return  # another leader has sent entries meanwhile

@@ -49,7 +49,7 @@ from ledgermq.remoting.override import override
 from .archive_figures import archive_figures
 from .dispatch import DispatchCallbacks, Dispatcher
 from .feed import GroupFeed
-from .member_changes import members_in
+from .member_changes import MemberChanges, members_in
 from .node import Node
 from .retention import Retention
 from .source import GroupSource
@@ -103,6 +103,7 @@ class Replica(Engine):
         host: Host | None = None,
         *,
         bootstrap: bool = False,
+        force: bool = False,
         disk_used_ratio: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Open the store.
@@ -111,7 +112,8 @@ class Replica(Engine):
             config: of the broker.
             events: callbacks.
             host: this machine unless given.
-            bootstrap: let the store vote, even if it may have lost votes.
+            bootstrap: let the group continue with this node's log.
+            force: with `bootstrap`, even if another node has a longer log.
             disk_used_ratio: returns the use of the disk, 0 to 1; old entries are removed earlier
                 on a full one.
 
@@ -128,7 +130,7 @@ class Replica(Engine):
         self.stats = BrokerStats(host.mono_ms, host.wall_ms())
         self.node = Node(config, self.metadata, self.stats, on_ready=self._on_ready)
         self.log = LogServer(
-            _server_config(config, bootstrap=bootstrap), self._log_callbacks(), host
+            _server_config(config, bootstrap=bootstrap, force=force), self._log_callbacks(), host
         )
         self.commit_latency = self.log.commit_timer.latency
         self.fsync_latency = self.log.fsync_latency
@@ -415,6 +417,8 @@ class Replica(Engine):
         self._events.on_role(role, term, leader)
 
     def _on_ready(self, ready: bool) -> None:
+        if ready:
+            MemberChanges(self.node).record_bootstrap()
         for task in filter(None, (self.uploader, self.sweeper)):
             task.lead(ready)
         if ready and self.uploader is None:
@@ -476,7 +480,7 @@ def _open_archive_store(config: BrokerConfig) -> "CountedStore | None":
     return CountedStore(open_store(config))
 
 
-def _server_config(config: BrokerConfig, *, bootstrap: bool) -> ServerConfig:
+def _server_config(config: BrokerConfig, *, bootstrap: bool, force: bool) -> ServerConfig:
     members = {NodeId(k): address for k, address in config.dleger_peers.items()}
     self_id = NodeId(config.dleger_self_id)
     return ServerConfig(
@@ -503,4 +507,5 @@ def _server_config(config: BrokerConfig, *, bootstrap: bool) -> ServerConfig:
         security=peer_security(config),
         listen_host=config.raft_bind_address,
         bootstrap=bootstrap,
+        force=force,
     )

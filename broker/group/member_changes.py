@@ -1,7 +1,7 @@
 """Adds, removes and replaces members of a running group; each request of an operator does one step.
 
-A new member is first listed without a vote. When it has copied the log, the member that it replaces
-is removed, and then it gets its vote. So voters change one at a time: `dledger.raft.group_change`.
+A new member is first listed without a vote. When it has copied the log, it gets its vote, and the
+member that it replaces is removed, in two steps. So voters change one at a time: see docs/adr/0004.
 """
 
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from ledgermq.broker.state.metadata_ops import decode_op
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.ids import NodeId
-from ledgermq.dledger.membership import Member, MemberList, Members
+from ledgermq.dledger.membership import Member, MemberList, Members, is_minority
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.codes import ResponseCode
@@ -63,13 +63,16 @@ def members_in(entries: bytes) -> list[MemberList]:
     return found
 
 
-def next_members(members: Members, requested: RequestedChange, lacks: int | None) -> Members | None:
+def next_members(
+    members: Members, requested: RequestedChange, lacks: int | None, *, old_is_up: bool
+) -> Members | None:
     """Return the list of members after the next step; None if there is no step to do now.
 
     Args:
         members: the present list.
         requested: the whole change.
         lacks: how many entries the member to add lacks; None: it is not connected or not admitted.
+        old_is_up: the member to remove leads, or is admitted and responds.
 
     Raises:
         PeerError: the ids or addresses do not fit the present list.
@@ -96,15 +99,15 @@ def next_members(members: Members, requested: RequestedChange, lacks: int | None
         )
     if not listed.votes and (lacks is None or lacks > _NEARLY_FILLED):
         return None
-    voters = {i for i, member in members.items() if member.votes}
-    if remove in members and remove != new_id and voters != {remove}:
-        # The only member of a group leaves after the new one has its vote, any other one before.
-        if listed.votes and voters != {remove, new_id}:
-            raise _unfit(
-                f"{new_id} is a member already. To remove {remove}, see mqadmin removePeer"
-            )
-        return without
-    return None if listed.votes else members | {new_id: listed._replace(votes=True)}
+    promoted = None if listed.votes else members | {new_id: listed._replace(votes=True)}
+    if remove not in members or remove == new_id:
+        return promoted
+    # A replacement passes through the number of voters that survives more faults: three become
+    # four, and four become three. A member that is down adds nothing to a majority.
+    is_odd = sum(member.votes for member in members.values()) % 2 == 1
+    if listed.votes and is_odd and members[remove].votes:
+        raise _unfit(f"{new_id} is a member already. To remove {remove}, see mqadmin removePeer")
+    return promoted if promoted is not None and is_odd and old_is_up else without
 
 
 def _unfit(reason: str) -> PeerError:
@@ -143,9 +146,12 @@ class MemberChanges:
         if new_id in newest.members and not newest.members[new_id].votes:
             joining = {str(new_id): log.members.announcements[new_id]}
             features.require_all_in_use(joining, self._node.metadata)
+            if requested.remove is None:
+                self._require_long_files(len(log.members.voters) + 1)
         # A member gets its vote together with the id of its store.
         lacks = log.core.lacks(new_id) if new_id in log.members.stores else None
-        members = next_members(newest.members, requested, lacks)
+        old_is_up = requested.remove is not None and log.core.is_up_to_date(requested.remove)
+        members = next_members(newest.members, requested, lacks, old_is_up=old_is_up)
         if members is None:
             if new_id is None or newest.members[new_id].votes:
                 return ""
@@ -159,6 +165,20 @@ class MemberChanges:
             self._require_lists(requested.remove)
         names = (i if m.votes else f"{i} (without a vote)" for i, m in sorted(members.items()))
         return self._put(members) or f"the members become {', '.join(names)}"
+
+    def _require_long_files(self, voters: int) -> None:
+        """Check that each member's dLegerPeers fits a group of this size; see `is_minority`.
+
+        The log has a list by now, so a restart with a longer dLegerPeers changes no voters.
+        """
+        members = self._node.log.members
+        if short := [i for i, n in members.configured_counts.items() if is_minority(n, voters)]:
+            names = ", ".join(sorted(short))
+            raise _unfit(
+                f"dLegerPeers of {names} has too few nodes for a group of {voters}: after the loss"
+                f" of a disk, a second group could start. Write dLegerPeers={members.newest.text}"
+                f" into the file of {names}, restart one node at a time, and repeat this command"
+            )
 
     def _require_lists(self, leaving: NodeId | None) -> None:
         """Check that the members understand lists in the log; a dead one may leave anyway."""
@@ -176,9 +196,8 @@ class MemberChanges:
 
     def record_stores(self) -> None:
         """Append the list of members with new store ids if a member's disk was replaced."""
-        log = self._node.log
-        newest = log.members.newest
-        # After --bootstrap, the members in the configuration replace those in the log.
+        newest = self._node.log.members.newest
+        # After a restore from an archive, the configured members replace those in the log.
         was_listed = newest.is_logged or self._node.metadata.members is not None
         if (
             was_listed
@@ -186,6 +205,15 @@ class MemberChanges:
             and self._with_stores(newest.members) != newest.members
         ):
             self._put(newest.members)
+
+    def record_bootstrap(self) -> None:
+        """New leader: append the members in the configuration if --bootstrap has chosen them.
+
+        The list precedes every message, so no node that counts in a commit uses an older one.
+        """
+        members = self._node.log.members
+        if members.logged and not members.newest.is_logged and self._node.takes_appends:
+            self._node.put_members(self._with_stores(members.now))
 
     def _put(self, members: Members) -> str:
         """Append a list of members; return "", or the reason to wait."""

@@ -40,6 +40,7 @@ from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
 
 from .backup import refuse_file_size
+from .restored_members import last_voters, require_same_members
 
 # Pieces that are downloaded at once.
 _DOWNLOADS: Final = 3
@@ -64,6 +65,7 @@ async def restore_from_archive(
     generation: str,
     until_ms: int | None,
     *,
+    other_members: bool = False,
     disk: Disk | None = None,
     on_progress: OnProgress = lambda _done, _total: None,
 ) -> Restored:
@@ -74,11 +76,13 @@ async def restore_from_archive(
         archive: has the generation.
         generation: its prefix.
         until_ms: restore the entries that were stored before this time; None: all.
+        other_members: dLegerPeers may name other members than the archived group had.
         disk: has the store; this machine's unless given.
         on_progress: is called after each piece.
 
     Raises:
-        CallerError: the node has a store, or the time cannot be restored; the text says which can.
+        CallerError: the node has a store, the group had other members, or the time cannot be
+            restored; the text says which can.
         StoreError, DamagedObjectError: the archive or the manifest cannot be read.
         StorageError: the disk failed or is full.
     """
@@ -89,6 +93,7 @@ async def restore_from_archive(
     refuse_file_size(config, manifest.file_bytes, generation)
     source = _Source(archive, manifest, await archive.restore_points(manifest), until_ms)
     plan, head, payload = await source.snapshot()
+    snapshot = Snapshot(head.last.index, head.last.term, payload, complete=False)
     folder = config.dledger_dir
     with translated_errors(folder, "write"), _claimed(config, disk):
         ledger = open_ledger(folder, manifest.file_bytes, config.dledger_data_dir, disk=disk)
@@ -96,12 +101,13 @@ async def restore_from_archive(
             last_ms = await _fill(ledger, source, plan, head, on_progress)
             last = ledger.end_index
             term = ledger.header_of(last).term if last > head.last.index else head.last.term
+            if not other_members:
+                require_same_members(config, last_voters(ledger, snapshot))
         except BaseException:
             ledger.abandon()
             raise
         ledger.save_mark(last)  # unlike `close`, it reports a full disk
         ledger.close(last)
-        snapshot = Snapshot(head.last.index, head.last.term, payload, complete=False)
         SnapshotStore(folder / "snapshot", disk).save(snapshot)
         with closing(HardState(folder, disk)) as state:
             state.save(term + _TERM_STEP, None, Standing.LOST)

@@ -25,6 +25,8 @@ from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
 from ledgermq.remoting.flush import flush_to_disk
 
+from .restored_members import last_voters, require_recent_backup
+
 _PART_BYTES: Final = 4 << 20
 _ZEROS: Final = bytes(_PART_BYTES)
 _DISK: Final = OsDisk()
@@ -107,6 +109,27 @@ def restore(config: BrokerConfig, backup: Path, report: Report) -> None:
         _copy_log(_log_files(backup / log_name), log, report)
         report("checking every message")
         _check({**places, log_name: log}, config.mapped_file_size_commit_log)
+        if config.in_group:
+            _refuse_old_members(config)
+
+
+def _refuse_old_members(config: BrokerConfig) -> None:
+    """Remove a restored store again if its members do not fit the configuration."""
+    folder, data = config.dledger_dir, config.dledger_data_dir
+    ledger = open_ledger(folder, config.mapped_file_size_commit_log, data)
+    try:
+        saved = last_voters(ledger, SnapshotStore(folder / "snapshot").newest)
+    finally:
+        ledger.abandon()
+    try:
+        require_recent_backup(config, saved)
+    except CallerError:
+        for path in _log_files(data):
+            _DISK.remove(path)
+        for path in (*_places(config).values(), folder / "lock"):
+            if path != data:
+                (_DISK.remove_folder if path.is_dir() else _DISK.remove)(path)
+        raise
 
 
 def _places(config: BrokerConfig) -> dict[str, Path]:

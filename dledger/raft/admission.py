@@ -1,6 +1,6 @@
 """Admits followers whose store was new, wiped or damaged, so that their votes and acks count again.
 
-The rules R1-R4 and their proof: docs/adr/0002.
+The rules R1-R7 and their proof: docs/adr/0002.
 """
 
 from ledgermq.dledger.ids import NodeId, Standing
@@ -12,7 +12,7 @@ from .state import RaftState
 
 
 def record_standing(s: RaftState, p: Progress, standing: Standing, *, in_session: bool) -> None:
-    """Leader: record the standing that a follower reports.
+    """Leader: record the standing that a follower reports; step down if too many have forgotten.
 
     Args:
         s: the leader.
@@ -21,12 +21,36 @@ def record_standing(s: RaftState, p: Progress, standing: Standing, *, in_session
         in_session: the report is a reply to a push of this session, so it cannot come from the time
             before the follower's last restart.
     """
+    is_news = standing.may_lack_everything and not _is_known_to_lack(p)
     if in_session or standing is not Standing.MEMBER or p.standing is None:
         p.standing = standing
-    if standing is not Standing.MEMBER and p.linked and p.barrier is None:
+    if is_news and _too_many_forgot(s):
+        # They may have forgotten a newer leader, so the acks of all voters prove nothing (R6).
+        s.follow(s.term, None)
+    elif standing is not Standing.MEMBER and p.linked and p.barrier is None:
         p.barrier = s.log.last_index + 1
         p.admit_sent = False
         request_barrier(s)
+
+
+def _is_known_to_lack(p: Progress) -> bool:
+    """Return whether a follower was EMPTY or DAMAGED, and cannot have been a MEMBER since."""
+    may_be_admitted = p.admit_sent and p.barrier is None  # in an earlier session
+    return p.standing is not None and p.standing.may_lack_everything and not may_be_admitted
+
+
+def _too_many_forgot(s: RaftState) -> bool:
+    forgot = sum(standing.may_lack_everything for standing in _voter_standings(s))
+    return forgot > len(s.config.voters) - s.config.quorum and not s.bootstraps
+
+
+def has_majority(s: RaftState) -> bool:
+    """Leader: return whether a majority of the voters are MEMBERs."""
+    return _voter_standings(s).count(Standing.MEMBER) >= s.config.quorum
+
+
+def _voter_standings(s: RaftState) -> list[Standing]:
+    return [s.standing, *(p.standing for p in s.counted.values() if p.standing is not None)]
 
 
 def request_barrier(s: RaftState) -> None:

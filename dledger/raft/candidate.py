@@ -78,6 +78,15 @@ def _count_votes(s: RaftState) -> None:
 
 def _wins(s: RaftState, granted: dict[NodeId, Grant]) -> bool:
     grants = [grant for voter, grant in granted.items() if voter in s.config.voters]
+    if s.bootstraps:
+        return len(grants) >= s.config.quorum
+    if s.commit < s.config.list_index and len(s.config.voters) % 2 == 0:
+        # The list may be a removal that never counted. Half of its voters and the removed member
+        # may then have committed entries, so that half must not have lost them (R5).
+        grants = [
+            g._replace(standing=Standing.DAMAGED) if g.standing is Standing.LOST else g
+            for g in grants
+        ]
     return elects(s.standing, grants, len(s.config.voters), s.config.quorum)
 
 
@@ -94,9 +103,15 @@ def missing_voters(s: RaftState) -> tuple[NodeId, ...]:
 
 
 def needs_operator(s: RaftState) -> bool:
-    """Return whether all voters would vote for this candidate and it still cannot win."""
+    """Return whether this member has the longest log, and cannot be elected.
+
+    Either all voters would vote for it and that is not enough, or it has no vote and has refused a
+    majority of them.
+    """
+    if not s.config.votes:
+        return len(s.refused & {*s.config.voters}) >= s.config.quorum
     known = s.pre_granted_before | s.pre_granted
-    return s.role is Role.CANDIDATE and len(known) == len(s.config.voters) and not _wins(s, known)
+    return s.role is Role.CANDIDATE and known.keys() >= {*s.config.voters} and not _wins(s, known)
 
 
 def on_vote_request(s: RaftState, m: VoteRequest) -> None:
@@ -130,7 +145,7 @@ def _give_way(s: RaftState, asker: Standing) -> None:
 
     That one needs a majority. This one needs all votes, so it could only split them.
     """
-    if s.role is Role.CANDIDATE and asker is Standing.MEMBER is not s.standing:
+    if s.role is Role.CANDIDATE and asker is Standing.MEMBER is not s.standing and not s.bootstraps:
         s.pre_voting = False
         s.deadline_ms = max(s.deadline_ms, s.now_ms + s.config.timing.election_min_ms // 2)
 
@@ -147,12 +162,12 @@ def _other_may_win(s: RaftState, asker: NodeId) -> bool:
 def _up_to_date(s: RaftState, m: VoteRequest) -> bool:
     """Return whether the candidate's log is as complete as this one.
 
-    A removed member compares the part before its removal: the rest is committed without it. While
-    the removal is not committed, the others may need its vote, and it cannot lead itself.
+    A learner or removed member cannot lead, but a candidate with another list may need its vote. So
+    it compares only the part before its own list: the rest is committed without it (R7).
     """
-    last, removed_at = s.log.last_index, s.config.removed_at
-    if removed_at is not None:
-        last = max(min(last, removed_at - 1), s.log.base_index)
+    last = s.log.last_index
+    if not s.config.votes:
+        last = max(min(last, s.config.list_index - 1), s.log.base_index)
     return (m.last_term, m.last_index) >= (s.log.term_at(last), last)
 
 
@@ -164,6 +179,7 @@ def _answer(s: RaftState, m: VoteRequest, *, granted: bool) -> None:
     # like this one can lead, so ask for votes without waiting for a timeout. All members with such
     # a log get the same request, possibly the last leader too. They take turns by their rank among
     # all voters.
+    s.refused.add(m.sender)
     t = s.config.timing
     rank = s.config.voters.index(s.config.self_id) if s.config.votes else len(s.config.voters)
     soon_ms = s.now_ms + t.hint_retry_min_ms + rank * t.hint_rank_ms

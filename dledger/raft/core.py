@@ -16,6 +16,7 @@ from .events import (
     AcceptFailed,
     Appended,
     BeginMoved,
+    Bootstrap,
     CannotServe,
     DiskMeasured,
     Durable,
@@ -24,6 +25,7 @@ from .events import (
     GroupChanged,
     LinkDown,
     LinkUp,
+    ListStored,
     PeerDied,
     Received,
     SnapshotInstalled,
@@ -109,6 +111,9 @@ class RaftCore:
             # vote or ask for votes until that lease has expired.
             quiet_ms = int(t.election_min_ms * LEASE_SHARE)
             state.leader_heard_ms = now_ms + quiet_ms - t.election_min_ms
+        elif standing is Standing.EMPTY and not config.peers:
+            # A group may have grown from this node. Its leader connects within this time.
+            quiet_ms = t.election_min_ms // 2
         state.deadline_ms = now_ms + quiet_ms + (state.rank() + 1) * t.hint_rank_ms
 
     # --- state for the shell ------------------------------------------------------------------
@@ -197,6 +202,15 @@ class RaftCore:
         is_admitted = group_change.is_admitted(self._s, peer)
         return self.last_index - self.match_of(peer) if is_admitted else None
 
+    def is_up_to_date(self, member: NodeId) -> bool:
+        """Leader: return whether a member is this one, or is admitted and has responded lately."""
+        return member == self.self_id or group_change.is_up_to_date(self._s, member)
+
+    @property
+    def bootstraps(self) -> bool:
+        """Whether votes and acks of any standing count for this member; see `Bootstrap`."""
+        return self._s.bootstraps
+
     @property
     def joiners(self) -> dict[NodeId, Standing]:
         """Leader: followers whose votes and acks do not count in a majority yet."""
@@ -209,7 +223,7 @@ class RaftCore:
 
     @property
     def needs_operator(self) -> bool:
-        """Candidate that has all votes and cannot lead: too many stores are empty or damaged."""
+        """Whether this member has the longest log and cannot lead: too many stores are lost."""
         return candidate.needs_operator(self._s)
 
     def wants_snapshot(self, message: InstallSnapshot) -> bool:
@@ -296,6 +310,22 @@ def _on_received(s: RaftState, e: Received) -> None:
     _MESSAGES[type(m)](s, m)
 
 
+def _on_appended(s: RaftState, e: Appended) -> None:
+    if e.group is not None:
+        # First, so that a removed member does not get the entry. It would stop asking for votes,
+        # although the entry may never be committed and no other log may be as long as its own.
+        group_change.on_group_changed(s, e.group)
+    replication.on_appended(s, e)
+
+
+def _on_list_stored(s: RaftState, _: ListStored) -> None:
+    s.knows_list = True
+
+
+def _on_bootstrap(s: RaftState, e: Bootstrap) -> None:
+    s.bootstraps = e.is_allowed
+
+
 def _on_durable(s: RaftState, e: Durable) -> None:
     index = min(e.index, s.log.last_index)
     if index <= s.durable:
@@ -345,7 +375,7 @@ _MESSAGES: dict[type, Callable[[RaftState, Any], None]] = {
 _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     Tick: _on_tick,
     Received: _on_received,
-    Appended: replication.on_appended,
+    Appended: _on_appended,
     Durable: _on_durable,
     AcceptFailed: lambda s, e: follower.on_accept_failed(s, e.first),
     Fetched: replication.on_fetched,
@@ -358,4 +388,6 @@ _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     BeginMoved: _on_begin_moved,
     SnapshotInstalled: follower.on_snapshot_installed,
     GroupChanged: group_change.on_group_changed,
+    ListStored: _on_list_stored,
+    Bootstrap: _on_bootstrap,
 }

@@ -33,12 +33,14 @@ class Appended:
             needs a `Fetch`.
         size_bytes: their size.
         is_durable: they count as durable, so no `Durable` follows.
+        group: the list of members in them, if any.
     """
 
     count: int
     token: int = 0
     size_bytes: int = 0
     is_durable: bool = False
+    group: "GroupChanged | None" = None
 
 
 @dataclass(slots=True)
@@ -143,14 +145,33 @@ class SnapshotInstalled:
 class GroupChanged:
     """The log's newest list of members has these voters; report it before the entry's `Durable`.
 
-    Learners receive the log and do not vote. A leader must not remove itself, and must change one
-    voter at a time: see `RaftCore.change_obstacle`.
+    Learners receive the log and do not vote. A leader reports its list with `Appended`. It must not
+    remove itself, and must change one voter at a time: see `RaftCore.change_obstacle`.
     """
 
     voters: tuple[NodeId, ...]
     learners: tuple[NodeId, ...]
     # Index of the list's entry; NONE for the list in the configuration.
     index: int = NONE
+
+
+@dataclass(frozen=True, slots=True)
+class ListStored:
+    """The store has a list of members, though the log may lack its entry: the group is not new.
+
+    An EMPTY member stores its leader's list before any entry of that leader.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Bootstrap:
+    """An operator lets the group continue with this member's log, or no longer does.
+
+    Votes and acks of any standing then count for this member, until it follows another leader or
+    has admitted a majority.
+    """
+
+    is_allowed: bool = True
 
 
 Event = (
@@ -169,4 +190,6 @@ Event = (
     | BeginMoved
     | SnapshotInstalled
     | GroupChanged
+    | ListStored
+    | Bootstrap
 )

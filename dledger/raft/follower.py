@@ -21,6 +21,8 @@ def _hear_leader(s: RaftState, sender: NodeId) -> None:
     if s.leader not in (None, sender):
         raise InvariantError(f"two leaders in term {s.term}: {s.leader} and {sender}")
     s.follow(s.term, sender)
+    s.bootstraps = False
+    s.refused.clear()
     s.leader_heard_ms = s.now_ms
     s.hinted_until_ms = min(s.hinted_until_ms, s.now_ms)
     s.reset_election_deadline()

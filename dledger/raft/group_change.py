@@ -12,7 +12,7 @@ from dataclasses import replace
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NodeId, Standing
 
-from . import admission, leader, replication
+from . import admission, leader
 from .effects import Role
 from .events import GroupChanged
 from .progress import Progress
@@ -29,7 +29,7 @@ def obstacle(s: RaftState, changed_at: int, voters: tuple[NodeId, ...]) -> str:
     if len({*voters} ^ {*s.config.voters}) > 1 or s.config.self_id not in voters:
         raise InvariantError(f"a leader cannot change {s.config.voters} to {voters} in one step")
     others = [v for v in voters if v != s.config.self_id]
-    missing = [v for v in others if not _is_up_to_date(s, v)]
+    missing = [v for v in others if not is_up_to_date(s, v)]
     if 1 + len(others) - len(missing) <= len(voters) // 2:
         return f"no majority of the new members is up to date: {', '.join(missing)} is not"
     # With the new voters, the votes of a member that has lost its store may be indispensable.
@@ -37,7 +37,7 @@ def obstacle(s: RaftState, changed_at: int, voters: tuple[NodeId, ...]) -> str:
     return f"{', '.join(lost)} is being filled after the loss of its store" if lost else ""
 
 
-def _is_up_to_date(s: RaftState, peer: NodeId) -> bool:
+def is_up_to_date(s: RaftState, peer: NodeId) -> bool:
     """Return whether a follower is an admitted member and has answered recently."""
     p = s.progress.get(peer)
     recent_ms = s.now_ms - s.config.timing.election_min_ms
@@ -52,8 +52,7 @@ def is_admitted(s: RaftState, peer: NodeId) -> bool:
 
 def on_group_changed(s: RaftState, e: GroupChanged) -> None:
     """Use these voters and learners; a leader starts to replicate to new ones."""
-    removed_at = None if s.config.self_id in (*e.voters, *e.learners) else e.index
-    s.config = replace(s.config, voters=e.voters, learners=e.learners, removed_at=removed_at)
+    s.config = replace(s.config, voters=e.voters, learners=e.learners, list_index=e.index)
     if s.role is not Role.LEADER:
         return
     if not s.config.votes:
@@ -66,4 +65,3 @@ def on_group_changed(s: RaftState, e: GroupChanged) -> None:
         s.progress[peer] = Progress(s.log.last_index + 1, s.now_ms)
         if peer in s.linked:
             leader.open_session(s, peer)
-    replication.evaluate_commit(s)

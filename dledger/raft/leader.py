@@ -9,7 +9,6 @@ from . import admission, replication, transfer
 from .effects import AppendNoop, Role
 from .messages import Heartbeat, HeartbeatReply
 from .progress import Progress
-from .quorum import group_value
 from .state import LEASE_SHARE, RaftState
 
 
@@ -71,9 +70,7 @@ def send_heartbeats(s: RaftState) -> None:
 
 
 def _hears_quorum(s: RaftState) -> bool:
-    heard = [(p.standing, p.heard_ms) for p in s.counted.values()]
-    oldest_ms = s.now_ms - s.config.timing.election_min_ms
-    return group_value([(s.standing, s.now_ms), *heard], s.config.quorum) > oldest_ms
+    return s.reached(s.now_ms, lambda p: p.heard_ms) > s.now_ms - s.config.timing.election_min_ms
 
 
 def lease_until_ms(s: RaftState) -> int:
@@ -83,8 +80,7 @@ def lease_until_ms(s: RaftState) -> int:
     """
     if s.role is not Role.LEADER or s.unsettled_transfers:
         return NEVER_MS
-    sent = [(p.standing, p.acked_seq_sent_ms) for p in s.counted.values()]
-    echoed_ms = group_value([(s.standing, s.now_ms), *sent], s.config.quorum)
+    echoed_ms = s.reached(s.now_ms, lambda p: p.acked_seq_sent_ms)
     return echoed_ms + int(s.config.timing.election_min_ms * LEASE_SHARE)
 
 

@@ -60,7 +60,7 @@ def _may_be_unanimous(grants: Collection[Grant], voters: int, quorum: int) -> bo
     empty, damaged = standings.count(Standing.EMPTY), standings.count(Standing.DAMAGED)
     if empty == voters:
         return True  # a new group
-    if Grant(Standing.EMPTY, False) not in grants:
+    if not damaged and Grant(Standing.EMPTY, False) not in grants:
         # A leader has filled all empty stores since, and this leader, which had all entries, is one
         # of the voters. So a new group can lose its first leader before the others are admitted.
         empty = 0

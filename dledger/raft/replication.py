@@ -11,7 +11,6 @@ from .effects import Fetch, Role, SendPush, SendSnapshot
 from .events import Appended, Fetched
 from .messages import InstallSnapshotReply, Push, PushReply
 from .progress import Phase, Progress
-from .quorum import group_value
 from .state import RaftState
 
 # Maximum number of runs in one push: their list must fit the head of a frame.
@@ -159,6 +158,8 @@ def on_push_reply(s: RaftState, m: PushReply) -> None:
     if p is None or m.session != p.session or not p.linked:
         return
     admission.record_standing(s, p, m.standing, in_session=True)
+    if s.role is not Role.LEADER:
+        return
     if m.success:
         _on_ack(s, m, p)
     else:
@@ -212,18 +213,19 @@ def evaluate_commit(s: RaftState) -> None:
         admission.become_member(s, s.config.self_id)
         _commit(s)
     admission.admit(s, again=False)
+    if s.bootstraps and admission.has_majority(s):
+        s.bootstraps = False
 
 
 def held_by_quorum(s: RaftState) -> int:
     """Return the highest index that a quorum has on disk."""
-    claims = [(p.standing, p.match) for p in s.counted.values()]
-    return group_value([(s.standing, s.durable), *claims], s.config.quorum)
+    return s.reached(s.durable, lambda p: p.match)
 
 
 def _commit(s: RaftState) -> bool:
-    """Commit entries; return whether an entry of the current term is committed."""
+    """Commit entries; return whether an entry of the current term and list is committed."""
     index = held_by_quorum(s)
-    if index < s.term_first_index:
+    if index < s.first_to_commit:
         return False
     s.advance_commit(index)
     return True

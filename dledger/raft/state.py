@@ -1,5 +1,6 @@
 """The state of one member, used by the modules for the roles."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ledgermq.dledger.errors import InvariantError
@@ -9,7 +10,7 @@ from .effects import Commit, Effect, PersistHardState, Role, RoleChanged, Send
 from .log_view import LogView
 from .messages import Message
 from .progress import Progress
-from .quorum import Grant
+from .quorum import Grant, group_value, quorum_value
 
 if TYPE_CHECKING:
     from random import Random
@@ -47,6 +48,8 @@ class RaftState:
         self.term = term
         self.vote = vote
         self.standing = standing
+        # See `ListStored` and `Bootstrap`.
+        self.knows_list = self.bootstraps = False
         # Highest index known to be committed.
         self.commit = commit
         # Highest index on this member's disk. The shell syncs a recovered log before it starts.
@@ -71,6 +74,8 @@ class RaftState:
         # Votes for this member in `term`; empty unless this process asked for votes in `term`. A
         # retry keeps them, because the log has not changed, so late votes count.
         self.granted: dict[NodeId, Grant] = {}
+        # The candidates that this member has refused for their logs since it last heard a leader.
+        self.refused: set[NodeId] = set()
         # How full this member's disk is.
         self.disk_percent = 0
         # Until then this member does not ask for votes, because it had no space for entries.
@@ -79,16 +84,14 @@ class RaftState:
         self.voted_ms = NEVER_MS
         # Leader.
         self.progress: dict[NodeId, Progress] = {}
-        self.session_counter = self.token_counter = 0
+        self.session_counter = self.token_counter = self.heartbeat_seq = 0
         self.linked: set[NodeId] = set()
         self.term_first_index = 0
         # An `AppendNoop` was sent to the shell and is not reported by `Appended` yet.
         self.noop_requested = False
-        self.heartbeat_due_ms = NEVER_MS
-        self.heartbeat_seq = 0
+        self.heartbeat_due_ms = self.transfer_deadline_ms = NEVER_MS
         self.heartbeat_sent: dict[int, int] = {}
         self.transfer_target: NodeId | None = None
-        self.transfer_deadline_ms = NEVER_MS
         self.transfer_sent = False
         # By target: heartbeat seq and time of a TimeoutNow that the target may still obey. The
         # lease is void until the target has replied to a later heartbeat or has died.
@@ -145,6 +148,14 @@ class RaftState:
     def counted(self) -> dict[NodeId, Progress]:
         """Leader: the followers whose acks count, without learners."""
         return {peer: p for peer, p in self.progress.items() if peer in self.config.voters}
+
+    @property
+    def first_to_commit(self) -> int:
+        """Leader: earlier entries are committed only together with this one.
+
+        So each voter that counts has an entry of this term, and the list by which it counts.
+        """
+        return max(self.term_first_index, self.config.list_index)
 
     def follow(self, term: int, leader: NodeId | None) -> None:
         """Become a follower in `term` (>= the current one), of `leader` if known."""
@@ -207,8 +218,19 @@ class RaftState:
 
     @property
     def grant(self) -> Grant:
-        """This member's vote, for itself or another."""
-        return Grant(self.standing, self.log.last_index != NONE)
+        """This member's vote, for itself or another.
+
+        The exceptions for EMPTY stores are for a new group, which has no list of members (R5).
+        """
+        is_wiped = self.standing is Standing.EMPTY and self.knows_list
+        return Grant(Standing.DAMAGED if is_wiped else self.standing, self.log.last_index != NONE)
+
+    def reached(self, own: int, value_of: Callable[[Progress], int]) -> int:
+        """Leader: return the highest value that enough voters have reached (R2)."""
+        claims = [(self.standing, own), *((p.standing, value_of(p)) for p in self.counted.values())]
+        if self.bootstraps:
+            return quorum_value((value for _, value in claims), self.config.quorum)
+        return group_value(claims, self.config.quorum)
 
     @property
     def barred(self) -> bool:

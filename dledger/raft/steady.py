@@ -100,7 +100,7 @@ class Following(Steady, Protocol):
 
 def state_of_leader(s: RaftState) -> LeaderSteadyState | None:
     """Return what a leader starts from; None: a step must come first."""
-    is_settled = s.commit >= s.term_first_index and s.log.last_term == s.term
+    is_settled = s.commit >= s.first_to_commit and s.log.last_term == s.term
     if s.role is not Role.LEADER or not is_settled or s.transfer_target is not None:
         return None
     if s.standing is not Standing.MEMBER or not s.config.votes:

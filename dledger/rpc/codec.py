@@ -189,9 +189,9 @@ def head_start(fields: int, *values: str | int) -> bytes:
     return bytes([_SHORT_ARRAY | fields]) + packed[1:]
 
 
-def encode_hello(kind: Kind, hello: Hello) -> bytes:
+def encode_hello(kind: Kind, hello: Hello, payload: bytes = b"") -> bytes:
     """Encode a HELLO or WELCOME frame."""
-    return encode(kind, _SHAPES[Hello].values(hello))
+    return encode(kind, _SHAPES[Hello].values(hello), payload)
 
 
 def decode(frame: bytes) -> Frame:

@@ -63,6 +63,7 @@ class OutgoingLink:
     ended. After a lost connection, this is known when the peer refuses the next one or replies from
     a new process. It is also assumed when the peer's address closes each new connection, and the
     peer has no connection to this node: `is_heard()` returns whether it has one.
+    `on_report(payload)` gets the payload of each WELCOME, and of a REFUSE that has one.
 
     Attributes:
         place: the peer's address in the list of members.
@@ -70,6 +71,7 @@ class OutgoingLink:
         peer: the newest hello of the peer; None before the first.
         up: whether the connection can be used.
         refuses_outsider: the peer's newest reply was that this node is not a member.
+        tried: set when the first attempt to connect has succeeded or failed.
     """
 
     def __init__(
@@ -81,6 +83,7 @@ class OutgoingLink:
         on_down: Callable[[], None],
         on_died: Callable[[], None],
         is_heard: Callable[[], bool] = lambda: False,
+        on_report: Callable[[bytes], None] = lambda _payload: None,
         security: PeerSecurity = NO_DEMANDS,
     ) -> None:
         self.place = self._address = place
@@ -92,6 +95,8 @@ class OutgoingLink:
         self._on_down = on_down
         self._on_died = on_died
         self._is_heard = is_heard
+        self._on_report = on_report
+        self.tried = asyncio.Event()
         self._security = security
         self._wire: Wire | None = None
         self._task: asyncio.Task[None] | None = None
@@ -161,6 +166,7 @@ class OutgoingLink:
         while True:
             begin_s = loop.time()
             refused = await self._session()
+            self.tried.set()
             if self.up:
                 self.up = False
                 self._suspect = True
@@ -197,6 +203,8 @@ class OutgoingLink:
             if frame is None or frame.kind is not Kind.WELCOME:
                 return self._on_refused(frame)
             self._on_welcome(wire, codec.hello_of(frame))
+            self._on_report(frame.payload)
+            self.tried.set()
             await lost
         except StrangerError as e:
             self._log_problem(e.remark)
@@ -221,6 +229,8 @@ class OutgoingLink:
             self._drops = 0
             reason, self.refuses_outsider = _refusal(frame)
             self._log_problem(reason)
+            if frame.payload:
+                self._on_report(frame.payload)
             return True
         self._drops += 1
         if self._drops >= _DROPS_OF_A_PROXY and not self._is_heard():

@@ -39,7 +39,8 @@ class LinkServer:
     """Accepts the connections of the other members.
 
     Callbacks: `check(hello, wire) -> Refusal or None`, `answer(hello, host) -> hello of
-    this node` with the host from which it came, `on_frame(peer, frame)`.
+    this node` with the host from which it came, `on_frame(peer, frame)`, and `report(hello) ->
+    payload of the reply`, which a stranger does not get.
     Invariant: for each peer and channel, only the newest connection is open.
 
     Attributes:
@@ -52,12 +53,14 @@ class LinkServer:
         check: Callable[[Hello, Wire], Refusal | None],
         answer: Callable[[Hello, str], Hello],
         on_frame: Callable[[NodeId, Frame], None],
+        report: Callable[[Hello], bytes] = lambda _hello: b"",
         security: PeerSecurity = NO_DEMANDS,
     ) -> None:
         self._security = security
         self._gate = TlsGate(security.server, self._make_wire) if security.server else None
         self._check = check
         self._answer = answer
+        self._report = report
         self._on_frame = on_frame
         self.take: Callable[[NodeId, bytes], bool] | None = None
         self._servers: list[Listener] = []
@@ -135,10 +138,13 @@ class LinkServer:
                 wire.send(greeting.challenge())
                 return None
         self._unidentified.pop(wire, None)
-        refusal = self._refusal(wire, hello, problem)
+        try:
+            refusal, payload = self._refusal(wire, hello, problem), self._report(hello)
+        except StrangerError as e:
+            refusal, payload = Refusal(e.remark), b""
         if refusal is not None:
             self._log_problem(wire, f"refused: {refusal.reason}")
-            wire.send(codec.encode(Kind.REFUSE, refusal))
+            wire.send(codec.encode(Kind.REFUSE, refusal, payload))
             wire.close()
             return None
         host = _host(wire)
@@ -151,19 +157,17 @@ class LinkServer:
         wire.decoder.allow(codec.MAX_FRAME_BYTES)
         if self.take is not None:
             wire.take = partial(self.take, NodeId(hello.sender))
-        wire.send(codec.encode_hello(Kind.WELCOME, self._answer(hello, host)))
+        wire.send(codec.encode_hello(Kind.WELCOME, self._answer(hello, host), payload))
         return NodeId(hello.sender)
 
     def _refusal(self, wire: Wire, hello: Hello, problem: str) -> Refusal | None:
+        """Return why a node is refused, or None; StrangerError if it has not proved who it is."""
         server = self._security.server
         if server and wire.transport and (reason := server.refusal(wire.transport)):
-            return Refusal(reason)
-        try:
-            if problem:
-                self._security.object_to(hello.sender, problem)
-            return self._check(hello, wire)
-        except StrangerError as e:
-            return Refusal(e.remark)
+            raise StrangerError(reason)
+        if problem:
+            self._security.object_to(hello.sender, problem)
+        return self._check(hello, wire)
 
     def _log_problem(self, wire: Wire, problem: str) -> None:
         """Log a problem of a connection, once for each host, which may connect again and again."""

@@ -17,7 +17,14 @@ from .ledger import Ledger
 from .recovery import open_ledger
 from .restored import restored_term
 from .snapshots import SnapshotStore
-from .standing import check_hard_state, check_last_run, check_log, check_noted_damage, worst_finding
+from .standing import (
+    check_hard_state,
+    check_last_run,
+    check_lists,
+    check_log,
+    check_noted_damage,
+    worst_finding,
+)
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +65,7 @@ class MemberStore:
             sync_flush: entries count after their fsync; otherwise a loss of power may remove some.
             alone: the configuration has no other node that could repair damage. It counts until
                 the log has a list of members.
-            bootstrap: an operator has confirmed that this store may vote, even after damage.
+            bootstrap: open the store even if no other node can repair its damage.
             host: the real machine unless given.
 
         Raises:
@@ -133,21 +140,19 @@ class MemberStore:
             DamagedError: no other node can repair the damage.
         """
         folder, state, ledger = self._folder, self.hard_state, self.ledger
-        standing, reason = worst_finding(
+        worst = worst_finding(
             check_log(folder, state, ledger)
             + check_noted_damage(self._damage_file, self._identity, alone=alone)
             + check_last_run(folder, state, self._last_run, self._host.boot_id)
             + check_hard_state(folder, state, self._identity, ledger)
         )
-        if standing is Standing.MEMBER:
+        standing, reason = check_lists(worst, self._identity, ledger)
+        if standing is Standing.MEMBER or bootstrap:
             return standing, reason
-        if bootstrap:
-            log.warning("opened as a full member because of --bootstrap, although %s", reason)
-            return Standing.MEMBER, ""
         from_java = not self._identity.found and not state.present
         if from_java and ledger.damage is not None:
             raise _final(ledger.damage, "Repair it with the program that wrote it")
-        if alone and standing is Standing.DAMAGED:
+        if alone and worst[0] is Standing.DAMAGED:
             damage = ledger.damage or DamagedError(folder, 0, reason)
             raise _final(
                 damage,

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from ledgermq.dledger.ids import NONE, Standing
+from ledgermq.dledger.membership import standing_after_loss
 
 from .hard_state import HardState
 from .identity import StoreIdentity
@@ -78,6 +79,18 @@ def check_noted_damage(noted: DamageFile, identity: StoreIdentity, *, alone: boo
     if identity.damage is not None:
         found.append((Standing.DAMAGED, str(identity.damage)))
     return found
+
+
+def check_lists(found: Finding, identity: StoreIdentity, ledger: Ledger) -> Finding:
+    """Return the finding, made worse if the lost end of the log had a list of members."""
+    if found[0] is not Standing.LOST or not identity.lists:
+        return found
+    lists = [(known.term, known.index) for known in identity.lists]
+    end = ledger.end_index
+    term = ledger.header_of(end).term if end >= ledger.begin.index else ledger.begin.term
+    standing = standing_after_loss((term, end), lists)
+    more = "" if standing is Standing.LOST else ", and its log has lost a change of members"
+    return standing, found[1] + more
 
 
 def _is_empty(ledger: Ledger) -> bool:

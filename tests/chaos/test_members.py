@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator
@@ -56,10 +57,11 @@ async def change(cluster: Cluster, command: str, *args: str) -> set[str]:
         *(sys.executable, "-m", "ledgermq.admin.mqadmin", command, "--json"),
         *("-n", cluster.name_server, "-b", GROUP, *args),
         stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
     )
     async with asyncio.timeout(60):
-        out, _ = await process.communicate()
-    assert process.returncode == 0, cluster.logs()
+        out, error = await process.communicate()
+    assert process.returncode == 0, f"{error.decode()}\n{cluster.logs()}"
     answer: dict[str, Any] = json.loads(out)
     return {peer.partition("-")[0] for peer in answer["members"]}
 
@@ -70,8 +72,8 @@ def leader(cluster: Cluster) -> Node:
     return found
 
 
-def is_told(node: Node, reason: str) -> bool:
-    return reason in (node.folder / "logs" / "broker.log").read_text()
+def is_told(node: Node, reason: str, times: int = 1) -> bool:
+    return (node.folder / "logs" / "broker.log").read_text().count(reason) >= times
 
 
 @pytest.mark.smoke
@@ -118,6 +120,31 @@ async def test_group_grows_to_five_and_shrinks_to_three_under_load(tmp_path: Pat
                 leaving.send(signal.SIGCONT)
                 await until(lambda node=leaving: node.address not in cluster.listed(), 30)
                 assert cluster.terminate(leaving) == 0
+
+
+async def test_group_grows_from_one_and_loses_the_first_disk(tmp_path: Path) -> None:
+    with Cluster(tmp_path, brokers=1) as cluster:
+        (first,) = cluster.nodes
+        _, peer = cluster.add("n1")
+        with pytest.raises(AssertionError, match="dLegerPeers of n0 has too few nodes"):
+            await change(cluster, "addPeer", "-p", peer)
+        cluster.restart(first)  # with the longer dLegerPeers
+        await until(cluster.leader, 30)
+        async with loaded(cluster):
+            await change(cluster, "addPeer", "-p", peer)
+            await change(cluster, "addPeer", "-p", cluster.add("n2")[1])
+            cluster.kill9(first)
+        shutil.rmtree(first.folder / "store")
+        others = cluster.nodes[1:]
+        for node in others:
+            node.send(signal.SIGSTOP)
+        cluster.spawn(first)
+        await until(lambda: is_told(first, "no votes from this node"), 60)
+        assert not is_told(first, "role=LEADER term=1 ", times=2)
+        for node in others:
+            node.send(signal.SIGCONT)
+        async with loaded(cluster):
+            pass
 
 
 async def test_node_returns_to_its_group_under_another_address(tmp_path: Path) -> None:

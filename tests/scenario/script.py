@@ -26,7 +26,8 @@ Messages are delivered and time passes only by command:
     crash n1 [kept=2] [hint]      kill it; this many unsynced entries survive; notify the peers
     wipe n1                       kill it and empty its disk; `start` it again
     damage n1 4                   kill it and damage its entries from 4 on; `start` it again
-    bootstrap n1                  an operator confirms that its store may vote; `start` it
+    lose n1 4                     the same, as a loss of power without fsync does it
+    bootstrap n1                  an operator lets the group continue with its log
     members 5                     stop all and give them another list of members; new ones are empty
     join n3                       start a new node, with all members and itself in its list
     list n0: n0 n1 n3 +n4         append this list of members on a leader; n4 has no vote
@@ -246,9 +247,13 @@ class Script:
         self._crash(name)
         self.cluster.nodes[NodeId(name)].damage(int(first))
 
+    def _lose(self, args: str) -> None:
+        name, first = args.split()
+        self._crash(name)
+        self.cluster.nodes[NodeId(name)].lose_tail(int(first))
+
     def _bootstrap(self, args: str) -> None:
-        store = self.cluster.nodes[NodeId(args)].store
-        store.save_hard_state(store.term, store.vote, Standing.MEMBER)
+        self.cluster.bootstrap(NodeId(args))
 
     def _members(self, args: str) -> None:
         self.cluster.change_members(int(args))

@@ -135,8 +135,10 @@ def describe(name: NodeId, thing: "Event | Effect | Lost") -> str | None:
 
 def _event(thing: "Event | Effect") -> str | None:
     match thing:
-        case Appended():
+        case Appended(group=None):
             return f"append {thing.count}"
+        case Appended(group=group):
+            return f"append {thing.count}, {_disk_event(group)}"
         case Durable():
             return f"durable {thing.index}"
         case AcceptFailed():

@@ -13,6 +13,7 @@ from random import Random
 from typing import Any
 
 from ledgermq.dledger.ids import NONE, NodeId, RaftConfig, Standing
+from ledgermq.dledger.membership import is_minority
 from ledgermq.dledger.raft.effects import Effect, Role
 from ledgermq.dledger.raft.events import Event, LinkDown, LinkUp, PeerDied, Received, Tick
 
@@ -155,6 +156,12 @@ class Cluster:
         # It may be admitted only once it has everything committed before this moment.
         self.invariants.on_forget(node)
 
+    def lengthen_files(self, voters: tuple[NodeId, ...]) -> None:
+        """Do what `addPeer` demands; a node keeps the dLegerPeers of its first day if it may."""
+        for node in map(self.nodes.__getitem__, voters):
+            if is_minority(len(node.config.voters), len(voters)):
+                node.configure(tuple(sorted(voters)))
+
     def start(self, name: NodeId) -> None:
         """Start a process and the connections from and to it."""
         self.nodes[name].start()
@@ -203,6 +210,18 @@ class Cluster:
         ]
         return max(leading, key=lambda n: n.core.term if n.core else 0, default=None)
 
+    def bootstrap(self, name: NodeId) -> None:
+        """Let the group continue with the log of a running node, as `--bootstrap` does."""
+        self.invariants.bootstrapped.add(name)
+        self.nodes[name].bootstrap()
+
+    def bootstrap_if_asked(self) -> None:
+        """If a node asks for it, allow a bootstrap; all but the longest log would refuse it."""
+        running = [node for node in self.nodes.values() if node.core is not None]
+        if any(node.core.needs_operator for node in running):
+            ends = {n: (n.store.term_at(n.store.last_index), n.store.last_index) for n in running}
+            self.bootstrap(max(running, key=lambda n: (ends[n], n.core.needs_operator)).name)
+
     def barred_for_ms(self) -> int:
         """Return how long a member with a full disk will still not stand for election."""
         cores = [n.core for n in self.nodes.values() if n.core is not None]
@@ -246,8 +265,13 @@ class Cluster:
             node.applied = max(node.applied, min(core.commit, node.store.durable))
 
     def deliver(self, packet: Packet) -> None:
-        """Deliver a packet."""
-        self.nodes[packet.target].handle(Received(packet.message), packet.entries)
+        """Deliver a packet; as in `peers.py`, nodes without a list need the same dLegerPeers."""
+        source, target = self.nodes[packet.source], self.nodes[packet.target]
+        is_unlisted = source.lists[-1][0] == target.lists[-1][0] == NONE
+        if is_unlisted and {*source.config.voters} != {*target.config.voters}:
+            self.lost(packet)
+        else:
+            target.handle(Received(packet.message), packet.entries)
 
     def lost(self, packet: Packet) -> None:
         """Record a lost packet."""
@@ -263,6 +287,9 @@ class Cluster:
 
     def link_changed(self, source: NodeId, target: NodeId, *, up: bool) -> None:
         """Report the state of a push connection to its owner."""
+        if up:
+            listed = self.nodes[target].listed_peers
+            (listed.discard if self.nodes[source].lists[-1][0] == NONE else listed.add)(source)
         self.nodes[source].handle(LinkUp(target) if up else LinkDown(target))
         if not up and self.alive(source) and self.alive(target):
             self.network.connect_later(source, target)

@@ -59,6 +59,12 @@ class Invariants:
         self._votes: dict[tuple[NodeId, int], NodeId] = {}
         # False if members may get false hints of deaths: these break leases.
         self.check_leases = True
+        # Nodes at which an operator has allowed a bootstrap: acks of any standing count there.
+        self.bootstrapped: set[NodeId] = set()
+
+    def has_forgotten(self, name: NodeId) -> bool:
+        """Return whether a node has lost entries or votes, and was not admitted since."""
+        return name in self._forgot
 
     # --- hooks ----------------------------------------------------------------------------------
 
@@ -177,7 +183,8 @@ class Invariants:
         members = [n for n in holders if self._cluster.nodes[n].store.standing is Standing.MEMBER]
         # Acknowledgements sent before the disk was lost count: the node was a member then.
         gone = [n for n, (_, h) in self._forgot.items() if n in voters and h.get(index) == chain]
-        enough = len({*members, *gone}) > len(voters) // 2
+        counted = holders if node.name in self.bootstrapped else members
+        enough = len({*counted, *gone}) > len(voters) // 2
         require(
             enough or len({*holders, *gone}) == len(voters),
             "commit_needs_quorum",

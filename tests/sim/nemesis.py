@@ -2,7 +2,7 @@
 
 from random import Random
 
-from ledgermq.dledger.ids import NodeId, Standing
+from ledgermq.dledger.ids import NONE, NodeId, Standing
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.raft.events import PeerDied, TransferRequested
 
@@ -79,6 +79,9 @@ class Nemesis:
         leader = self._cluster.leader()
         return leader.name if leader is not None and self._rng.random() < 0.4 else name
 
+    def _others(self, name: NodeId) -> list[NodeId]:
+        return [other for other in self._cluster.nodes if other != name]
+
     def _propose(self, name: NodeId) -> None:
         for node in self._cluster.nodes.values():
             if node.core is not None and node.core.role is Role.LEADER:
@@ -97,7 +100,7 @@ class Nemesis:
 
     def _isolate(self, name: NodeId) -> None:
         name = self._victim(name)
-        for peer in self._cluster.nodes[name].config.peers:
+        for peer in self._others(name):
             self._cluster.network.cut(name, peer)
             self._cluster.network.cut(peer, name)
 
@@ -109,7 +112,7 @@ class Nemesis:
                     self._cluster.network.cut(a, b)
 
     def _cut_one_way(self, name: NodeId) -> None:
-        peer = self._rng.choice(self._cluster.nodes[name].config.peers)
+        peer = self._rng.choice(self._others(name))
         self._cluster.network.cut(name, peer)
 
     def _heal(self, name: NodeId) -> None:
@@ -117,7 +120,7 @@ class Nemesis:
 
     def _break_connection(self, name: NodeId) -> None:
         source = self._victim(name)
-        peer = self._rng.choice(self._cluster.nodes[source].config.peers)
+        peer = self._rng.choice(self._others(source))
         survivors = self._rng.choice((0, 0, 1, 3, 99))
         self._cluster.network.break_connection(source, peer, survivors)
 
@@ -140,24 +143,33 @@ class Nemesis:
             node.disk_full = False
 
     def _lose_disks(self, name: NodeId) -> None:
-        """Wipe or damage the disks of a minority, but only while all nodes are members.
+        """Wipe or damage the disks of a minority, or cut their logs' ends; also during a change.
 
-        So a majority of the disks always survives.
+        The nodes that have forgotten, removed ones included, stay a minority of each list that may
+        still count.
         """
-        nodes, voters = self._cluster.nodes, self._cluster.nodes[name].group.voters
-        if not self._losses or any(
-            nodes[v].store.standing is not Standing.MEMBER or nodes[v].group.voters != voters
-            for v in voters
-        ):
+        cluster, rng = self._cluster, self._rng
+        committed = len(cluster.invariants.committed)
+        lists = {found for node in cluster.nodes.values() for found in node.lists}
+        in_force = max((index for index, _ in lists if index < committed), default=NONE)
+        groups = [group.voters for index, group in sorted(lists) if index >= in_force]
+        voters = sorted({voter for group in groups for voter in group})
+        forgot = sum(
+            node.store.standing is not Standing.MEMBER and (node.name in voters or node.was_harmed)
+            for node in cluster.nodes.values()
+        )
+        spare = (min(map(len, groups)) - 1) // 2 - forgot
+        if not self._losses or spare < 1:
             return
-        minority = (len(voters) - 1) // 2
-        for victim in self._rng.sample(voters, self._rng.randint(min(1, minority), minority)):
-            self._cluster.crash(victim)
-            node = nodes[victim]
-            if self._rng.random() < 0.6:
+        for victim in sorted({self._victim(name), *rng.sample(voters, rng.randrange(spare))}):
+            cluster.crash(victim)
+            node, chance = cluster.nodes[victim], rng.random()
+            first, last = node.store.base_index + 1, node.store.last_index
+            if chance < 0.5:
                 node.wipe()
-            elif node.store.last_index > node.store.base_index:
-                node.damage(self._rng.randint(node.store.base_index + 1, node.store.last_index))
+            elif first <= last:
+                harm = node.damage if chance < 0.75 else node.lose_tail
+                harm(rng.randint(max(first, rng.choice((0, last - 5))), last))
 
     def _compact(self, name: NodeId) -> None:
         node = self._cluster.nodes[name]
@@ -207,6 +219,7 @@ class Changes:
         others = [v for v in voters if v != leader.name]
         if learners and self._rng.random() < 0.9:
             if core.lacks(learners[0]) in range(5):
+                self._cluster.lengthen_files((*voters, *learners))
                 self._append(leader, Group((*voters, *learners)))
         elif len(voters) > 2 and self._rng.random() < 0.5:
             gone = self._rng.choice(others)

@@ -7,6 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from ledgermq.dledger.ids import NONE, NodeId, RaftConfig, Standing
+from ledgermq.dledger.membership import standing_after_loss
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.dledger.raft.effects import (
     AcceptEntries,
@@ -28,11 +29,13 @@ from ledgermq.dledger.raft.events import (
     AcceptFailed,
     Appended,
     BeginMoved,
+    Bootstrap,
     CannotServe,
     Durable,
     Event,
     Fetched,
     GroupChanged,
+    ListStored,
     Received,
     SnapshotInstalled,
     Tick,
@@ -74,6 +77,14 @@ class SimNode:
         self.applied = -1
         # Lists of members on the disk, with the indexes of their entries. The first is committed.
         self.lists = [(NONE, Group(config.voters))]
+        # Term and index of the lists in the store, which keeps them when the log loses its end.
+        self._stored: list[tuple[int, int]] = []
+        # Whether the store has a list, of the log or of a leader's greeting.
+        self._knows_list = False
+        # Whether it has ever lost a store that was not empty.
+        self.was_harmed = False
+        # The nodes whose last greeting had a list from their log.
+        self.listed_peers: set[NodeId] = set()
         self._cluster = cluster
         self._rng = rng
         self._syncing = False
@@ -84,8 +95,6 @@ class SimNode:
         self._persisting = False
         self._backlog: list[tuple[Event, tuple[Entry, ...]]] = []
         self._fetched: dict[int, tuple[Entry, ...]] = {}
-        # Whether entries are read without a delay.
-        self._in_memory = False
         # Received parts of a snapshot.
         self._snapshot_parts: dict[int, Entry] = {}
         self._first_piece: InstallSnapshot | None = None
@@ -106,6 +115,10 @@ class SimNode:
         """Start a process with the state on the disk."""
         assert self.core is None, f"{self.name} runs already"
         self.life += 1
+        store = self.store
+        if store.standing is Standing.LOST:
+            last = (store.term_at(store.last_index), store.last_index)
+            store.save_hard_state(store.term, store.vote, standing_after_loss(last, self._stored))
         self.core = RaftCore(
             self.config,
             self._rng,
@@ -116,7 +129,8 @@ class SimNode:
             commit=self.applied,
             standing=self.store.standing,
         )
-        if self.core.group != self.group:
+        self._report_list()
+        if not self._is_followed():
             self.handle(self._group_changed())
 
     def crash(self, kept: int) -> None:
@@ -137,17 +151,43 @@ class SimNode:
         """Replace the disk by an empty one while no process runs."""
         assert self.core is None, f"{self.name} runs"
         self._cluster.invariants.on_forget(self)
+        self.was_harmed |= self.store.standing is not Standing.EMPTY
         self.store.wipe()
         self.lists = [(NONE, Group(self.config.voters))]
+        self._stored, self._knows_list = [], False
         self.applied = -1
 
     def damage(self, first: int) -> None:
         """Damage the entries from `first` on while no process runs."""
         assert self.core is None, f"{self.name} runs"
         self._cluster.invariants.on_forget(self)
+        self.was_harmed = True
         self.store.damage(first)
         self._follow_lists()
         self.applied = min(self.applied, first - 1)
+
+    def lose_tail(self, first: int) -> None:
+        """Lose the entries from `first` on, as in a loss of power without fsync."""
+        standing = self.store.standing
+        self.damage(first)
+        after = standing if standing.may_lack_everything else Standing.LOST
+        self.store.save_hard_state(self.store.term, self.store.vote, after)
+
+    def configure(self, voters: tuple[NodeId, ...]) -> None:
+        """Write other members into the configuration; a log with a list ignores them."""
+        self.config = replace(self.config, voters=voters)
+        if self.lists[0][0] == NONE:
+            self.lists[0] = (NONE, Group(voters))
+            if self.core is not None and self.core.group != self.group:
+                self._cluster.crash(self.name)
+                self._cluster.start(self.name)
+
+    def bootstrap(self) -> None:
+        """Allow a bootstrap; a node without a vote takes its members from its configuration."""
+        if self.name not in self.group.voters:
+            self.lists.append((self.store.last_index, Group(self.config.voters)))
+            self.handle(self._group_changed())
+        self.handle(Bootstrap())
 
     def pause(self) -> None:
         """Pause the process; arriving events wait."""
@@ -201,21 +241,31 @@ class SimNode:
     def change_group(self, group: Group) -> None:
         """Leader: append a list of members."""
         assert self.core is not None
-        self.store.append([replace(self._cluster.new_entry(self.core.term), group=group)])
-        self.lists.append((self.store.last_index, group))
-        # The entry is sent before the leader counts with it, so a removed member may get it.
-        self._in_memory = True
-        self.handle(Appended(1))
-        self._in_memory = False
-        self.handle(self._group_changed())
+        self._append([replace(self._cluster.new_entry(self.core.term), group=group)])
+        self.handle(Appended(1, group=self._group_changed()))
         self._sync()
 
     def _append(self, entries: Sequence[Entry]) -> None:
         for index, entry in enumerate(entries, self.store.last_index + 1):
-            if entry.group is not None and index > self.lists[-1][0]:
-                self.lists.append((index, entry.group))
+            if entry.group is not None:
+                self._stored = [*(at for at in self._stored if at[1] < index), (entry.term, index)]
+                self._store_list()
+                if index > self.lists[-1][0]:
+                    self.lists.append((index, entry.group))
         self.store.append(entries)
-        self._follow_lists()
+
+    def _store_leaders_list(self, leader: NodeId) -> None:
+        if self.store.standing is Standing.EMPTY and leader in self.listed_peers:
+            self._store_list()
+
+    def _store_list(self) -> None:
+        if not self._knows_list:
+            self._knows_list = True
+            self._report_list()
+
+    def _report_list(self) -> None:
+        if self._knows_list and self.store.standing is Standing.EMPTY:
+            self.handle(ListStored())
 
     def _follow_lists(self) -> None:
         """Drop the lists that were cut off; have the core count with the newest one."""
@@ -223,8 +273,12 @@ class SimNode:
             self.lists.pop()
         if self._queue and isinstance(self._queue[0][0], GroupChanged):
             self._queue.popleft()  # from before the last cut
-        if self.core is not None and self.core.group != self.group:
+        if self.core is not None and not self._is_followed():
             self._queue.appendleft((self._group_changed(), ()))
+
+    def _is_followed(self) -> bool:
+        assert self.core is not None
+        return (self.core._s.config.list_index, self.core.group) == self.lists[-1]
 
     def _group_changed(self) -> GroupChanged:
         index, group = self.lists[-1]
@@ -293,8 +347,7 @@ class SimNode:
                 cluster.invariants.on_send(self, effect.message)
                 cluster.network.send(self.name, effect.peer, effect.message, cluster.now_ms)
             case Fetch():
-                fetch_ms = None if self._in_memory else cluster.conditions.fetch_ms
-                self._later(fetch_ms, lambda: self._fetch(effect))
+                self._later(cluster.conditions.fetch_ms, lambda: self._fetch(effect))
             case SendPush():
                 self._push(effect)
             case AcceptEntries():
@@ -339,7 +392,9 @@ class SimNode:
             self._queue.appendleft((AcceptFailed(effect.first), ()))
             self._cluster.network.hang_up_later(event.message.sender, self.name)
             return
+        self._store_leaders_list(event.message.sender)
         self._append(entries[effect.first - event.message.prev_index - 1 :])
+        self._follow_lists()
         self._sync()
 
     def _append_noop(self, effect: AppendNoop) -> None:
@@ -380,8 +435,8 @@ class SimNode:
         assert core is not None
         # Not before its own snapshot, whose list of members is the oldest that it has.
         index = max(min(core.commit, store.durable), store.base_index, self.lists[0][0])
-        groups = [group for at, group in self.lists if at <= index]
-        body = (Entry(store.term_at(index), store.chain_at(index), groups[-1]),)
+        at, group = [found for found in self.lists if found[0] <= index][-1]
+        body = (Entry(store.term_at(index), store.chain_at(index), group, at),)
         base = (store.base_index, store.base_term, 0, store.base_chain)
         for part in range(SNAPSHOT_PARTS):
             place = (index, body[0].term, SNAPSHOT_PARTS, part)
@@ -411,11 +466,13 @@ class SimNode:
         if not self.running or self.disk_held:
             self._later((1, 1), lambda: self._install(m, state))
             return
-        if self.core.wants_snapshot(m):
+        self._store_leaders_list(m.sender)
+        if self.core is not None and self.core.wants_snapshot(m):
             self._cluster.invariants.on_snapshot_installed(self, m, state.value)
             self.store.reset(m.base_index, m.base_term, m.base_chain)
             assert state.group is not None
-            self.lists = [(m.snapshot_index, state.group)]
+            listed = state.group if state.group_index != NONE else Group(self.config.voters)
+            self.lists = [(state.group_index, listed)]
             self._follow_lists()
             self.applied = m.base_index
             self.handle(SnapshotInstalled(m.session, m.base_index, m.base_term))
@@ -441,11 +498,8 @@ class SimNode:
             self.handle(Durable(sync.index))
         self._sync()
 
-    def _later(self, span: tuple[int, int] | None, action: Callable[[], None]) -> None:
-        """Do it after a time in this span, unless the process ends; None: immediately."""
-        if span is None:
-            action()
-            return
+    def _later(self, span: tuple[int, int], action: Callable[[], None]) -> None:
+        """Do it after a time in this span, unless the process ends."""
         life = self.life
 
         def run() -> None:

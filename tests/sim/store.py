@@ -24,6 +24,8 @@ class Entry:
     term: int
     value: int
     group: Group | None = None
+    # Only in a snapshot: index of the entry with `group`, NONE for the configured members.
+    group_index: int = NONE
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,11 +4,12 @@ from random import Random
 
 import pytest
 
-from ledgermq.dledger.ids import NodeId, Standing
+from ledgermq.dledger.ids import Standing
 
 from .harness import Cluster
 from .nemesis import Changes, Nemesis, weather
-from .test_random import require_recovery
+from .node import names
+from .test_random import HEAL_LIMIT_MS, require_recovery
 
 STEPS = 500
 
@@ -46,28 +47,39 @@ def test_stopped_group_starts_with_another_list_of_members(
     "first", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(20, 200, 20))]
 )
 def test_members_change_while_the_group_runs(first: int) -> None:
-    """Removed members continue with their old lists and logs, and may be added again."""
+    """Groups start with one to three nodes, and each node keeps its first dLegerPeers if it may.
+
+    Removed members continue with their old lists and logs, and may be added again.
+    """
     changed = 0
     for seed in range(first, first + 20):
         rng = Random(seed)
-        cluster = Cluster(3, rng, weather(rng))
+        cluster = Cluster(rng.choice((1, 2, 3, 3)), rng, weather(rng))
         cluster.snapshot_chance = rng.choice((0.0, 0.05))
         founders = tuple(cluster.nodes)
         cluster.start_all()
-        # Nodes with other lists are refused until the log has one; an empty group would elect them.
         cluster.run_until(lambda c=cluster: c.ready_leader() is not None, 60_000)
-        for name in map(NodeId, ("n3", "n4", "n5")):
+        for name in names(6)[len(founders) :]:
             cluster.add_node(name, (*founders, name))
         cluster.start_all()
-        trouble = Nemesis(cluster, Random(seed ^ 0x5F1C), lies=False, losses=seed % 2 == 0)
+        trouble = Nemesis(cluster, Random(seed ^ 0x5F1C), lies=False, losses=seed % 4 > 0)
         changes = Changes(cluster, Random(seed ^ 0x6E65))
         try:
             cluster.run_until(lambda c=cluster: c.steps >= 5 * STEPS, 600_000)
             changes.stop()
             trouble.stop()
+            _bootstrap_group_of_two(cluster)
             require_recovery(cluster)
         except Exception as e:
             e.add_note(f"seed={seed}\n{cluster.story()}")
             raise
         changed += changes.count
     assert changed > 40
+
+
+def _bootstrap_group_of_two(cluster: Cluster) -> None:
+    """A removal may leave two voters of which one has just lost its store: no minority."""
+    cluster.run_until(lambda: cluster.ready_leader() is not None, HEAL_LIMIT_MS)
+    for node in cluster.nodes.values():
+        if node.core is not None and node.core.needs_operator and len(node.group.voters) == 2:
+            cluster.bootstrap(node.name)

@@ -132,9 +132,9 @@ class Brokers:
         found: BrokerConfig = broker_config(self.folder / name, self.peers, name, **more)
         return found
 
-    async def start(self, name: str = "n0") -> BrokerApp:
-        """Start or restart a member."""
-        app = BrokerApp(self.config(name))
+    async def start(self, name: str = "n0", **options: Any) -> BrokerApp:
+        """Start or restart a member; `options` are those of BrokerApp."""
+        app = BrokerApp(self.config(name), **options)
         self.apps[name] = app
         await app.start()
         return app

@@ -25,6 +25,8 @@ broker:
   replicas: 3
   # Nodes that create a group. This value and `storage` are fixed once the group exists.
   initialReplicas: 3
+  # Nodes in each pod's dLegerPeers, if more. Set it only when `addPeer` or `doctor` asks for that.
+  listedReplicas: 0
   storage:
     size: 20Gi
     # Default: the cluster's default StorageClass.

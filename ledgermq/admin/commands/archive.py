@@ -29,11 +29,18 @@ from ledgermq.remoting.errors import CallerError, LedgerMQError
 _PROGRESS_STEP_PERCENT = 10
 
 
-def restore(config: BrokerConfig, until: str | None, generation: str | None, as_json: bool) -> None:
+def restore(
+    config: BrokerConfig,
+    until: str | None,
+    generation: str | None,
+    as_json: bool,
+    *,
+    other_members: bool = False,
+) -> None:
     """Fill the store of a node from its archive, and print up to which time."""
     until_ms = None if until is None else _time_ms(until)
     with _store_errors():
-        chosen, restored = asyncio.run(_restore(config, until_ms, generation))
+        chosen, restored = asyncio.run(_restore(config, until_ms, generation, other_members))
     store = str(config.store_path_root_dir)
     if as_json:
         last = {"lastIndex": restored.last_index, "lastStoreTimestamp": restored.last_ms}
@@ -47,7 +54,7 @@ def restore(config: BrokerConfig, until: str | None, generation: str | None, as_
 
 
 async def _restore(
-    config: BrokerConfig, until_ms: int | None, wanted: str | None
+    config: BrokerConfig, until_ms: int | None, wanted: str | None, other_members: bool
 ) -> tuple[str, Restored]:
     archive = ArchiveReader(open_store(config))
     generations = await _generations(archive, config, wanted)
@@ -61,7 +68,12 @@ async def _restore(
         )
     with _progress("restoring") as on_progress:
         restored = await restore_from_archive(
-            config, archive, generations[0], until_ms, on_progress=on_progress
+            config,
+            archive,
+            generations[0],
+            until_ms,
+            other_members=other_members,
+            on_progress=on_progress,
         )
     return generations[0], restored
 

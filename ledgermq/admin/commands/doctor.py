@@ -24,8 +24,10 @@ from ledgermq.remoting.bodies.route import (
     GROUP_ADDRESS,
     LOAD_BALANCER,
     MISSING_COPIES,
+    NEEDS_BOOTSTRAP,
     NODE,
     ROLE,
+    TOO_FEW_PEERS,
     UNREACHABLE,
     WAITING_FOR,
     BrokerData,
@@ -240,14 +242,14 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
                 known,
                 "Start it: mqbroker -c <broker.conf>",
             )
-        elif not has_leader:
+        elif not has_leader and not any(NEEDS_BOOTSTRAP in f for f in answers.values()):
             yield Finding(
                 f"the group {name} has no leader",
                 "A new group starts when all its nodes are up; later it needs a majority",
                 f"waits for {waits}" if waits else missing or known,
                 repair,
             )
-        elif missing and not is_reported:
+        elif has_leader and missing and not is_reported:
             moved = _MOVED.search(missing)
             yield Finding(
                 f"the group {name} lacks nodes",
@@ -268,6 +270,22 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
                     f"{ends[LEADER_ID] - end} bytes behind the leader",
                     "Wait, and look again; then check its disk and its broker.log",
                 )
+
+
+def members(facts: Facts) -> Iterator[Finding]:
+    """Groups that wait for --bootstrap, and nodes whose dLegerPeers is too short."""
+    for broker in facts.groups():
+        name, nodes = broker.broker_name, facts.answers(broker).values()
+        if stuck := [f[NEEDS_BOOTSTRAP] for f in nodes if NEEDS_BOOTSTRAP in f]:
+            evidence, _, repair = stuck[0].partition(". ")
+            cause = "Acknowledged messages may have been on the lost stores only"
+            yield Finding(f"the group {name} waits for an operator", cause, evidence, repair)
+        for node in (f for f in nodes if TOO_FEW_PEERS in f):
+            evidence, _, repair = node[TOO_FEW_PEERS].partition(". ")
+            problem = f"the node {node[NODE]} of {name} has too few nodes in dLegerPeers"
+            yield Finding(
+                problem, "The group has grown since the file was written", evidence, repair
+            )
 
 
 def _dead_nodes(answers: Mapping[int, Mapping[str, str]]) -> list[str]:
@@ -463,6 +481,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     name_servers,
     unreachable_brokers,
     broker_groups,
+    members,
     group_addresses,
     archives,
     machines,

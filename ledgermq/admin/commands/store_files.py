@@ -77,6 +77,7 @@ def backup_store(config_file: Path | None, folder: Path, as_json: bool) -> None:
 @click.option("--from-archive", is_flag=True, help="Restore from the bucket or folder in the file.")
 @click.option("--until", help="Only what was stored before this time.")
 @click.option("--generation", help="This generation of the archive, if it has several.")
+@click.option("--other-members", is_flag=True, help="The restored group has other members.")
 @JSON_OPTION
 def restore_store(
     config_file: Path | None,
@@ -84,17 +85,18 @@ def restore_store(
     from_archive: bool,
     until: str | None,
     generation: str | None,
+    other_members: bool,
     as_json: bool,
 ) -> None:
     """Copy the backup, or download a snapshot and the log."""
     if from_archive == (folder is not None):
         raise click.UsageError("Give either -d / --directory or --from-archive.")
-    if not from_archive and (until, generation) != (None, None):
-        raise click.UsageError("--until and --generation need --from-archive.")
+    if not from_archive and (other_members or (until, generation) != (None, None)):
+        raise click.UsageError("--until, --generation and --other-members need --from-archive.")
     with reported_errors():
         config, _ = load_config(config_file, {}, os.environ)
         if folder is None:
-            archive.restore(config, until, generation, as_json)
+            archive.restore(config, until, generation, as_json, other_members=other_members)
             return
         backup.restore(config, folder, _report)
         _show(config, folder, "{store} has what {backup} has. Start the broker.", as_json=as_json)

@@ -70,6 +70,9 @@ LEARNERS = "dLegerLearners"
 UNREACHABLE = "dLegerUnreachable"
 # At a leader, or at a node without a majority: a sentence about the nodes that it cannot reach.
 MISSING_COPIES = "missingCopies"
+# At a group's node, a sentence each: the group has no leader until this node gets --bootstrap; the
+# node's dLegerPeers names no majority of the members.
+NEEDS_BOOTSTRAP, TOO_FEW_PEERS = "needsBootstrap", "tooFewPeers"
 # At a group's leader: "Logs Clicks", some topics whose `reserve.time` has no effect.
 IGNORED_RESERVE_TIMES = "ignoredReserveTimes"
 # At the leader of a group with an archive: age and size of the committed entries that the archive

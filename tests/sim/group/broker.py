@@ -38,9 +38,11 @@ class SimBroker(app.BrokerApp):
     `Member` opens and closes the replica. Name servers, metrics and exported files are left out.
     """
 
-    def __init__(self, config: BrokerConfig, checks: ReplicaEvents, host: Host) -> None:
+    def __init__(
+        self, config: BrokerConfig, checks: ReplicaEvents, host: Host, *, bootstrap: bool
+    ) -> None:
         self._checks = checks
-        super().__init__(config, host=host)
+        super().__init__(config, bootstrap=bootstrap, host=host)
 
     async def listen(self, marks: Marks) -> None:
         """Accept clients, and count the sends that bypass the handlers."""

@@ -65,8 +65,8 @@ class Trouble:
 
     @property
     def may_damage(self) -> bool:
-        """Whether a store may be damaged: all must be intact, and the members must not change."""
-        return all(m.whole for m in self.group.all) and not self.group.is_changing
+        """Whether a store may be damaged: all must be intact."""
+        return all(m.whole for m in self.group.all)
 
     def tell(self, who: str, what: str) -> None:
         """Add a line to the event log."""

@@ -59,4 +59,5 @@ FOUND = [
     Found(0x9911D, "simulation: a log without its snapshot was not expected to restart at 0"),
     Found(0x25, "SIGTERM during a hand-over lost the consumer offsets of the last 200 ms"),
     Found(0x1F4, "a replaced leader reported an unfinished change of members as complete"),
+    Found(0x47C, "a removed member got its uncommitted removal, and had the longest log"),
 ]

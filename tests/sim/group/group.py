@@ -73,8 +73,6 @@ class Group:
         self.rules = Rules(witnesses, self.truth, self._on_disk)
         self.promises = Promises(self.truth)
         self.deliveries = Deliveries(self)
-        # Whether an operator has removed a member, and not added it again.
-        self.is_changing = False
         # Whether other programs fill all disks so far that files are removed at any age.
         self.is_crowded = False
         self.observer = Observer(self)

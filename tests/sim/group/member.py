@@ -74,6 +74,7 @@ class Member:
         # Power was lost under ASYNC_FLUSH, so unsynced entries may be missing.
         self.lost_power = False
         self._group = group
+        self._bootstrap = False
         self._process: Process | None = None
         self._paths: dict[int, Path] = {}
 
@@ -142,10 +143,11 @@ class Member:
 
     # --- process ------------------------------------------------------------------------------
 
-    def start(self) -> None:
+    def start(self, *, bootstrap: bool = False) -> None:
         """Start a process unless there is one."""
         if self.alive:
             return
+        self._bootstrap = bootstrap
         self._process = self.machine.boot()
         self.joined = self.stopping = False
         self.replica = None
@@ -174,9 +176,15 @@ class Member:
 
     def _make_replica(self, host: Host) -> Replica:
         if self._group.settings.clients:
-            self.broker = SimBroker(self.config, self._events(), host)
+            self.broker = SimBroker(self.config, self._events(), host, bootstrap=self._bootstrap)
             return self.broker.replica
-        replica = Replica(self.config, self._events(), host, disk_used_ratio=self.measure_disk)
+        replica = Replica(
+            self.config,
+            self._events(),
+            host,
+            bootstrap=self._bootstrap,
+            disk_used_ratio=self.measure_disk,
+        )
         self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)
         return replica
 

@@ -1,11 +1,13 @@
-"""An operator who removes members from the running group and adds them again, one at a time."""
+"""An operator who changes the members of the running group, and does what its nodes ask for."""
 
-from contextlib import suppress
+from collections.abc import Callable
+from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
 from ledgermq.broker.group.member_changes import MemberChanges
 from ledgermq.remoting.errors import PeerError
+from tests.sim.invariants import require
 from tests.sim.world import MS
 
 if TYPE_CHECKING:
@@ -17,18 +19,29 @@ _SHARE = 4
 
 
 class Operator:
-    """Repeats its request to the leader until a change is complete, as `mqadmin` does.
-
-    A majority of the others is one of the whole group, too, because the number of nodes is odd. So
-    the rules of the simulation hold.
-    """
+    """Removes members and adds them again; repeats each request until it is complete."""
 
     def __init__(self, group: "Group") -> None:
         self._group = group
         self._rng = Random(group.seed ^ 0x6F70)
+        self._peers = group.all[0].config.dleger_peers
         self._victim: Member | None = None
         self._removes = True
         self._stopped = False
+
+    def grow(self, wait_for: Callable[[Callable[[], bool]], None]) -> None:
+        """Start one node, and add the others; each gets the dLegerPeers of its first day."""
+        group = self._group
+        for count, member in enumerate(group.all, 1):
+            peers = dict(list(self._peers.items())[:count])
+            member.config = replace(member.config, dleger_peers=peers)
+            member.start()
+            wait_for(lambda name=member.name: group.leader() is not None and self._is_added(name))
+
+    def _is_added(self, name: str) -> bool:
+        self._group.world.run(100 * MS)
+        leader = self._group.leader()
+        return leader is not None and leader.call(self._request, leader, name, False) == ""
 
     def start(self) -> None:
         """Start to change members, in some runs."""
@@ -46,8 +59,9 @@ class Operator:
         leader = self._group.leader()
         if leader is not None:
             leader.call(self._advance, leader)
-        if self._victim is not None or not self._stopped:
-            self._later()
+        else:
+            self._bootstrap_if_asked()
+        self._later()
 
     def _advance(self, leader: "Member") -> None:
         group = self._group
@@ -55,19 +69,50 @@ class Operator:
             if self._stopped or not all(m.whole and not m.hidden_damage for m in group.all):
                 return
             self._victim, self._removes = self._rng.choice(group.all), True
-            group.is_changing = True
-        name, replica = self._victim.name, leader.replica
-        assert replica is not None
-        if not replica.node.leads_surely:
-            return  # the broker's gate would hold the request: see `_LEASE_CODES`
-        added = {} if self._removes else {name: leader.config.dleger_peers[name]}
-        pending = "refused"
-        with suppress(PeerError):
-            pending, members = MemberChanges(replica.node).advance(added, name)
-            group.tell("operator", f"* {name}: {pending or members}")
-        if pending:
+        if self._request(leader, self._victim.name, self._removes):
             return
         if not self._removes:
-            self._victim, group.is_changing = None, False
+            self._victim = None
             group.operations["members removed and added"] += 1
         self._removes = False
+
+    def _request(self, leader: "Member", name: str, removes: bool) -> str:
+        """Ask for the next step, as `mqadmin` does; return what is pending."""
+        assert leader.replica is not None
+        node = leader.replica.node
+        if not node.leads_surely:
+            return "held"  # by the broker's gate: see `_LEASE_CODES`
+        added = {} if removes else {name: self._peers[name]}
+        try:
+            pending, members = MemberChanges(node).advance(added, name if removes else None)
+        except PeerError as e:
+            named = e.remark.partition("into the file of ")[2]
+            for member in (m for m in self._group.all if m.name in named):
+                self._group.world.schedule(0, lambda member=member: self._give_all_peers(member))
+            return e.remark
+        self._group.tell("operator", f"* {name}: {pending or members}")
+        return pending
+
+    def _give_all_peers(self, member: "Member") -> None:
+        if member.config.dleger_peers != self._peers:
+            member.config = replace(member.config, dleger_peers=self._peers)
+            member.end()
+            member.start()
+
+    def _bootstrap_if_asked(self) -> None:
+        """Follow the advice of a node. Only a group of two voters may need it after one fault."""
+        group = self._group
+        for member in group.all:
+            core = member.replica.log.core if member.running and member.replica else None
+            if core is None or not core.needs_operator or core.bootstraps:
+                continue
+            harmed = sum(not other.whole for other in group.all)
+            is_due = harmed >= len(core.group[0]) / 2
+            require(is_due, "operator_is_needed", f"{member.name} asks, with {harmed} harmed")
+            group.tell("operator", f"* restarts {member.name} with --bootstrap")
+            group.operations["bootstraps"] += 1
+            for other in group.all:
+                self._give_all_peers(other)
+            member.end()
+            member.start(bootstrap=True)
+            return

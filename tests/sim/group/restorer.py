@@ -125,7 +125,7 @@ class Restorer:
         assert self._machine.process is not None
         disk = self._machine.process.disk
         done = await restore_from_archive(
-            self._config, self._archive, generation, until_ms, disk=disk
+            self._config, self._archive, generation, until_ms, other_members=True, disk=disk
         )
         return done.last_index
 

@@ -38,7 +38,6 @@ class Rules:
         # A majority lost power under ASYNC_FLUSH: the log of the next leader counts as committed.
         self.void = False
         self._on_disk = on_disk
-        self._quorum = len(self.witnesses) // 2 + 1
         self._written: dict[tuple[int, int], Written] = {}
         # Grants by (voter, life of its store, term).
         self._votes: dict[tuple[NodeId, int, int], NodeId] = {}
@@ -237,7 +236,7 @@ class Rules:
             raise ViolationError("commit_rises", f"{w.name} commits {index} after {w.commit}")
         truth = self.truth
         if index > truth.end and not self.void:
-            self._check_quorum_holds(w, index)
+            self._check_quorum_holds(w, index, core.group[0])
         for i in range(max(w.commit + 1, w.held.base), index + 1):
             written = w.held.at(i)
             if written is None:
@@ -251,14 +250,14 @@ class Rules:
                 truth.commit(written, core.term)
         w.commit = index
 
-    def _check_quorum_holds(self, w: Witness, index: int) -> None:
-        written = w.held.at(index)
+    def _check_quorum_holds(self, w: Witness, index: int, voters: tuple[NodeId, ...]) -> None:
+        written, quorum = w.held.at(index), len(voters) // 2 + 1
         holders = [
             other.name
-            for other in self.witnesses.values()
+            for other in map(self.witnesses.__getitem__, voters)
             if written is not None and other.held_durably(written)
         ]
-        if len(holders) < self._quorum:
+        if len(holders) < quorum:
             raise ViolationError(
                 "commit_needs_quorum", f"{w.name} commits {index}, durable on {holders} only"
             )
@@ -268,7 +267,7 @@ class Rules:
             for name in holders
             if self.witnesses[name].lost_log is not None or self._on_disk(name, written)
         ]
-        if len(on_disk) < self._quorum:
+        if len(on_disk) < quorum:
             raise ViolationError(
                 "commit_needs_disks",
                 f"{w.name} commits {index}, called durable by {holders}, on the disks of {on_disk}",

@@ -230,6 +230,8 @@ class Run:
 
     def form(self) -> None:
         """Start all nodes with empty stores and wait until they form a group."""
+        if self.group.settings.grows:
+            self.operator.grow(lambda done: self._await(done, FORM_US, "group_grows", "too few"))
         self.start()
         self._await(
             lambda: self.group.leader() is not None and all(m.whole for m in self.group.all),

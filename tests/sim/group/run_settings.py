@@ -40,6 +40,7 @@ class RunSettings:
         clean_forcibly: remove files of any age from a disk that is almost full.
         archive: the group has an archive.
         expiry: topics get retention times, and an hour of them lasts 100 ms.
+        grows: the group starts with one node, and an operator adds the others.
     """
 
     nodes: int
@@ -64,6 +65,7 @@ class RunSettings:
     clean_forcibly: bool = False
     archive: bool = False
     expiry: bool = False
+    grows: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -91,7 +93,8 @@ def settings_of(seed: int) -> RunSettings:
     settings = replace(_draw(rng), archive=has_archive(seed))
     settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
     if not has_clients(seed):
-        return settings
+        grows = seed % 16 in (0x4, 0x8) and all(seed != found.seed for found in FOUND)
+        return replace(settings, grows=grows, early=settings.early and not grows)
     return replace(
         settings,
         clients=True,

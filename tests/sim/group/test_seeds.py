@@ -45,3 +45,11 @@ def test_report_fails_after_a_failed_seed_or_a_missing_mark() -> None:
     report.seeds = 1000
     assert any("seeds with" in b for b in report.breaches())
     assert any("leader changes" in b for b in report.breaches())
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [0x14, 0x18, 0x24, 0x28], ids=hex)
+def test_group_that_grows_survives_lost_disks(seed: int) -> None:
+    outcome = run_seed(seed)
+    assert outcome.settings.grows
+    assert not outcome.violation, outcome.text

@@ -70,9 +70,21 @@ def test_a_new_store_is_empty_until_a_leader_admits_it(tmp_path: Path) -> None:
     assert standing_of(tmp_path / "b") is Standing.MEMBER
 
 
-def test_bootstrap_makes_store_a_member(tmp_path: Path) -> None:
-    assert standing_of(tmp_path, bootstrap=True) is Standing.MEMBER
-    assert standing_of(tmp_path) is Standing.MEMBER
+@pytest.mark.parametrize(("index", "standing"), [(9, Standing.LOST), (10, Standing.DAMAGED)])
+def test_loss_of_power_that_takes_a_list_is_damage(
+    tmp_path: Path, index: int, standing: Standing
+) -> None:
+    member(tmp_path, sync_flush=False)
+    store = opened(tmp_path, sync_flush=False)
+    term = store.ledger.header_of(9).term
+    store.save_lists((MemberList(index, term, {NodeId("n0"): Member("h", 1)}),))
+    store.close(None)
+    assert standing_of(tmp_path, host=AFTER_POWER_CUT) is standing
+
+
+def test_bootstrap_alone_changes_no_standing(tmp_path: Path) -> None:
+    """A refused bootstrap must leave nothing behind."""
+    assert standing_of(tmp_path, bootstrap=True) is Standing.EMPTY
 
 
 def test_store_of_first_release_is_a_member(tmp_path: Path) -> None:
@@ -191,7 +203,7 @@ def test_standing_after_damaged_or_missing_files(
     if expected is Standing.DAMAGED:
         with pytest.raises(DamagedError, match=r"no other node.*--bootstrap"):
             opened(tmp_path, alone=True)
-    assert standing_of(tmp_path, bootstrap=True, alone=True) is Standing.MEMBER
+    assert standing_of(tmp_path, bootstrap=True, alone=True) is expected
 
 
 @pytest.mark.parametrize("count", [1, 2])

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from ledgermq.dledger.host import Host
-from ledgermq.dledger.ids import NodeId
+from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.members import GroupMembers
-from ledgermq.dledger.membership import Member, MemberList, Members, configured
+from ledgermq.dledger.membership import Member, MemberList, Members, configured, standing_after_loss
 from ledgermq.dledger.peers import PeerCallbacks, Peers
 from ledgermq.dledger.raft.events import Durable
 from ledgermq.dledger.rpc.codec import Hello, Refusal
@@ -37,12 +37,14 @@ class Opened:
 
     def __init__(self, folder: Path, entries: int = 4, **options: Any) -> None:
         self.store = MemberStore(folder, None, group="G", self_id="n0", segment_bytes=4096)
-        self.node: Driven = member(log=((1, entries),))
+        self.node: Driven = member(
+            log=((1, entries),), standing=options.pop("standing", Standing.MEMBER)
+        )
         # The newest list and the ids of all connected members, after each change.
         self.followed: list[tuple[MemberList, str]] = []
         unlinked = {NodeId("n2"), NodeId("n3")}
         self.peers: Any = SimpleNamespace(
-            follow=self.follow, is_invited=False, is_outsider=False, unlinked=unlinked
+            follow=self.follow, invitation=None, is_outsider=False, unlinked=unlinked
         )
         options = {"bootstrap": False} | options
         core = self.node.core
@@ -118,9 +120,35 @@ def test_lists_count_again_in_a_group_that_uses_them(tmp_path: Path) -> None:
     after.node.receive(heartbeat(1))
     after.lists.follow()
     assert after.lists.newest is CONFIGURED, "the leader was started with --bootstrap, too"
-    after.peers.is_invited = True
+    after.peers.invitation = LARGE
     after.lists.follow()
     assert after.lists.newest == LARGE
+
+
+def test_empty_store_keeps_its_leaders_list_across_a_restart(tmp_path: Path) -> None:
+    """Its log may then be filled only up to a time when the group had one node, or no list."""
+    for start in ("first", "second"):
+        opened = Opened(tmp_path, entries=2, standing=Standing.EMPTY)
+        if start == "first":
+            opened.peers.invitation = LARGE
+            opened.lists.record_leaders_list()
+        opened.node.deadline()
+        assert opened.lists.newest is CONFIGURED
+        assert opened.node.core._s.grant.standing is Standing.DAMAGED
+        opened.store.close(None)
+
+
+@pytest.mark.parametrize(
+    ("lists", "standing"),
+    [
+        pytest.param([], Standing.LOST, id="no list"),
+        pytest.param([(1, 2), (2, 5)], Standing.LOST, id="the log has them"),
+        pytest.param([(1, 9)], Standing.LOST, id="a later leader has cut it off"),
+        pytest.param([(1, 2), (2, 6)], Standing.DAMAGED, id="the lost end had one"),
+    ],
+)
+def test_a_store_that_lost_a_list_is_damaged(lists, standing):
+    assert standing_after_loss((2, 5), lists) is standing
 
 
 def test_snapshot_replaces_what_was_known_up_to_its_entry(tmp_path: Path) -> None:

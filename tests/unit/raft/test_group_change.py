@@ -2,7 +2,7 @@ import pytest
 
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NodeId, Standing
-from ledgermq.dledger.raft.effects import Commit, Role
+from ledgermq.dledger.raft.effects import Commit, Fetch, Role
 from ledgermq.dledger.raft.events import (
     Appended,
     Durable,
@@ -11,9 +11,9 @@ from ledgermq.dledger.raft.events import (
     LinkUp,
     TransferRequested,
 )
-from ledgermq.dledger.raft.messages import Heartbeat, Push, VoteRequest
+from ledgermq.dledger.raft.messages import Heartbeat, Push, VoteReply, VoteRequest
 
-from .drive import N0, N1, N2, N3, echo, leader, member, synced
+from .drive import N0, N1, N2, N3, echo, leader, member, synced, vote
 
 ALL, WITH_N3, WITHOUT_N2 = (N0, N1, N2), (N0, N1, N2, N3), (N0, N1)
 TOO_FEW = "no majority of the new members is up to date"
@@ -83,18 +83,51 @@ def test_a_learner_gets_the_log_and_does_not_count():
     assert m.core.commit == 1
 
 
-def test_a_new_voter_counts_at_once_and_a_removed_one_no_longer():
+def append_list(m, voters):
+    """Append a list, and send it to n1."""
+    group = GroupChanged(voters, (), m.core.log.last_index + 1)
+    m.step(Appended(1, is_durable=True, group=group))
+    receivers = {e.peer for e in m.all(Fetch)}
+    m.fetch(N1)
+    return receivers
+
+
+def test_a_new_voter_counts_at_once():
     m, sessions = synced()
-    m.step(GroupChanged(WITH_N3, ()))
-    append(m, N1)
+    append_list(m, WITH_N3)
     m.ack(N1, sessions[N1], 1)
     assert m.core.commit == 0
-    m.step(GroupChanged(ALL, ()))
-    assert m.all(Commit) == [Commit(1)]
-    m.step(GroupChanged(WITHOUT_N2, ()))
-    m.ack(N2, sessions[N2], 1)  # late
+
+
+def test_a_removed_member_gets_nothing_more_and_does_not_count():
+    m, sessions = synced()
+    assert append_list(m, WITHOUT_N2) == {N1}
+    m.ack(N2, sessions[N2], 1)
+    assert m.core.commit == 0
     m.tick(150)
     assert {to for to in (N1, N2) if m.sent(Heartbeat, to)} == {N1}
+
+
+def test_entries_before_a_list_are_committed_only_with_it():
+    m, sessions = synced()
+    append(m, N1)
+    append_list(m, WITHOUT_N2)
+    m.ack(N1, sessions[N1], 1)
+    assert m.core.commit == 0
+    assert m.core.steady_state_of_leader() is None
+    m.ack(N1, sessions[N1], 2)
+    assert m.all(Commit) == [Commit(2)]
+
+
+@pytest.mark.parametrize("learners", [(), (N0,)], ids=["removed", "learner"])
+def test_member_without_a_vote_compares_only_the_log_before_its_list(learners):
+    m = member(log=((1, 6),))
+    m.step(GroupChanged((N1, N2, N3), learners, 3))
+    for candidate, last, granted in ((N1, 2, True), (N2, 1, False), (N3, 1, False)):
+        assert not m.core.needs_operator
+        m.receive(vote(candidate, 2, (last, 1), pre=True))
+        assert [reply.granted for reply in m.sent(VoteReply)] == [granted]
+    assert m.core.needs_operator, "it has more than a majority, and cannot lead"
 
 
 @pytest.mark.parametrize("voters", [(N1, N2), ALL])

@@ -1,7 +1,12 @@
 import pytest
 
 from ledgermq.dledger.ids import NodeId, RaftConfig, Standing
-from ledgermq.dledger.raft.quorum import Grant, elects, group_value, quorum_value
+from ledgermq.dledger.raft.quorum import (
+    Grant,
+    elects,
+    group_value,
+    quorum_value,
+)
 
 MEMBER, EMPTY, LOST, DAMAGED = Standing
 
@@ -86,7 +91,7 @@ def test_elects(voters, standings, elected):
     ("standings", "elected"),
     [
         pytest.param([MEMBER, EMPTY, EMPTY], True, id="all were filled since"),
-        pytest.param([DAMAGED, EMPTY, EMPTY], True, id="one damaged, the rest filled"),
+        pytest.param([DAMAGED, EMPTY, EMPTY], False, id="the damaged one may have filled them"),
         pytest.param([DAMAGED, DAMAGED, EMPTY], False, id="two damaged"),
     ],
 )

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.effects import Fetch, Role, Send, TransferEnded
 from ledgermq.dledger.raft.events import (
     AcceptFailed,
@@ -225,15 +226,15 @@ def test_target_that_lost_its_standing_is_not_ordered():
     m.step(Appended(1))
     m.fetch(N1)
     m.step(TransferRequested(N1))
-    m.receive(echo(N1, 1, 1, standing=1))
+    m.receive(echo(N1, 1, 1, standing=Standing.EMPTY))
     m.core._s.progress[N1].match = 1
-    m.ack(N1, sessions[N1], 1, standing=1)
+    m.ack(N1, sessions[N1], 1, standing=Standing.EMPTY)
     assert not orders(m)
 
 
 def test_a_joining_follower_is_no_target():
     m, _ = synced()
-    m.receive(echo(N1, 1, 1, standing=1))
+    m.receive(echo(N1, 1, 1, standing=Standing.EMPTY))
     m.step(TransferRequested(N1))
     assert m.all(TransferEnded) == [TransferEnded("n1 is not admitted as a member yet")]
     m.step(TransferRequested())

@@ -6,7 +6,16 @@ import pytest
 
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft.effects import Commit, PersistHardState, Role
-from ledgermq.dledger.raft.events import Appended, Durable, Fetched, LinkDown, LinkUp, PeerDied
+from ledgermq.dledger.raft.events import (
+    Appended,
+    Bootstrap,
+    Durable,
+    Fetched,
+    LinkDown,
+    LinkUp,
+    ListStored,
+    PeerDied,
+)
 from ledgermq.dledger.raft.messages import (
     HeartbeatReply,
     PushReply,
@@ -318,8 +327,59 @@ def test_lease_does_not_count_non_members():
 def test_the_lease_may_count_all_voters():
     m, _ = synced()
     m.receive(echo(N1, 1, 1, EMPTY))
-    m.receive(echo(N2, 1, 1, EMPTY))
+    m.receive(echo(N2, 1, 1, LOST))
     assert m.core.lease_until_ms > 0
+
+
+@pytest.mark.parametrize("second", [EMPTY, DAMAGED])
+def test_leader_steps_down_when_a_majority_may_have_forgotten_its_successor(second):
+    m, sessions = synced()
+    m.receive(echo(N1, 1, 1, EMPTY))
+    assert m.core.role is Role.LEADER
+    m.ack(N2, sessions[N2], 0, second)
+    assert m.core.role is Role.FOLLOWER
+
+
+def test_empty_store_that_knows_a_list_votes_as_a_damaged_one():
+    m = member(1, standing=EMPTY)
+    m.step(ListStored())
+    m.deadline()
+    assert (m.core.role, m.core.needs_operator) == (Role.CANDIDATE, True)
+    m.receive(vote(N1, 1, pre=True))
+    assert [reply.standing for reply in m.sent(VoteReply)] == [DAMAGED]
+
+
+def test_empty_store_that_is_alone_first_waits_for_a_group_that_has_grown_from_it():
+    assert member(1, standing=EMPTY).core.deadline_ms > 500 > member(1).core.deadline_ms
+
+
+def bootstrapped():
+    """A leader of three that one EMPTY store has elected; the other node is away."""
+    m = member(log=((1, 2),), standing=DAMAGED)
+    m.step(LinkUp(N1))
+    m.step(Bootstrap())
+    m.deadline()
+    m.receive(VoteReply(N1, 1, 2, True, True, EMPTY))
+    m.receive(VoteReply(N1, 2, 2, True, False, EMPTY))
+    return m, m.session(N1)
+
+
+def test_bootstrap_counts_any_standing_until_a_majority_is_admitted():
+    m, session = bootstrapped()
+    m.step(Appended(1, is_durable=True))
+    m.ack(N1, session, 1, EMPTY)
+    m.fetch(N1)
+    m.ack(N1, session, 2, EMPTY)
+    assert (m.core.commit, m.core.standing, m.core.bootstraps) == (2, MEMBER, True)
+    m.ack(N1, session, 2, MEMBER)
+    assert not m.core.bootstraps
+
+
+def test_bootstrap_ends_when_another_member_leads():
+    m = member()
+    m.step(Bootstrap())
+    m.receive(heartbeat(1))
+    assert not m.core.bootstraps
 
 
 def test_heartbeat_reply_does_not_make_a_follower_a_member():

@@ -86,7 +86,7 @@ accounts: {LEDGERMQ_ACCESS_KEY: adminUser, LEDGERMQ_SECRET_KEY: adminPassword, S
 env:
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-  - {name: INITIAL_REPLICAS, value: {{ quote .values.initialReplicas }}}
+  - {name: INITIAL_REPLICAS, value: {{ max .values.initialReplicas .values.listedReplicas | quote }}}
   {{- if $movesAddress }}
   - {name: LEADER_SERVICE, value: {{ .name }}-leader}
   {{- end }}

@@ -1,12 +1,94 @@
-"""`mqbroker --bootstrap`: nodes go on by their configuration when the group's members are lost."""
+"""`mqbroker --bootstrap`: a group that has lost a majority continues with the longest log."""
 
+import shutil
 from pathlib import Path
 
 import pytest
 
 from ledgermq.broker.app import BrokerApp
+from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.ids import Standing
 from tests.support import until
-from tests.support.brokers import HOST, Brokers, broker_config, reserve_port
+from tests.support.brokers import HOST, Brokers, broker_config, pull_all, reserve_port
+from tests.unit.admin.conftest import mqadmin
+
+
+async def lose_other_disks(group: Brokers) -> list[str]:
+    """Send a message and stop all nodes; return their names, the one with a store first."""
+    await group.create_topic("T")
+    await group.send("T")
+    leader = await group.leader()
+    names = sorted(group.apps, key=lambda name: group.apps[name] is not leader)
+    for name in names:
+        await group.crash(name)
+    for name in names[1:]:
+        shutil.rmtree(group.folder / name)
+    return names
+
+
+async def test_only_the_node_with_the_longest_log_may_bootstrap(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, _ = await lose_other_disks(group)
+        await group.start(best)
+        with pytest.raises(CallerError, match=f"{best} at {HOST}:.* has a longer log.*--force"):
+            await group.start(empty, bootstrap=True)
+        assert (await group.start(empty)).log.core.standing is Standing.EMPTY
+        await group.crash(best)
+        await group.start(best, bootstrap=True)
+        assert await group.send("T") == 1
+
+
+@pytest.mark.thorough
+async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        where = await group.name_server()
+        best, *_ = names = await lose_other_disks(group)
+        for name in names:
+            await group.start(name)
+        table = group.name_servers[0].server.table
+        await until(group.apps[best].mode.problems, what="advice")
+        await until(lambda: group.apps[best].config.address in str(table.cluster_info()))
+        findings = (await mqadmin("doctor", "-n", where, "--json")).json
+    repairs = {finding["problem"]: finding["repair"] for finding in findings}
+    assert f"restart {best}, which" in repairs["the group RaftNode00 waits for an operator"]
+    assert "the group RaftNode00 has no leader" not in repairs
+
+
+@pytest.mark.thorough
+async def test_node_stops_when_a_longer_log_appears_before_its_election(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=5) as group:
+        best, empty, *_ = await lose_other_disks(group)
+        early = await group.start(empty, bootstrap=True)
+        await group.start(best)
+        assert f"{best} at {HOST}" in str(await early.failed)
+
+
+@pytest.mark.thorough
+async def test_force_continues_with_a_shorter_log(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, other = await lose_other_disks(group)
+        await group.start(best)
+        await group.start(other)
+        forced = await group.start(empty, bootstrap=True, force=True)
+        await until(lambda: forced.node.ready)
+        assert "T" not in forced.metadata.topics
+
+
+@pytest.mark.thorough
+async def test_node_gives_way_if_the_longer_log_has_the_flag_too(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, _ = await lose_other_disks(group)
+        await group.start(best, bootstrap=True)
+        await group.start(empty, bootstrap=True)
+        assert len(await pull_all(group, "T")) == 1
+
+
+@pytest.mark.thorough
+async def test_log_of_a_released_node_may_be_longer(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, started=1) as group:
+        group.apps["n0"].log._peers._server._report = lambda _: b""
+        with pytest.raises(CallerError, match=r"n0 at .* runs an older ledgermq"):
+            await group.start("n1", bootstrap=True)
 
 
 @pytest.mark.parametrize(

@@ -43,29 +43,41 @@ MOVED = (N1, Member("h9", 1))
             RequestedChange(NEW, N1),
             5,
             ["n0 n1 n2 (n3)", "n0 n2 (n3)", "n0 n2 n3"],
-            id="replace by another",
+            id="replace a dead one by another",
         ),
         pytest.param(RequestedChange(MOVED, N1), 5, ["n0 n2", "n0 (n1) n2", "n0 n1 n2"], id="move"),
         pytest.param(RequestedChange((N1, THREE[N1]), N1), 5, [], id="it has not moved"),
     ],
 )
 def test_steps_of_a_change(requested: RequestedChange, lacks: int | None, steps: list[str]) -> None:
-    members, done = THREE, []
-    while (after := next_members(members, requested, lacks)) is not None:
+    assert steps_of(THREE, requested, lacks, old_is_up=False) == steps
+
+
+def steps_of(
+    members: Members, requested: RequestedChange, lacks: int | None, *, old_is_up: bool
+) -> list[str]:
+    done = []
+    while (after := next_members(members, requested, lacks, old_is_up=old_is_up)) is not None:
         voters = [{i for i, m in one.items() if m.votes} for one in (members, after)]
         assert len(voters[0] ^ voters[1]) <= 1, "voters change one at a time"
         members = after
         done.append(" ".join(i if m.votes else f"({i})" for i, m in sorted(members.items())))
-    assert done == steps
+    return done
 
 
-def test_only_member_is_replaced_after_the_new_one_has_its_vote() -> None:
-    voter, lists = NodeId("n0"), []
-    members: Members | None = {voter: Member("h0", 1)}
-    while members is not None:
-        lists.append({i: member.votes for i, member in members.items()})
-        members = next_members(members, RequestedChange(NEW, voter), 0)
-    assert lists[1:] == [{voter: True, N3: False}, {voter: True, N3: True}, {N3: True}]
+@pytest.mark.parametrize(
+    ("ids", "between"),
+    [
+        ("n1", "n1 n3"),
+        ("n0 n1", "n0 (n3)"),
+        ("n0 n1 n2", "n0 n1 n2 n3"),
+        ("n0 n1 n2 n4", "n0 n2 (n3) n4"),
+    ],
+)
+def test_replacement_of_a_running_member_survives_as_many_faults(ids: str, between: str) -> None:
+    members = {NodeId(i): Member(i, 1) for i in ids.split()}
+    _, second, last = steps_of(members, RequestedChange(NEW, N1), 0, old_is_up=True)
+    assert (second, {*last.split()}) == (between, {*ids.split(), N3} - {N1})
 
 
 @pytest.mark.parametrize(
@@ -83,7 +95,7 @@ def test_only_member_is_replaced_after_the_new_one_has_its_vote() -> None:
 )
 def test_mistyped_change_is_refused(requested: RequestedChange, reason: str) -> None:
     with pytest.raises(PeerError, match=reason):
-        next_members(THREE, requested, 0)
+        next_members(THREE, requested, 0, old_is_up=True)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +120,7 @@ def test_leader_need_not_be_in_the_configuration(members: Members, address: str)
 def test_last_voter_cannot_be_removed(learners: Members) -> None:
     members = {NodeId("n0"): Member("h0", 1)} | learners
     known = SimpleNamespace(newest=MemberList(2, 1, members), stores={})
-    log = SimpleNamespace(members=known, core=SimpleNamespace(commit=2))
+    log = SimpleNamespace(members=known, core=SimpleNamespace(commit=2, is_up_to_date=bool))
     node: Any = SimpleNamespace(log=log)
     with pytest.raises(PeerError, match="cannot lose its last member"):
         MemberChanges(node).advance({}, "n0")
@@ -121,7 +133,7 @@ def test_no_list_reaches_a_node_that_would_stop_at_it(lacks: int | None, refused
     known.stores = {"n0": "a", "n2": "c"}
     known.announcements = {"n1": [] if refused else None, "n2": ["lists"]}
     core = SimpleNamespace(commit=2, lacks=lambda _: lacks, change_obstacle=lambda *_: "later")
-    core.end_steady = lambda: None
+    core.end_steady, core.is_up_to_date = lambda: None, bool
     raft = SimpleNamespace(self_id="n0")
     node: Any = SimpleNamespace(
         log=SimpleNamespace(members=known, core=core, config=SimpleNamespace(raft=raft)),

@@ -106,6 +106,21 @@ async def test_commands_undo_a_deleted_topic(tmp_path: Path, folder: Path) -> No
     assert (verified.code, verified.out.count(f"{lost}: the object is missing")) == (1, 1)
 
 
+async def test_restore_refuses_a_file_without_the_groups_members(
+    tmp_path: Path, store: MemoryStore
+) -> None:
+    async with Brokers(tmp_path / "old", nodes=3, **ARCHIVED) as old:
+        leader = await old.leader()
+        leader.node.put_members(leader.log.members.now)
+        generation = await fill(old, 1)
+    alone = Brokers(tmp_path / "new", **ARCHIVED)
+    with pytest.raises(CallerError, match=r"Write dLegerPeers=n0-\S+;n1-\S+;n2-\S+ into"):
+        await restore(alone, store, generation)
+    await restore(alone, store, generation, other_members=True)
+    async with alone:
+        assert len(await pull_all(alone, "T")) == 1
+
+
 @pytest.mark.parametrize(
     ("options", "error"),
     [

@@ -8,6 +8,8 @@ import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.operation.backup import back_up, restore
+from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_queues
+from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore
@@ -77,7 +79,8 @@ def test_a_node_that_is_being_filled_is_refused(tmp_path: Path, member: MemberSt
 
 
 def test_a_node_removes_old_files_meanwhile(tmp_path: Path, member: MemberStore) -> None:
-    member.snapshots.save(Snapshot(7, 1, b"state", complete=True))
+    payload = b"".join((encode_head(Metadata().dump()), *encode_queues(Progress(), [])))
+    member.snapshots.save(Snapshot(7, 1, payload, complete=True))
 
     def remove(line: str) -> None:
         if line.startswith("log file 2"):

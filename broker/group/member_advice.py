@@ -1,0 +1,54 @@
+"""Tells the operator what a group cannot repair by itself; `mqadmin doctor` repeats it."""
+
+import logging
+
+from ledgermq.dledger.membership import configured, is_minority
+from ledgermq.dledger.server import LogServer
+from ledgermq.remoting.bodies.route import NEEDS_BOOTSTRAP, TOO_FEW_PEERS
+
+log = logging.getLogger(__name__)
+
+
+class MemberAdvice:
+    """The advice of one node.
+
+    Attributes:
+        reports: a sentence for each present problem, by its key in the runtime information.
+    """
+
+    def __init__(self, node: LogServer) -> None:
+        self.reports: dict[str, str] = {}
+        self._node = node
+
+    def check(self) -> bool:
+        """Update the reports and log the new ones; return whether they have changed."""
+        found = {NEEDS_BOOTSTRAP: self._bootstrap(), TOO_FEW_PEERS: self._peers()}
+        before, self.reports = self.reports, {key: text for key, text in found.items() if text}
+        for key, text in self.reports.items():
+            if text != before.get(key):
+                log.error("%s", text)
+        return before != self.reports
+
+    def _bootstrap(self) -> str:
+        core = self._node.core
+        if not core.needs_operator:
+            return ""
+        # A removed node is not in its own list.
+        places = {core.self_id: self._node.config.members[core.self_id]}
+        places |= {i: (member.host, member.port) for i, member in self._node.members.now.items()}
+        return (
+            "no leader: too many nodes of this group have an empty or damaged store. Bring their"
+            " disks back, and start a node whose removal was interrupted. If that is not possible,"
+            f" give all nodes dLegerPeers={configured(places).text} and restart"
+            f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap"
+        )
+
+    def _peers(self) -> str:
+        config, members = self._node.config, self._node.members
+        if not is_minority(len(config.members), len(members.voters)):
+            return ""
+        return (
+            f"dLegerPeers of {config.raft.self_id} names {len(config.members)} of the group's"
+            f" {len(members.voters)} members: after the loss of its disk, it could start a second"
+            f" group. Write dLegerPeers={members.newest.text} into its file, and restart it"
+        )

@@ -1,0 +1,95 @@
+"""`mqbroker --bootstrap`: the group continues with this node's log, unless another one is longer.
+
+Each node reports the end of its log in the payload of its reply to a HELLO. Released nodes neither
+send nor read that payload.
+"""
+
+import logging
+from collections.abc import Callable
+
+import msgspec
+
+from ledgermq.remoting.addresses import join_address
+
+from .errors import CallerError
+from .ids import NodeId
+from .raft.core import RaftCore
+from .raft.events import Bootstrap, Event
+
+log = logging.getLogger(__name__)
+
+
+class LogEnd(msgspec.Struct, frozen=True, array_like=True):
+    """The last entry of a node's log, and whether that node was started with --bootstrap."""
+
+    term: int
+    index: int
+    has_bootstrap: bool
+
+    @classmethod
+    def of(cls, core: RaftCore, *, has_bootstrap: bool) -> "LogEnd":
+        """Return the present end of a member's log."""
+        return cls(core.log.last_term, core.last_index, has_bootstrap)
+
+    def encode(self) -> bytes:
+        """Encode the payload."""
+        return msgspec.msgpack.encode(self)
+
+    def __str__(self) -> str:
+        return f"up to entry {self.index} of term {self.term}" if self.index >= 0 else "no entries"
+
+
+class LogComparison:
+    """Compares this node's log with that of each node it reaches, until the group has a leader."""
+
+    def __init__(
+        self, core: RaftCore, step: Callable[[Event], None], stop: Callable[[Exception], None]
+    ) -> None:
+        self._core, self._step, self._stop = core, step, stop
+        self._own = LogEnd.of(core, has_bootstrap=True)
+        # Why each node forbids the bootstrap, with its log's end for their order.
+        self._objections: dict[NodeId, tuple[int, int, str]] = {}
+        self._gives_way = self._is_decided = False
+
+    def on_report(self, peer: NodeId, address: tuple[str, int], payload: bytes) -> None:
+        """Compare the log of a node that has replied to a HELLO."""
+        if self._is_decided and (not self._core.bootstraps or self._core.leader is not None):
+            return
+        own, node = self._own, f"{peer} at {join_address(*address)}"
+        try:
+            end = msgspec.msgpack.decode(payload, type=LogEnd)
+        except msgspec.DecodeError:
+            reason = f"{node} runs an older ledgermq, which does not report its log. Upgrade it"
+            self._objections[peer] = (own.term, own.index, reason)
+        else:
+            if (end.term, end.index) <= (own.term, own.index):
+                return
+            if end.has_bootstrap:
+                log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
+                self._gives_way = True
+            else:
+                reason = (
+                    f"{node} has a longer log ({end}) than this node ({own}). Start this node"
+                    f" without --bootstrap. If no leader is elected, restart {peer} with it"
+                )
+                self._objections[peer] = (end.term, end.index, reason)
+        if self._is_decided:
+            try:
+                self.decide()
+            except CallerError as e:
+                self._stop(e)
+
+    def decide(self) -> None:
+        """Let the core bootstrap; call it when all nodes that can be reached have replied.
+
+        Raises:
+            CallerError: one of them has, or may have, a longer log.
+        """
+        self._is_decided = True
+        if self._objections:
+            *_, reason = max(self._objections.values())
+            raise CallerError(
+                f"--bootstrap is refused: {reason}. To lose the messages that only the other node"
+                " has, add --force"
+            )
+        self._step(Bootstrap(is_allowed=not self._gives_way))

@@ -1,0 +1,117 @@
+"""A disk fails around a change of members: whole replicas, step by step."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from ledgermq.broker.group.member_changes import MemberChanges
+from ledgermq.broker.interfaces import AppendResult
+from ledgermq.dledger.ids import Standing
+from tests.sim.world import MS, Loss, S
+
+from .calm import QUIET, Calm
+from .faults import Trouble
+from .faults_disk import _lose_power
+from .member import Member
+
+
+@contextmanager
+def calm_group(**settings: object) -> Iterator[Calm]:
+    calm = Calm(7, replace(QUIET, **settings))
+    try:
+        yield calm
+    finally:
+        calm.group.close()
+
+
+def advance(calm: Calm, add: Member | None, remove: Member | None) -> tuple[str, ...]:
+    """Do one step of a change; return the leader's voters."""
+    replica = calm.leader.replica
+    added = {add.name: add.config.raft_address} if add else {}
+    calm.leader.call(MemberChanges(replica.node).advance, added, remove and remove.name)
+    return replica.log.core.group[0]
+
+
+def wipe(member: Member) -> None:
+    member.end()
+    member.machine.disk.wipe()
+    member.witness.wiped()
+    member.witness.standing, member.hurt = Standing.EMPTY, "wiped"
+
+
+def acknowledged(calm: Calm) -> None:
+    """Send messages; from now on the rules fail the run if a leader lacks them."""
+    answers = calm.send([b"a", b"b"])
+    calm.wait(20 * MS)
+    assert [type(answer) for answer in answers] == [AppendResult] * 2
+
+
+def test_emptied_first_node_of_a_grown_group_does_not_lead_while_it_is_cut_off() -> None:
+    with calm_group(grows=True) as calm:
+        first, net = calm.group.all[0], calm.group.world.net
+        acknowledged(calm)
+        wipe(first)
+        net.isolate(first.name)
+        first.start()
+        assert not calm.group.world.run_until(lambda: first.ready, 10 * S)
+        net.heal()
+        calm.run.converge()
+
+
+def test_node_that_is_filled_up_to_the_time_when_it_was_alone_does_not_lead() -> None:
+    with calm_group(grows=True) as calm:
+        first, world = calm.group.all[0], calm.group.world
+        wipe(first)
+        calm.wait(3 * S)
+        state = calm.group.leader().replica.log.core._s
+        state.config = replace(state.config, max_batch_bytes=1, max_in_flight_bytes=1)
+        first.start()
+        assert world.run_until(lambda: first.replica.log.members.newest.is_logged, 5 * S)
+        first.end()
+        world.net.isolate(first.name)
+        first.start()
+        assert first.replica.log.core.group[0] == (first.name,)
+        assert not world.run_until(lambda: first.ready, 10 * S)
+        world.net.heal()
+        calm.run.converge()
+
+
+def test_leader_loses_its_disk_during_a_removal() -> None:
+    with calm_group() as calm:
+        (lagging, leaving), net = calm.followers, calm.group.world.net
+        net.cut(calm.leader.name, lagging.name)
+        acknowledged(calm)
+        assert leaving.name not in advance(calm, None, leaving)
+        calm.wait(20 * MS)
+        wipe(calm.leader)
+        net.reset(calm.leader.name, lagging.name)
+        net.heal()
+        calm.leader.start()
+        calm.run.converge()
+
+
+@pytest.mark.parametrize("is_dead", [True, False], ids=["of a dead node", "of a running one"])
+def test_leader_loses_power_at_the_promotion_in_a_replacement(is_dead: bool) -> None:
+    with calm_group(nodes=4, sync_flush=False) as calm:
+        (lagging, old, new), net = calm.followers, calm.group.world.net
+        advance(calm, None, new)
+        calm.wait(1 * S)
+        if is_dead:
+            old.end()
+        for _ in range(2 if is_dead else 1):
+            calm.wait(1500 * MS)
+            assert new.name not in advance(calm, new, old)
+        calm.wait(2 * S)
+        net.cut(calm.leader.name, lagging.name)
+        assert new.name in advance(calm, new, old)
+        acknowledged(calm)
+        _lose_power(Trouble(calm.group, calm.group.rng), calm.leader, Loss.LOST)
+        net.reset(calm.leader.name, lagging.name)
+        net.heal()
+        net.isolate(new.name)
+        calm.leader.start()
+        calm.wait(10 * S)
+        net.heal()
+        assert calm.group.world.run_until(lambda: calm.leader.whole, 10 * S)
