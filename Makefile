@@ -8,7 +8,7 @@
 #   make chaos-long         500 faults, then 200 ends of the leader
 #   make bench ROWS="lean-128 consume-*"
 
-.PHONY: check test smoke all thorough format interop drill processes compiled pure sim sim-long chaos chaos-long mutants mutation bench clean
+.PHONY: check test smoke all thorough format interop drill processes compiled pure small-cases model sim sim-long chaos chaos-long mutants mutation bench clean
 
 check:
 	@./test.sh check
@@ -16,7 +16,7 @@ check:
 test:
 	@./test.sh
 
-smoke all format thorough interop drill processes compiled pure mutants mutation:
+smoke all format thorough interop drill processes compiled pure small-cases model mutants mutation:
 	@./test.sh $@
 
 bench:

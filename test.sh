@@ -29,12 +29,15 @@ usage: test.sh [PART]
              with the compiled functions, and a smaller part in pure Python
   smoke      one case for each feature with real processes and Java clients, and a short chaos
              run; continuous integration runs it after the tests above
-  all        everything: the tests above and the parts thorough, sim, pure, processes, chaos
+  all        everything: the tests above and the parts thorough, sim, small-cases, model, pure,
+             processes, chaos
 
   thorough   damage to any file, loss of power at any write, seeds that have found a fault, more
              examples of properties, further cases of features
   sim        the group simulation: $ALL_SEEDS fixed seeds and 20 fresh ones; SEED=0x5f1c: that one; --help
   sim-long   the group simulation: 30,000 seeds, report in build/sim-long.json
+  small-cases every small history of a change of members with every fault; --help
+  model      the Promela model of elections and changes of members; needs Spin; --help
   compiled   all unit tests with the compiled functions
   pure       all unit tests in pure Python
   processes  all tests with real processes, the Java clients among them
@@ -50,8 +53,8 @@ usage: test.sh [PART]
   mutation   every small change of the Raft core that mutmut knows; --help
   bench      speed beside the Java original, NATS and Kafka; docs/performance.md; --help
 
-A part that lacks a JDK, Maven, Node.js, Go, Chromium, Redis, MinIO or a C compiler is left out, and the last
-line says so. With CI=true only MinIO is left out: what is missing is installed when we are root, and a test
+A part that lacks a JDK, Maven, Node.js, Go, Chromium, Redis, MinIO, Spin or a C compiler is left out, and the
+last line says so. With CI=true only MinIO is left out: what is missing is installed when we are root, and a test
 that would skip fails. PYTHON and LEDGERMQ_VENV: see ./fast-try.sh help.
 END
 }
@@ -178,6 +181,10 @@ need_minio() {
     }
 }
 
+has_spin() {
+    command -v spin >/dev/null 2>&1 && command -v cc >/dev/null 2>&1
+}
+
 # Toxiproxy and the load generator of bench/ need it.
 has_go() {
     for go in go /usr/local/go/bin/go; do
@@ -276,10 +283,22 @@ thorough() {
     part "Thorough tests" unit_tests 0 -m "thorough or (hypothesis and $UNIT)"
 }
 
+# small_cases [ARGUMENT...]
+small_cases() {
+    part "Small cases" ours tests.sim.small_scope "$@"
+}
+
+# model [ARGUMENT...]
+model() {
+    ! need model "Spin with a C compiler" has_spin "spin gcc" || part "Model" ours tests.model "$@"
+}
+
 # Everything that `quick` has not run.
 rest() {
     thorough
     part "Group simulation" sim --first "$QUICK_SEEDS" --seeds "$((ALL_SEEDS - QUICK_SEEDS))"
+    small_cases
+    model
     if has_compiler; then
         pure
         part "Thorough unit tests in pure Python" unit_tests 1 -m "thorough and not compiled" tests/unit
@@ -356,7 +375,7 @@ command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
 quick | check | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
-format | lock | schema | mutants | mutation | bench) ;;
+small-cases | model | format | lock | schema | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
     exit
@@ -377,6 +396,8 @@ quick | check) quick ;;
 smoke) smoke ;;
 all) quick && rest ;;
 thorough) thorough ;;
+small-cases) small_cases "$@" ;;
+model) model "$@" ;;
 sim)
     [ $# -gt 0 ] || set -- --seeds "$ALL_SEEDS" --fresh 20
     place_compiled && sim "$@"
