@@ -56,6 +56,8 @@ class AppendResult:
 
 
 OnDone = Callable[[AppendResult | PeerError], None]
+# Called once: with None after the commit, else with the error.
+OnWritten = Callable[[PeerError | None], None]
 
 
 # Begins the remark of a refusal that another node of the group, or the next leader, would not give.

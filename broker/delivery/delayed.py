@@ -131,6 +131,7 @@ class DelayedMessages(LeaderService):
                 await self._recalls.read()
         except NotStoredError as e:
             raise PeerError(ResponseCode.SYSTEM_BUSY, str(e)) from e
+        await self._node.confirm()
         return True
 
     def _was_due(self, recall: OutgoingRecord) -> bool:

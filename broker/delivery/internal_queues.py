@@ -36,9 +36,6 @@ _MAX_BYTES: Final = 1 << 20
 # Copies may fill the disk up to this ratio. The rest is for pop notes, offsets and snapshots.
 _MAX_USED_RATIO: Final = 0.98
 
-# Called once: with None after the commit, else with the error.
-OnWritten = Callable[[PeerError | None], None]
-
 
 class NotStoredError(LedgerMQError):
     """The node accepts no messages now; nothing was appended."""
@@ -153,6 +150,7 @@ class InternalQueues:
 
         Call `keep_position` first; no other task may run between that call and this one.
         With `reserve`, the messages are appended even if the disk is too full for sends.
+        This waits for no slave: see `BrokerNode.confirming`.
 
         Raises:
             NotStoredError: none was appended.
@@ -160,7 +158,7 @@ class InternalQueues:
         """
         done, settle = awaited()
         with self.gauge.reserve() if reserve else nullcontext():
-            placed = self._node.append_all(batch, settle)
+            placed = self._node.append_all(batch, settle, is_send=False)
         if not placed:
             raise NotStoredError(str(done.exception()))
         start = placed[0].physical_offset

@@ -9,14 +9,14 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ledgermq.broker.interfaces import OutgoingRecord, not_leader
+from ledgermq.broker.interfaces import OnWritten, OutgoingRecord, not_leader
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
 
-from .internal_queues import InternalQueues, NotStoredError, OnWritten
+from .internal_queues import InternalQueues, NotStoredError
 from .invisible import Invisible, InvisibleTable, Note, Popped
 
 _QUEUE: Final = (topics.POP_TOPIC, 0)

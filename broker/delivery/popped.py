@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-from ledgermq.broker.interfaces import Arrivals, OutgoingRecord, not_leader
+from ledgermq.broker.interfaces import Arrivals, OnWritten, OutgoingRecord, not_leader
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
@@ -23,7 +23,7 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
-from .internal_queues import InternalQueues, OnWritten
+from .internal_queues import InternalQueues
 from .invisible import (
     GroupQueue,
     Handle,
@@ -313,11 +313,9 @@ class PoppedMessages(LeaderService):
             return
         ended = (self._end(handle, offsets) for handle, offsets in acks)
         notes = [note for note in ended if note is not None]
-        # A repeated ack has no note, and must not succeed before the first one does.
-        if notes or self._notes.is_writing:
-            self._notes.write(notes, on_done)
-        else:
-            on_done(None)
+        # Append even without notes. Only a commit proves that no later leader has made the pop,
+        # and that the first of two equal acks is as durable as the second one claims.
+        self._notes.write(notes, self._node.confirming(on_done))
 
     def _end(self, handle: Handle, offsets: Collection[int]) -> Note | None:
         """Remove invisible messages; return the note that records it, None if there were none."""

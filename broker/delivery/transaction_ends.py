@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from typing import Final, NamedTuple
 
-from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import queue_now
@@ -18,7 +18,7 @@ from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 
 from .half_messages import HALVES, committed, transaction_key
-from .internal_queues import InternalQueues, NoRoomError, NotStoredError, OnWritten
+from .internal_queues import InternalQueues, NoRoomError, NotStoredError
 from .leader_service import LeaderService
 from .open_transactions import OpenTransactions, Outcome
 
@@ -162,8 +162,12 @@ class TransactionEnds:
                     await self._table.finish(outcomes)
         except LedgerMQError as e:
             error = _as_response(e)
-        for request in unanswered:
-            request.on_done(error)
+
+        def respond(outcome: PeerError | None) -> None:
+            for request in unanswered:
+                request.on_done(outcome)
+
+        self._node.confirming(respond)(error)
 
     async def _prepare(self, batch: Sequence[_End]) -> PeerError:
         """Wait until `finish` may be called; return the error for transactions that are not open.

@@ -7,6 +7,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import (
     AppendResult,
     OnDone,
+    OnWritten,
     OutgoingRecord,
     not_leader,
 )
@@ -126,21 +127,28 @@ class BrokerNode(ABC):
 
     # --- appending ----------------------------------------------------------------------------
 
-    def append(self, message: OutgoingRecord, on_done: OnDone) -> None:
-        """Append a message; call `on_done` once, when the message is readable or with an error."""
+    def append(self, message: OutgoingRecord, on_done: OnDone, *, is_send: bool = True) -> None:
+        """Append a message; call `on_done` once, when the message is readable or with an error.
+
+        `is_send` is False for records that the broker writes itself. They are done exactly when
+        they are readable, regardless of slaves, flush timeouts and the property WAIT.
+        """
         error = self._refuse(message.topic) or self.records.misfit(message)
         if error is not None:
             on_done(error)
             return
-        self._appender.place(message, on_done)
+        (self._appender if is_send else self.pending).place(message, on_done)
         self._stats.on_put(message.topic, 1, self.records.size(message))
 
-    def append_all(self, messages: list[OutgoingRecord], on_done: OnDone) -> list[AppendResult]:
+    def append_all(
+        self, messages: list[OutgoingRecord], on_done: OnDone, *, is_send: bool = True
+    ) -> list[AppendResult]:
         """Append a batch: all or none; `on_done` is called once, for the last message.
 
         Args:
             messages: at least one; of any queues, and from one sender.
             on_done: see `append`.
+            is_send: see `append`.
 
         Returns:
             The future position of each message; empty after an error.
@@ -152,13 +160,30 @@ class BrokerNode(ABC):
         if error is not None:
             on_done(error)
             return []
-        results = self._appender.place_all(messages, on_done)
+        results = (self._appender if is_send else self.pending).place_all(messages, on_done)
         sizes: dict[str, list[int]] = {}
         for message, size in zip(messages, self.records.sizes(messages), strict=True):
             sizes.setdefault(message.topic, []).append(size)
         for topic, of_topic in sizes.items():
             self._stats.on_put(topic, len(of_topic), sum(of_topic))
         return results
+
+    def confirming(self, on_done: OnWritten) -> OnWritten:
+        """Delay a success until all readable records survive a failover as a send's do.
+
+        A request that is not a send passes the outcome of its own append through this callback
+        before it responds. In a group, readable records are committed, so nothing is delayed.
+        """
+        return on_done
+
+    async def confirm(self) -> None:
+        """Wait as `confirming` does, and raise its error."""
+        confirmed, settle = awaited()
+        self.confirming(settle)(None)
+        await confirmed
+
+    def check_slaves(self) -> None:  # noqa: B027 - only a master has slaves
+        """Raise a `PeerError` if `confirm` would fail at once."""
 
     def room(self) -> tuple[int, int] | None:
         """Return how many more sends, and bytes of records, may be pending; None: none may.

@@ -84,6 +84,7 @@ async def change_time(
             f"message {header.offset} of {header.topic}/{header.queue_id} is not invisible any"
             " more: it was acknowledged, or its invisible time has expired and it is redelivered",
         )
+    await broker.node.confirm()
     pop_ms, invisible_ms = changed
     reply = ChangeInvisibleTimeResponse(pop_time=pop_ms, invisible_time=invisible_ms, revive_qid=0)
     return response(ResponseCode.SUCCESS, ext=reply.to_ext())

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate, pairwise
@@ -134,6 +135,10 @@ async def _run(
         if p.rest:
             broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
         broker.stats.on_get(header.topic, header.consumer_group, p.count, p.size)
+        # Without a slave the pop succeeds all the same: a failover only repeats its messages, but
+        # an error would use up their retries.
+        with suppress(PeerError):
+            await broker.node.confirm()
         return _reply(p, ResponseCode.SUCCESS)
     if p.problem is not None:
         raise p.problem

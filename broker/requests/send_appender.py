@@ -7,6 +7,7 @@ from msgspec import UNSET
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import LedgerMQError, PeerError
@@ -128,6 +129,10 @@ class _Send:
             self._reject(error_reply(self._command, self._connection.remote, e))
             return
         places = [AppendResult(f.queue_offset, f.physical_offset) for f in found]
+        try:
+            await self._node.confirm()
+        except PeerError:
+            places[-1].status = ResponseCode.FLUSH_SLAVE_TIMEOUT
         # The recall handle must name the due time of the stored message, not that of this attempt.
         self._records[0].properties = found[0].properties
         is_delivered = self._records[0].topic == self._header.topic

@@ -174,6 +174,9 @@ def _record_failure(message: OutgoingRecord, header: SendBackRequest) -> None:
 
 
 async def _append(broker: Broker, message: OutgoingRecord) -> None:
+    # After an error clients keep the message, so each attempt without a slave would add a copy.
+    broker.node.check_slaves()
     done, on_done = awaited()
-    broker.node.append(message, on_done)
+    broker.node.append(message, on_done, is_send=False)
     await done
+    await broker.node.confirm()

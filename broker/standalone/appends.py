@@ -39,6 +39,7 @@ class StandaloneAppends(Appender, RecordLog):
     Attributes:
         pending: appends that are not answered yet.
         staged_end: byte after the last staged record.
+        visible_end: byte after the last record that can be read.
         commit_timer: times each write until its records can be read.
     """
 
@@ -73,7 +74,7 @@ class StandaloneAppends(Appender, RecordLog):
         self.pending = PendingAppends(records, queue_end)
         self.pending.log = self
         self._stage_tail: Callable[[], None] = lambda: None
-        self.staged_end = commit_log.end_pos
+        self.staged_end = self.visible_end = commit_log.end_pos
         self.commit_timer = CommitTimer(host.mono_s)
         policy = FlushPolicy(
             config.flush_interval_commit_log_ms,
@@ -231,6 +232,7 @@ class StandaloneAppends(Appender, RecordLog):
 
     def visible(self, pos: int) -> None:
         """Answer the appends up to `pos`; their records can be read."""
+        self.visible_end = pos
         self.commit_timer.committed(pos)
         self.pending.reached(pos)
         while self._waiters and self._waiters[0].is_done:

@@ -18,7 +18,7 @@ from functools import partial
 from typing import NamedTuple
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
+from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten, OutgoingRecord
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, settle
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.codes import ResponseCode
@@ -78,15 +78,35 @@ class Copies:
         """Whether senders wait for a slave that has the log up to `pos`."""
         return end - pos < self._config.ha_slave_fallbehind_max
 
+    def are_missing(self, end: int) -> bool:
+        """Whether too few slaves count for a message that ends at `end`."""
+        near = sum(self.is_near(pos, end) for pos in self.held.values())
+        return self.had_slaves and near < self._config.copies_wanted
+
+    def confirm(self, end: int, on_done: OnWritten) -> None:
+        """Like `wait`, for a request that is not a send: a missing copy is an error.
+
+        Its code is not the status of a send, which clients take for a success.
+        """
+        result = AppendResult(0, 0)
+
+        def answer() -> None:
+            remark = (
+                f"{ResponseCode(result.status).name}: the master has carried out the request, but"
+                " too few slaves have it, so a failover may undo it. Check the slaves"
+            )
+            settle(on_done, PeerError(ResponseCode.SYSTEM_ERROR, remark) if result.status else None)
+
+        self.wait(end, result, answer)
+
     def wait(
         self, end: int, last: AppendResult, answer: Callable[[], None], senders: int = 1
     ) -> None:
         """Call `answer` when enough slaves have the log up to `end`; `last.status` says if not."""
-        wanted = self._config.copies_wanted
-        if not wanted or not self.had_slaves:
+        if not self._config.copies_wanted or not self.had_slaves:
             answer()
             return
-        if sum(self.is_near(pos, end) for pos in self.held.values()) < wanted:
+        if self.are_missing(end):
             last.status = ResponseCode.SLAVE_NOT_AVAILABLE
             answer()
             return

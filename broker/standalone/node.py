@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.interfaces import AppendResult, OnDone
+from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -164,6 +164,25 @@ class StandaloneNode(BrokerNode):
     @override
     def senders_may_skip_waiting(self) -> bool:
         return self._config.sync_flush or self._config.copies_wanted > 0
+
+    @override
+    def confirming(self, on_done: OnWritten) -> OnWritten:
+        def written(error: PeerError | None) -> None:
+            if error is None:
+                self._copies.confirm(self._appends.visible_end, on_done)
+            else:
+                on_done(error)
+
+        return written
+
+    @override
+    def check_slaves(self) -> None:
+        if self._copies.are_missing(self._appends.visible_end):
+            raise PeerError(
+                ResponseCode.SYSTEM_ERROR,
+                "SLAVE_NOT_AVAILABLE: too few slaves follow this SYNC_MASTER. Start them, or set"
+                " brokerRole=ASYNC_MASTER",
+            )
 
     def _refuse_all(self) -> PeerError | None:
         if self._copies.waiting_count >= self._config.send_queue_capacity:

@@ -121,7 +121,7 @@ class FakeNode(BrokerNode):
         self.write(op)
         on_done(AppendResult(0, 0))
 
-    def append(self, message: OutgoingRecord, on_done: OnDone) -> None:
+    def append(self, message: OutgoingRecord, on_done: OnDone, *, is_send: bool = True) -> None:
         if refusal := self._refuse_all():
             on_done(refusal)
         elif self.holds:

@@ -21,7 +21,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
-from tests.support.brokers import Brokers, pull_all
+from tests.support.brokers import Brokers, behind_its_commits, pull_all
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
@@ -128,6 +128,19 @@ async def test_repeated_acknowledgement_waits_for_the_commit_of_the_first(tmp_pa
             app.delivery.popped.acknowledge(acks, outcomes.append)
         assert outcomes == []
         await until(lambda: outcomes == [None, None], what="both responses")
+
+
+async def test_ack_of_an_unknown_pop_waits_for_a_commit(tmp_path: Path) -> None:
+    """A deposed leader does not know the pops of its successor, and commits nothing."""
+    async with Brokers(tmp_path) as group:
+        app, outcomes = await group.leader(), list[object]()
+        await app.delivery.popped.ready()
+        with behind_its_commits(app):
+            acks = [(Handle(GroupQueue("CG", "T", 0), 0, 1), [0])]
+            app.delivery.popped.acknowledge(acks, outcomes.append)
+            await until(lambda: outcomes or app.node.pending_count, what="the append")
+            assert outcomes == []
+        await until(lambda: outcomes == [None], what="the response")
 
 
 def test_table_of_invisible_messages() -> None:

@@ -427,7 +427,7 @@ async def test_busy_broker_still_stores_half_messages_again(
         service, node = broker.app.delivery.transactions, broker.app.node
         append_all = node.append_all
 
-        def refuse_once(_messages: object, on_done: Any) -> list[AppendResult]:
+        def refuse_once(_messages: object, on_done: Any, **more: bool) -> list[AppendResult]:
             monkeypatch.setattr(node, "append_all", append_all)
             on_done(busy())
             return []

@@ -222,6 +222,9 @@ async def test_a_leader_without_its_lease_does_not_tell_the_present_state(tmp_pa
         # The group may have added n9 meanwhile, so its removal is not complete.
         removal = request(RequestCode.CHANGE_MEMBERS, {"remove": "n9", HOLD_FIELD: "50"})
         assert (await group.ask(app, removal)).code == 14
+        # Its layouts and locks may be outdated too.
+        for code in (41, 77020, 77021, 77022):
+            assert (await group.ask(app, request(code, {HOLD_FIELD: "1"}))).code == 14
         # A send needs none: it is answered after its commit.
         assert await group.send("T") == 0
         asking = asyncio.create_task(
