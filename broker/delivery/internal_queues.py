@@ -22,7 +22,7 @@ from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.broker.state.topics import LOG_POSITION_ID
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 
 from .delay_rules import QueueKey

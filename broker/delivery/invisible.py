@@ -6,7 +6,7 @@ Pop notes record the pops and acks of these messages in the log.
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import count, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -56,6 +56,8 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
         lease: the lease of an ordered pop; set only by `lease_note`.
         failed: whether the redelivery counts as a retry after a failure. Older nodes skip this
             field and count every redelivery.
+        former: start and pop time of the handle that the message had before a change of its
+            invisible time. Older nodes skip this field, and ignore acks with that handle.
     """
 
     handle: Handle
@@ -65,6 +67,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
     following: int | None = None
     lease: OrderedLease | None = None
     failed: bool = True
+    former: tuple[int, int] | None = None
 
     def visible_ms(self, now_ms: int) -> int:
         """Return when the messages are redelivered, ms since 1970.
@@ -120,6 +123,8 @@ class InvisibleTable:
         self._pops: dict[Handle, Invisible] = {}
         self._by_time: SortedKeyList[Invisible] = SortedKeyList(key=attrgetter("visible_ms"))
         self._counts: Counter[GroupQueue] = Counter()
+        # The handles of changed messages, by their former handle and their queue offset.
+        self._successors: dict[tuple[Handle, int], Handle] = {}
 
     def __len__(self) -> int:
         return self._counts.total()
@@ -132,6 +137,15 @@ class InvisibleTable:
     def get(self, handle: Handle) -> Invisible | None:
         """Return the messages of a pop; None: all are acknowledged or expired."""
         return self._pops.get(handle)
+
+    def successor(self, handle: Handle, offset: int) -> Handle | None:
+        """Return the handle that a change has given a message; its consumer may not know it."""
+        return self._successors.get((handle, offset)) if self._successors else None
+
+    def unused_handle(self, queue: GroupQueue, start: int, now_ms: int) -> Handle:
+        """Return a handle that no invisible message has, with the earliest time from now on."""
+        handles = (Handle(queue, start, pop_ms) for pop_ms in count(now_ms))
+        return next(handle for handle in handles if handle not in self._pops)
 
     def count(self, queue: GroupQueue) -> int:
         """Number of messages of a queue that are invisible to the group."""
@@ -170,16 +184,22 @@ class InvisibleTable:
 
     # --- changes ------------------------------------------------------------------------------
 
-    def add(self, note: Popped, note_offset: int, note_pos: int, now_ms: int) -> None:
-        """Add the messages of a pop; they replace those with the same handle."""
+    def add(self, note: Popped, note_offset: int, note_pos: int, now_ms: int) -> Invisible:
+        """Add a pop's messages to those with the same handle; a lease replaces the last one."""
         before = self._pops.get(note.handle)
         if before is not None:
             self._remove(before)
+            if kept := set(before.note.offsets).difference(note.offsets):
+                offsets = sorted(kept.union(note.offsets))
+                note = msgspec.structs.replace(before.note, offsets=offsets)
+        invisible = Invisible(note, note_offset, note_pos, note.visible_ms(now_ms))
         if note.offsets or (note.lease is not None and note.lease.waiting):
-            invisible = Invisible(note, note_offset, note_pos, note.visible_ms(now_ms))
             self._pops[note.handle] = invisible
             self._by_time.add(invisible)
             self._counts[note.handle.queue] += len(note.offsets)
+            if note.former is not None:
+                self._successors[_former_name(note, note.former)] = note.handle
+        return invisible
 
     def clock_set(self, step_ms: int) -> None:
         """Apply a clock step, so that all remaining invisible times stay the same."""
@@ -215,17 +235,24 @@ class InvisibleTable:
         self._pops.clear()
         self._by_time.clear()
         self._counts.clear()
+        self._successors.clear()
 
     def _remove(self, invisible: Invisible) -> None:
         handle = invisible.note.handle
         del self._pops[handle]
         self._by_time.remove(invisible)
         self._count_less(handle.queue, len(invisible.note.offsets))
+        if invisible.note.former is not None:
+            self._successors.pop(_former_name(invisible.note, invisible.note.former), None)
 
     def _count_less(self, queue: GroupQueue, count: int) -> None:
         self._counts[queue] -= count
         if not self._counts[queue]:
             del self._counts[queue]
+
+
+def _former_name(note: Popped, former: tuple[int, int]) -> tuple[Handle, int]:
+    return Handle(note.handle.queue, *former), note.handle.start
 
 
 def check_invisible_time(time_ms: int) -> None:

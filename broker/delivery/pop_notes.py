@@ -36,7 +36,7 @@ class _Write(NamedTuple):
 
     Attributes:
         copies: messages to append before them.
-        again: the invisible messages whose notes are being rewritten, if any.
+        again: the messages of the notes, if the table has them already.
         on_done: called once, with None after the commit, else with the error.
     """
 

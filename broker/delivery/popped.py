@@ -311,7 +311,13 @@ class PoppedMessages(LeaderService):
         if not self._is_ready.is_set():
             on_done(not_leader())
             return
-        ended = (self._end(handle, offsets) for handle, offsets in acks)
+        ended = [self._end(handle, offsets) for handle, offsets in acks]
+        ended += [
+            self._invisible.end(successor, [offset])
+            for handle, offsets in acks
+            for offset in offsets
+            if (successor := self._invisible.successor(handle, offset))
+        ]
         notes = [note for note in ended if note is not None]
         # Append even without notes. Only a commit proves that no later leader has made the pop,
         # and that the first of two equal acks is as durable as the second one claims.
@@ -335,6 +341,8 @@ class PoppedMessages(LeaderService):
     ) -> tuple[int, int] | None:
         """Restart the invisible time of a message; `failed`: its redelivery counts as a retry.
 
+        `handle` stays valid besides the new one, because the response may be lost.
+
         Returns:
             The pop time (ms since 1970) and the invisible time of the message's new handle. None:
             the message is no longer invisible.
@@ -344,15 +352,21 @@ class PoppedMessages(LeaderService):
             changed = lease.prolonged(offset, self.now_ms() + invisible_ms)
             await self._notes.written([self._change_lease(handle.queue, changed)])
             return lease.pop_ms, changed.waiting[offset] - lease.pop_ms
-        before = self._invisible.get(handle)
+        table, now_ms = self._invisible, self.now_ms()
+        current = table.successor(handle, offset) or handle
+        before = table.get(current)
         if before is None or before.note.pos < self._removal_pos:
             return None
-        ended = self._invisible.end(handle, [offset])
+        ended = table.end(current, [offset])
         if ended is None:
             return None
-        restarted = Handle(handle.queue, offset, self.now_ms())
+        restarted = table.unused_handle(handle.queue, offset, now_ms)
         note = Popped(restarted, invisible_ms, [offset], before.note.pos, failed=failed)
-        await self._notes.written([ended, note])
+        note.former = handle.start, handle.pop_ms
+        # Add it before the commit, so that an ack in the meantime finds it.
+        changed_pop = table.add(note, before.note_offset, before.note_pos, now_ms)
+        self._schedule_round()
+        await self._notes.written([ended, note], again=[changed_pop])
         return restarted.pop_ms, invisible_ms
 
     # --- operators ----------------------------------------------------------------------------
@@ -415,6 +429,10 @@ class PoppedMessages(LeaderService):
                 self._offsets.committed(note.handle.queue, note.following)
             if note.lease is not None and not note.lease.waiting:
                 self._lease_ended(note.handle.queue)
+        self._schedule_round()
+
+    def _schedule_round(self) -> None:
+        """Start a round now if an invisible time expires before the next one."""
         next_ms = self._invisible.next_ms
         if next_ms is not None and next_ms < self._round_ms:
             self._changed.set()

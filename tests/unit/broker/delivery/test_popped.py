@@ -143,6 +143,83 @@ async def test_ack_of_an_unknown_pop_waits_for_a_commit(tmp_path: Path) -> None:
         await until(lambda: outcomes == [None], what="the response")
 
 
+async def test_change_in_the_millisecond_of_the_pop(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.fill(3)
+        service = broker.app.delivery.popped
+        now_ms = service.now_ms()
+        monkeypatch.setattr(service, "now_ms", lambda: now_ms)
+        reply = await broker.ask(pop_request())
+        first = decode_records(reply.body)[0]
+        assert (await broker.ask(ack_request(reply, first, invisibleTime=0))).code == 0
+        monkeypatch.undo()
+        again = await broker.ask(pop_request(pollTime=30_000))
+        assert [m.body for m in decode_records(again.body)] == [first.body]
+        assert service._invisible.count(GroupQueue("CG", "T", 0)) == 2
+
+
+@pytest.mark.parametrize("offsets", [[], [0], [0, 3]])
+def test_note_with_the_handle_of_another_one_drops_no_message(offsets: list[int]) -> None:
+    handle, table = Handle(GroupQueue("g", "T", 0), 0, 1000), InvisibleTable()
+    table.add(Popped(handle, 50, [0, 1, 2], 100), 7, 400, 1000)
+    merged = table.add(Popped(handle, 0, offsets, 100), 8, 500, 1000)
+    assert merged.note.offsets == sorted({0, 1, 2, *offsets})
+    assert (len(table), table.next_ms) == (len(merged.note.offsets), 1050)
+
+
+@pytest.mark.parametrize(
+    "between",
+    ["kill", *(pytest.param(what, marks=pytest.mark.thorough) for what in ("repeat", "nothing"))],
+)
+async def test_ack_after_a_change_whose_response_is_lost(tmp_path: Path, between: str) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.fill(2)
+        reply = await broker.ask(pop_request())
+        first, second = decode_records(reply.body)
+        assert (await broker.ask(ack_request(reply, first))).code == 0
+        change = asyncio.create_task(broker.ask(ack_request(reply, second, invisibleTime=LATER_MS)))
+        if between == "kill":
+            await change
+            await broker.restart(kill=True)
+        elif between == "repeat":
+            await change
+            assert (await broker.ask(ack_request(reply, second, invisibleTime=LATER_MS))).code == 0
+        else:
+            await asyncio.sleep(0)  # the ack follows the change directly
+        assert (await broker.ask(ack_request(reply, second))).code == 0
+        await change
+        assert broker.app.delivery.popped.is_idle
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("restart", [None, "stop", "kill"])
+@pytest.mark.parametrize("in_group", [False, True])
+async def test_popped_message_outlives_its_queue(
+    tmp_path: Path, restart: str | None, in_group: bool
+) -> None:
+    async with Brokers(tmp_path) if in_group else StandaloneBroker(tmp_path) as broker:
+
+        async def ask(command: RemotingCommand) -> RemotingCommand:
+            app = await broker.leader() if isinstance(broker, Brokers) else broker.app
+            return await broker.client.request(app.config.address, command, 60_000)
+
+        await broker.create_topic("T", queues=2)
+        assert (await ask(send_request("T", b"x", 1))).code == 0
+        reply = await ask(pop_request())
+        await broker.create_topic("T", queues=1)
+        if restart:
+            await (broker.crash() if restart == "kill" else broker.stop())
+            await broker.start()
+        (message,) = decode_records(reply.body)
+        assert (await ask(ack_request(reply, message, invisibleTime=0))).code == 0
+        again = await ask(pop_request(pollTime=30_000))
+        assert [m.body for m in decode_records(again.body)] == [b"x"]
+
+
 def test_table_of_invisible_messages() -> None:
     queue = GroupQueue("g", "T", 0)
     table = InvisibleTable()
