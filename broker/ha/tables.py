@@ -8,6 +8,9 @@ read messages again:
 - The slave sends those that the master still lacks: `TablesCopier.copy`. A Java master requests
   none, and some are committed after the request.
 
+The master's offsets may be ahead of the slave's log. A promoted slave would then skip delayed, half
+and popped messages whose delivery it lacks, so it takes offsets only when it has their log.
+
 Source: SlaveSynchronize of RocketMQ.
 """
 
@@ -28,7 +31,12 @@ from ledgermq.broker.state.metadata import (
     TopicPut,
 )
 from ledgermq.broker.state.offset_keys import FlatOffsets, from_table, nested
-from ledgermq.broker.state.topics import SCHEDULE_GROUP, SCHEDULE_TOPIC
+from ledgermq.broker.state.topics import (
+    POP_GROUP,
+    SCHEDULE_GROUP,
+    SCHEDULE_TOPIC,
+    TRANSACTION_GROUP,
+)
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
@@ -36,18 +44,21 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupTable,
 )
 from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Sign
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
+from ledgermq.remoting.message.properties import whole_number
 from ledgermq.remoting.tls.contexts import ClientTls
 
 log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 3.0
 _TIMEOUT_MS = 3000
+_SERVICE_GROUPS: Final = (POP_GROUP, SCHEDULE_GROUP, TRANSACTION_GROUP)
 B = TypeVar("B", bound=Body)
 
 
@@ -166,6 +177,8 @@ class TablesCopier:
         self._task: asyncio.Task[None] | None = None
         self._due = asyncio.Event()
         self._failing = False
+        # The end of the master's log and its offsets, from a time that this log has not reached.
+        self._early: tuple[int, FlatOffsets] = 0, {}
 
     def start(self) -> None:
         """Copy now, then at intervals."""
@@ -210,6 +223,7 @@ class TablesCopier:
             await ask(client, address, RequestCode.GET_ALL_CONSUMER_OFFSET, ConsumerOffsetTable),
             await ask(client, address, RequestCode.GET_ALL_DELAY_OFFSET, DelayOffsetTable),
         )
+        figures = await ask(client, address, RequestCode.GET_BROKER_RUNTIME_INFO, KVTable)
         here = node.for_master
         for key, offset in list(here.items()):
             if ahead_of(offsets, {key: offset}):
@@ -220,7 +234,26 @@ class TablesCopier:
         groups = await ask(
             client, address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, SubscriptionGroupTable
         )
+        offsets = self._covered(offsets, whole_number(figures.table.get("commitLogMaxOffset", "")))
         node.adopt(changes(node.metadata, Tables(topics, groups, offsets), here))
+
+    def _covered(self, offsets: FlatOffsets, end: int) -> FlatOffsets:
+        """Hold the master's offsets back unless this log has reached `end`, the master's end.
+
+        A consumer group without an earlier offset gets the new one, or it might start at the end.
+        """
+        if end <= self._node.end_pos:
+            self._early = 0, {}
+            return offsets
+        known = from_table(self._node.metadata.offset_table().offset_table)
+        if self._early[0] <= self._node.end_pos:
+            known |= self._early[1]
+            self._early = end, offsets
+        return {
+            key: min(offset, known.get(key, offset))
+            for key, offset in offsets.items()
+            if key in known or key[0] not in _SERVICE_GROUPS
+        }
 
     async def _commit(
         self, address: str, group: str, topic: str, queue_id: int, offset: int

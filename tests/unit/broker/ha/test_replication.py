@@ -373,6 +373,25 @@ async def test_number_of_senders_that_wait_for_slaves_is_limited(pair: Pair) -> 
     assert await first == TIMEOUT
 
 
+async def test_a_slave_takes_no_offsets_that_are_ahead_of_its_log(pair: Pair) -> None:
+    """After a promotion it would skip the timer, although it lacks the delivered copy."""
+    await pair.start()
+    await pair.master.create_topic("T")
+    await pair.master.commit(0)
+    await pair.tables()
+    pair.slave.master.copy = lambda records: None  # type: ignore[method-assign]
+    await pair.master.send("T", properties="TIMER_DELAY_MS\x0110\x02")
+    await until(lambda: pair.master.app.reader.max_offset("T", 0), what="the delivery")
+    await pair.master.commit(1)
+    for _ in range(2):
+        await pair.tables()
+        assert pair.slave.app.node.offset_table().offset_table == {"T@CG": {0: 0}}
+    await pair.slave.restart()
+    await pair.same()
+    await pair.tables()
+    assert await offset_of(pair.slave) == 1
+
+
 # --- consumers at a slave -------------------------------------------------------------------------
 
 
