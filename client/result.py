@@ -84,15 +84,17 @@ class RecallableResult(SendResult):
 
     Attributes:
         recall_handle: the broker's name for the message.
+        maybe_at: the broker groups at which a failed attempt may have stored the message.
     """
 
     recall_handle: str
+    maybe_at: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, result: SendResult, handle: str) -> Self:
+    def of(cls, result: SendResult, handle: str, maybe_at: tuple[str, ...] = ()) -> Self:
         """Add the handle to a result."""
         found = cls(*result)
-        found.recall_handle = handle
+        found.recall_handle, found.maybe_at = handle, maybe_at
         return found
 
 

@@ -163,12 +163,16 @@ class IndexView:
         self, topic: str, key: str, max_count: int, begin_ms: int, end_ms: int
     ) -> Found:
         """Call `KeyIndex.query` after waiting for the records that are visible at present."""
-        if not await self._wait_until_indexed(self._target, _QUERY_WAIT_S):
+        if not await self.catch_up():
             log.info("a query by key misses the last %d bytes", self._target - self.position)
         found = await self.index.query(topic, key, max_count, begin_ms, end_ms)
         if self.index.broken is not None:
             self._has_records.set()
         return found
+
+    async def catch_up(self) -> bool:
+        """Wait until the records that are visible at present are indexed; False: timeout."""
+        return await self._wait_until_indexed(self._target, _QUERY_WAIT_S)
 
     async def _wait_until_indexed(self, pos: int, timeout_s: float) -> bool:
         """Wait until everything below `pos` is indexed; return False after the timeout."""

@@ -265,12 +265,12 @@ def _is_stored(message: OutgoingRecord, record: bytes) -> bool:
             properties,
         )
     )
-    return record.endswith(end) and _client_properties(properties) == _client_properties(
+    return record.endswith(end) and client_properties(properties) == client_properties(
         message.properties
     )
 
 
-def _client_properties(properties: bytes) -> dict[str, str]:
+def client_properties(properties: bytes) -> dict[str, str]:
     """The properties without those by which a delayed message differs in each attempt."""
     found = decode_properties(properties)
     return {name: value for name, value in found.items() if name not in _ATTEMPT_PROPERTIES}

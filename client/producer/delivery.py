@@ -43,11 +43,16 @@ _STATUSES = {int(status): status for status in SendStatus}
 
 
 class Stored(NamedTuple):
-    """A confirmed send: the queue, the status and the header of the broker's reply."""
+    """A confirmed send: the queue, the status and the header of the broker's reply.
+
+    Attributes:
+        maybe_at: the broker groups at which a failed attempt may have stored the message.
+    """
 
     queue: MessageQueue
     status: SendStatus
     header: SendMessageResponse
+    maybe_at: tuple[str, ...] = ()
 
     def result(self, msg_id: str) -> SendResult:
         """Return the result of a single message."""
@@ -65,7 +70,7 @@ class Stored(NamedTuple):
         if len(msg_ids) == 1:
             result = SendResult(self.status, msg_ids[0], header.msg_id, queue, header.queue_offset)
             handle = header.recall_handle
-            return [RecallableResult.of(result, handle) if handle else result]
+            return [RecallableResult.of(result, handle, self.maybe_at) if handle else result]
         broker_ids = chain(header.msg_id.split(","), repeat(""))
         offsets = count(header.queue_offset)
         return [
@@ -149,6 +154,7 @@ class Delivery:
         "_key",
         "_keyed",
         "_mark",
+        "_maybe_at",
         "_maybe_stored",
         "_oneway",
         "_queue",
@@ -196,6 +202,7 @@ class Delivery:
         self._address = ""
         self._avoid_broker: str | None = None
         self._maybe_stored = False
+        self._maybe_at: tuple[str, ...] = ()
         self._refusals = 0
         self._settled = False
 
@@ -328,7 +335,9 @@ class Delivery:
         """Settle the send if the attempt has succeeded; else return its failure."""
         failure = classify_outcome(self._address, outcome)
         if failure is None and self._queue is not None and isinstance(outcome, RemotingCommand):
-            self.settle(_decode_reply(self._address, self._queue, outcome))
+            self.settle(_decode_reply(self._address, self._queue, outcome, self._maybe_at))
+        elif failure is not None and failure.maybe_stored and self._queue is not None:
+            self._maybe_at += (self._queue.broker_name,)
         return failure
 
     async def _run_attempts(self, failure: Failure | None) -> None:
@@ -497,12 +506,14 @@ async def deliver(
     raise outcomes[0]
 
 
-def _decode_reply(address: str, queue: MessageQueue, reply: RemotingCommand) -> Outcome:
+def _decode_reply(
+    address: str, queue: MessageQueue, reply: RemotingCommand, maybe_at: tuple[str, ...]
+) -> Outcome:
     try:
         header = SendMessageResponse.of(reply)
     except PeerError as e:
         return BrokerRefused(address, e.code, f"unreadable reply: {e.remark}", maybe_stored=True)
-    return Stored(queue, _STATUSES[reply.code], header)
+    return Stored(queue, _STATUSES[reply.code], header, maybe_at)
 
 
 def _code(failure: Failure) -> int | None:

@@ -45,6 +45,7 @@ from ledgermq.client.stats import ProducerStats
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import Message, MessageExt
+from ledgermq.remoting.message.recall_handle import RecallHandle
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .auto_batch import AutoBatcher
@@ -414,6 +415,7 @@ class Producer:
         Raises:
             InvalidArgument: the message has no delay, or its broker cannot recall messages.
             BrokerRefused: the message was due already.
+            NoLeader: a broker group that has the message, or may have a copy, is down.
         """
         self._instance.check()
         if not isinstance(sent, RecallableResult):
@@ -422,7 +424,13 @@ class Producer:
                 "Give the result of a send with delay= or deliver_at=",
             )
         calls = ProducerCalls(self._instance)
-        await calls.recall(sent.queue, self.group, sent.recall_handle, self._timeout_ms(timeout))
+        timeout_ms = self._timeout_ms(timeout)
+        await calls.recall(sent.queue, self.group, sent.recall_handle, timeout_ms)
+        for name in sorted({*sent.maybe_at} - {sent.queue.broker_name}):
+            handle = RecallHandle.parse(sent.recall_handle)._replace(broker_name=name).text()
+            await calls.recall(
+                sent.queue._replace(broker_name=name), self.group, handle, timeout_ms
+            )
 
     async def queues(self, topic: str, *, timeout: Seconds | None = None) -> list[MessageQueue]:
         """Return the writable queues of a topic.

@@ -11,16 +11,41 @@ from ledgermq.client.errors import ClientError, NoLeader, SendManyFailed, SendTi
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.producer.producer import Producer
 from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import response
 from ledgermq.remoting.message import Message
+from ledgermq.remoting.message.recall_handle import RecallHandle
 from tests.support import until
 
 from .builders import message as made
 
-SEND = RequestCode.SEND_MESSAGE_V2
+SEND, RECALL = RequestCode.SEND_MESSAGE_V2, RequestCode.RECALL_MESSAGE
 
 
 def producer(cluster, **kwargs):
     return Producer("pg", cluster.nameserver, **kwargs)
+
+
+async def test_recall_also_reaches_the_group_of_a_failed_attempt(pair):
+    brokers = [pair.nodes[name][0] for name in "ab"]
+
+    def send(_connection, _command):
+        if sum(broker.count(SEND) for broker in brokers) == 1:
+            return response(1, "the message may be stored")
+        handle = RecallHandle("T", "other", "1", "id").text()
+        ext = {"msgId": "0", "queueId": "0", "queueOffset": "0", "recallHandle": handle}
+        return response(0, ext=ext)
+
+    for broker in brokers:
+        broker.hooks[SEND] = send
+        broker.hooks[RECALL] = lambda _connection, _command: response(0)
+    async with producer(pair) as p:
+        sent = await p.send("T", "1", delay=60)
+        await p.recall(sent)
+    assert [broker.count(RECALL) for broker in brokers] == [1, 1]
+    handle = RecallHandle.parse(
+        brokers[sent.queue.broker_name == "a"].requests(RECALL)[0].ext["recallHandle"]
+    )
+    assert {handle.broker_name, sent.queue.broker_name} == {"a", "b"}
 
 
 class TestKey:

@@ -155,6 +155,36 @@ async def test_recalled_message_that_is_sent_again_for_another_time(tmp_path: Pa
         assert await broker.bodies("T") == [b"300"]
 
 
+def slow(*values: object, id: str) -> object:  # noqa: A002 - as in pytest.param
+    return pytest.param(*values, id=id, marks=pytest.mark.thorough)
+
+
+@pytest.mark.parametrize(
+    ("language", "again", "later_ms", "code", "recalls"),
+    [
+        pytest.param("PYTHON", {"born_timestamp": 20_000}, 20_000, 0, 2, id="a repeat"),
+        slow("JAVA", {"born_timestamp": 2000}, 2000, 0, 2, id="a repeat by Java"),
+        slow("JAVA", {"born_timestamp": 20_000}, 20_000, 0, 1, id="an object that is sent again"),
+        slow("JAVA", {"body": b"y"}, 2000, 0, 1, id="an object with another body"),
+        slow("PYTHON", {}, 700_000, 604, 1, id="the first copy is due"),
+    ],
+)
+async def test_recall_covers_all_copies_of_a_send(
+    tmp_path: Path, *, language: str, again: dict[str, Any], later_ms: int, code: int, recalls: int
+) -> None:
+    timer = {"properties": delays(TIMER_DELAY_SEC=600, UNIQ_KEY="id"), "born_timestamp": 0}
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        await broker.send("T", **timer)
+        delayed = broker.app.delivery.delayed
+        delayed._rules.now_ms = lambda: now_ms() + later_ms
+        sent = await broker.ask(send_request("T", **{"body": b"x"} | timer | again))
+        fields = {"topic": "T", "recallHandle": sent.ext["recallHandle"]}
+        command = request(RequestCode.RECALL_MESSAGE, fields)
+        command.language = language
+        assert ((await broker.ask(command)).code, len(delayed._recalls._found)) == (code, recalls)
+
+
 @pytest.mark.parametrize(
     ("handle", "code"),
     [
