@@ -10,12 +10,17 @@ from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.registry import ProcessorRegistry
 
+from .marks import Mark
+
 if TYPE_CHECKING:
     from .group import Group
+    from .member import Member
 
 _TIMEOUT_MS = 3000
 # Share of the requests that go to a random node, which forwards them if it does not lead.
 _STRAY_SHARE = 0.2
+# Share of the requests that go to a leader that does not know of its successor, if there is one.
+_DEPOSED_SHARE = 0.5
 _PAUSE_S = 0.2
 _EXPECTED = ResponseCode.SUCCESS, ResponseCode.POLLING_TIMEOUT, ResponseCode.PULL_NOT_FOUND
 
@@ -34,9 +39,13 @@ class Client:
         self._remoting = RemotingClient(self.registry)
 
     def choose_node(self) -> str:
-        """Return the address of the leader, or sometimes of any node."""
+        """Return the address of the leader, of a deposed one, or sometimes of any node."""
         member = self._group.leader()
-        if member is None or self._rng.random() < _STRAY_SHARE:
+        deposed = [other for other in self._group.all if _leads(other) and other is not member]
+        if deposed and self._rng.random() < _DEPOSED_SHARE:
+            self._group.marks[Mark.DEPOSED_LEADER_ASKED] += 1
+            member = self._rng.choice(deposed)
+        elif member is None or self._rng.random() < _STRAY_SHARE:
             member = self._rng.choice(self._group.all)
         return member.config.address
 
@@ -54,3 +63,8 @@ class Client:
             self._group.operations["refused"] += 1
             await asyncio.sleep(_PAUSE_S)
         return reply
+
+
+def _leads(member: "Member") -> bool:
+    """Return whether a node considers itself the leader, even if it is paused."""
+    return member.alive and member.replica is not None and member.replica.node.ready

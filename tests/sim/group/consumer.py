@@ -1,20 +1,26 @@
 """A consumer that pops messages, and acknowledges most of them."""
 
 import asyncio
+from base64 import b64encode
+from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from ledgermq.broker.delivery.invisible import GroupQueue, Handle
+from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
     ChangeInvisibleTimeRequest,
+    ChangeInvisibleTimeResponse,
     PopMessageRequest,
     PopMessageResponse,
 )
 from ledgermq.remoting.message import MessageExt, decode_records
 
 from .client import Client
+from .confirmations import Receipt
 from .deliveries import Deliveries
 from .marks import Mark
 from .subscriptions import Subscription
@@ -75,38 +81,86 @@ class Consumer:
     async def _process(self, reply: RemotingCommand) -> None:
         if reply.code != ResponseCode.SUCCESS:
             return
-        pop_ms = PopMessageResponse.of(reply).pop_time
-        # The handle of a message has the first offset that the pop has read in its queue.
-        starts: dict[tuple[str, int], int] = {}
-        requests, has_failed = [], False
         messages = decode_records(reply.body)
+        receipts = self._receipts(messages, PopMessageResponse.of(reply).pop_time)
+        self._group.confirmations.popped(receipts)
         if self._subscription.by_priority:
             self._deliveries.check_levels(messages)
-        for message in messages:
-            start = starts.setdefault((message.topic, message.queue_id), message.queue_offset)
+        node, has_failed = self._client.choose_node(), False
+        requests = []
+        for message, receipt in zip(messages, receipts, strict=True):
             sent = self._deliveries.received(self._subscription, message.body)
             self._group.marks[Mark.POPPED_AGAIN] += message.topic != self._subscription.topic
             if self._subscription.in_order:
                 if has_failed:
                     continue
                 self._deliveries.check_order(sent)
-            fields = self._ack_fields(message, f"{start} {pop_ms}")
             if self.is_draining or self._rng.random() < 0.8:
                 sent.consumed = True
-                requests.append((RequestCode.ACK_MESSAGE, AckMessageRequest(**fields)))
+                requests.append(partial(self._acknowledge, receipt))
                 continue
             has_failed = True
             if self._rng.random() < 0.5:
-                change = ChangeInvisibleTimeRequest(**fields, invisible_time=1000)
-                requests.append((RequestCode.CHANGE_MESSAGE_INVISIBLETIME, change))
-        node = self._client.choose_node()
-        await asyncio.gather(*(self._client.call(c, h.to_ext(), node=node) for c, h in requests))
+                requests.append(partial(self._change, receipt))
+        await asyncio.gather(*(send(node) for send in requests))
 
-    def _ack_fields(self, message: MessageExt, handle: str) -> dict[str, object]:
-        return {
-            "consumer_group": self._subscription.group,
-            "topic": message.topic,
-            "queue_id": message.queue_id,
-            "offset": message.queue_offset,
-            "extra_info": handle,
-        }
+    def _receipts(self, messages: list[MessageExt], pop_ms: int) -> list[Receipt]:
+        """The handle of a message has the first offset that the pop has read in its queue."""
+        handles: dict[GroupQueue, Handle] = {}
+        receipts = []
+        for message in messages:
+            queue = GroupQueue(self._subscription.group, message.topic, message.queue_id)
+            handle = handles.setdefault(queue, Handle(queue, message.queue_offset, pop_ms))
+            receipts.append((handle, message.queue_offset))
+        return receipts
+
+    async def _acknowledge(self, receipt: Receipt, node: str) -> None:
+        """Acknowledge a message, alone or as a batch; repeat that once after an error."""
+        if self._rng.random() < 0.1:
+            await self._change(receipt, node)  # the ack has the former handle
+        handle, offset = receipt
+        code, ext, body = (
+            RequestCode.ACK_MESSAGE,
+            AckMessageRequest(**_fields(receipt)).to_ext(),
+            b"",
+        )
+        if self._rng.random() < 0.2:
+            bits = (1 << offset - handle.start).to_bytes((offset - handle.start) // 8 + 1, "little")
+            ack = BatchAck(
+                consumer_group=handle.queue.group,
+                topic=handle.queue.topic,
+                queue_id=handle.queue.queue_id,
+                start_offset=handle.start,
+                pop_time=handle.pop_ms,
+                bits=b64encode(bits).decode(),
+            )
+            code, ext, body = (
+                RequestCode.BATCH_ACK_MESSAGE,
+                {},
+                BatchAckRequest(acks=[ack]).encode(),
+            )
+        for address in (node, ""):
+            if (await self._client.call(code, ext, body, address)).code == ResponseCode.SUCCESS:
+                self._group.confirmations.acknowledged(receipt)
+                return
+
+    async def _change(self, receipt: Receipt, node: str) -> None:
+        header = ChangeInvisibleTimeRequest(**_fields(receipt), invisible_time=1000)
+        code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
+        reply = await self._client.call(code, header.to_ext(), node=node)
+        if reply.code == ResponseCode.SUCCESS:
+            (handle, offset), changed = receipt, ChangeInvisibleTimeResponse.of(reply)
+            new = Handle(handle.queue, offset, changed.pop_time), offset
+            until_ms = changed.pop_time + changed.invisible_time
+            self._group.confirmations.changed(new, until_ms)
+
+
+def _fields(receipt: Receipt) -> dict[str, Any]:
+    handle, offset = receipt
+    return {
+        "consumer_group": handle.queue.group,
+        "topic": handle.queue.topic,
+        "queue_id": handle.queue.queue_id,
+        "offset": offset,
+        "extra_info": f"{handle.start} {handle.pop_ms}",
+    }

@@ -24,6 +24,7 @@ from tests.sim.world import World
 
 from . import archive
 from .broker import simulated_globals
+from .confirmations import Confirmations
 from .deliveries import Deliveries
 from .expiry import REAL_FILE_TIME, Expiry
 from .knowledge import Written
@@ -73,6 +74,7 @@ class Group:
         self.rules = Rules(witnesses, self.truth, self._on_disk)
         self.promises = Promises(self.truth)
         self.deliveries = Deliveries(self)
+        self.confirmations = Confirmations(self)
         # Whether other programs fill all disks so far that files are removed at any age.
         self.is_crowded = False
         self.observer = Observer(self)

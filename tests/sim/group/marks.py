@@ -23,6 +23,7 @@ class Mark(Enum):
     FILES_EXPIRE = "log files removed under clients"
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"
+    DEPOSED_LEADER_ASKED = "a request for a deposed leader"
     TRANSACTION_CHECKED = "a transaction check"
     LATE_UPLOAD = "an upload that arrives after its leader stepped down"
     ARCHIVE_GAP = "a gap in the archive"

@@ -116,6 +116,7 @@ class Producer:
         reply = await self._client.call(RequestCode.RECALL_MESSAGE, header.to_ext())
         if reply.code == ResponseCode.SUCCESS:
             sent.cancelled = "recalled"
+            self._group.confirmations.recalled(_key(sent))
             self._group.marks[Mark.RECALL_CONFIRMED] += 1
         # After any other error the recall may be stored.
         sent.owed = reply.code == ResponseCode.ILLEGAL_OPERATION
@@ -158,7 +159,9 @@ class Producer:
             commit_or_rollback=int(outcome),
             msg_id="",
         )
-        await self._client.call(RequestCode.END_TRANSACTION, header.to_ext())
+        reply = await self._client.call(RequestCode.END_TRANSACTION, header.to_ext())
+        if reply.code == ResponseCode.SUCCESS:
+            self._group.confirmations.ended(pos, commits=outcome == SysFlag.TRANSACTION_COMMIT)
 
     def _message(self, to: Subscription, size: int = 0) -> Sent:
         body = b"c%d:" % next(self._numbers) + b"x" * (size or self._rng.randrange(300))
@@ -186,10 +189,7 @@ class Producer:
             texts[PRIORITY] = str(priority)
             for sent in messages:
                 sent.level = min(priority, QUEUES - 1)
-        each = [
-            join_properties({"UNIQ_KEY": sent.body.partition(b":")[0].decode(), **texts})
-            for sent in messages
-        ]
+        each = [join_properties({"UNIQ_KEY": _key(sent), **texts}) for sent in messages]
         is_batch = len(messages) > 1
         header = SendMessageRequestV2(
             producer_group=_GROUP,
@@ -206,4 +206,12 @@ class Producer:
             items = (BatchItem(0, m.body, p.encode()) for m, p in zip(messages, each, strict=True))
             code, body = RequestCode.SEND_BATCH_MESSAGE, encode_batch(items)
         reply = await self._client.call(code, header.to_ext(), body, node)
-        return SendMessageResponse.of(reply) if reply.code == ResponseCode.SUCCESS else None
+        if reply.code != ResponseCode.SUCCESS:
+            return None
+        self._group.confirmations.sent(messages[-1].body)
+        return SendMessageResponse.of(reply)
+
+
+def _key(sent: Sent) -> str:
+    """Return the unique key of a message."""
+    return sent.body.partition(b":")[0].decode()

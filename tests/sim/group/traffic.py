@@ -10,6 +10,7 @@ from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from tests.sim.invariants import require
 from tests.sim.world import MS, S
 
+from .administrator import Administrator
 from .client import Client
 from .consumer import Consumer
 from .marks import EXPECTED_SENDS
@@ -61,6 +62,7 @@ class Traffic:
         for queue_id in range(QUEUES):
             self._spawn(Puller(self._group, self._rng, pulled, queue_id).run())
         self._spawn(self._produce())
+        self._spawn(Administrator(self._group, self._rng).run())
         self._spawn(self._send_heartbeats())
         # With a backlog, the broker would spend a forced removal on copies of the oldest files.
         if self._group.settings.clean_forcibly and not self._group.settings.backlog_ratio:

@@ -1,0 +1,117 @@
+"""A client that changes topics, consumer groups, offsets and users, and checks each response."""
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+from random import Random
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from ledgermq.broker.state.topics import REQUEST_MODE_ID, dlq_topic
+from ledgermq.remoting.codes import RequestCode as Code
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.message import parse_offset_msg_id
+from tests.support.requests import send_request, topic_request
+
+from .client import Client
+
+if TYPE_CHECKING:
+    from .group import Group
+
+
+class _FailedError(Exception):
+    """A request has failed, and may take effect at any later time."""
+
+
+class Administrator:
+    """Sends one request at a time, so the committed state must be that of the last response.
+
+    The names are its own. After an error it takes new ones.
+    """
+
+    def __init__(self, group: "Group", rng: Random) -> None:
+        self._group = group
+        self._rng = rng
+        self._client = Client(group, rng)
+        self._metadata = group.truth.metadata
+
+    async def run(self) -> None:
+        """Work until the task is cancelled."""
+        for number in count():
+            name = f"admin{number}"
+            change = self._rng.choice((self._topic, self._offsets, self._user, self._dead_letter))
+            try:
+                await change(name)
+            except _FailedError:
+                await asyncio.sleep(0.5)
+
+    async def _topic(self, name: str) -> None:
+        topics = self._metadata.topics
+        # A deposed leader may take the third change for one without effect.
+        for queues in (1, 2, 1):
+            await self._put_topic(name, queues)
+        deletion = request(Code.DELETE_TOPIC_IN_BROKER, {"topic": name})
+        await self._ask(deletion, lambda: name not in topics)
+
+    async def _put_topic(self, name: str, queues: int) -> None:
+        topics = self._metadata.topics
+        command = topic_request(name, queues)
+        await self._ask(command, lambda: name in topics and topics[name].read_queue_nums == queues)
+
+    async def _offsets(self, name: str) -> None:
+        groups, clone = self._metadata.groups, f"{name}-clone"
+
+        def has(group: str, queue_id: int, offset: int | None) -> Callable[[], bool]:
+            return lambda: self._metadata.offset(group, name, queue_id) == offset
+
+        await self._put_topic(name, 1)
+        settings = _json(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, groupName=name)
+        await self._ask(settings, lambda: name in groups)
+        queue = {"topic": name, "queueId": "0"}
+        fields = queue | {"consumerGroup": name, "commitOffset": "7"}
+        await self._ask(request(Code.UPDATE_CONSUMER_OFFSET, fields), has(name, 0, 7))
+        fields = {"topic": name, "srcGroup": name, "destGroup": clone}
+        await self._ask(request(Code.CLONE_GROUP_OFFSET, fields), has(clone, 0, 7))
+        fields = queue | {"group": name, "timestamp": "0", "isForce": "true", "offset": "0"}
+        await self._ask(request(Code.INVOKE_BROKER_TO_RESET_OFFSET, fields), has(name, 0, 0))
+        mode = _json(Code.SET_MESSAGE_REQUEST_MODE, topic=name, consumerGroup=name, mode="PULL")
+        await self._ask(mode, has(name, REQUEST_MODE_ID, 0))
+        deletion = request(Code.DELETE_SUBSCRIPTIONGROUP, {"groupName": name})
+        await self._ask(deletion, lambda: name not in groups)
+
+    async def _user(self, name: str) -> None:
+        users, ext = self._metadata.users, {"username": name, "subject": f"User:{name}"}
+        await self._ask(_json(Code.AUTH_CREATE_USER, ext, password="1"), lambda: name in users)
+        update = _json(Code.AUTH_UPDATE_USER, ext, password="2")
+        await self._ask(update, lambda: users[name].password == "2")
+        rule = {"resource": "Topic:a", "actions": ["Pub"], "decision": "Allow"}
+        rules = _json(Code.AUTH_CREATE_ACL, ext, policies=[{"entries": [rule]}])
+        await self._ask(rules, lambda: bool(users[name].rules))
+        await self._ask(request(Code.AUTH_DELETE_ACL, ext), lambda: not users[name].rules)
+        await self._ask(request(Code.AUTH_DELETE_USER, ext), lambda: name not in users)
+
+    async def _dead_letter(self, name: str) -> None:
+        body, copies = name.encode(), self._group.truth.by_body
+        self._group.promises.sent(body)
+        await self._put_topic(name, 1)
+        sent = await self._ask(send_request(name, body), lambda: body in copies)
+        offset = parse_offset_msg_id(sent.ext["msgId"]).offset
+        fields = {"offset": str(offset), "group": name, "delayLevel": "-1"}
+        command = request(Code.CONSUMER_SEND_MSG_BACK, fields)
+        await self._ask(command, lambda: any(p.topic == dlq_topic(name) for p in copies[body]))
+
+    async def _ask(
+        self, command: RemotingCommand, is_committed: Callable[[], bool]
+    ) -> RemotingCommand:
+        await asyncio.sleep(self._rng.uniform(0, 0.6))
+        reply = await self._client.call(command.code, command.ext, command.body)
+        if reply.code != ResponseCode.SUCCESS:
+            raise _FailedError
+        self._group.confirmations.check(Code(command.code).name, is_committed(), command.ext)
+        return reply
+
+
+def _json(code: Code, ext: dict[str, str] | None = None, **body: object) -> RemotingCommand:
+    return request(code, ext or {}, msgspec.json.encode(body))
