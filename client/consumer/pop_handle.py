@@ -80,7 +80,7 @@ class PopHandle(NamedTuple):
         )
 
     def renewed(self, changed: ChangeInvisibleTimeResponse) -> Self:
-        """Return the handle after a change of the invisible time; this one is void then."""
+        """Return the handle after a change of the invisible time."""
         return self._replace(
             start=str(self.offset),
             pop_time=changed.pop_time,
