@@ -84,7 +84,7 @@ class RecallableResult(SendResult):
 
     Attributes:
         recall_handle: the broker's name for the message.
-        maybe_at: the broker groups at which a failed attempt may have stored the message.
+        maybe_at: the other broker groups at which a failed attempt may have stored the message.
     """
 
     recall_handle: str

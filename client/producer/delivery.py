@@ -46,7 +46,7 @@ class Stored(NamedTuple):
     """A confirmed send: the queue, the status and the header of the broker's reply.
 
     Attributes:
-        maybe_at: the broker groups at which a failed attempt may have stored the message.
+        maybe_at: the other broker groups at which a failed attempt may have stored the message.
     """
 
     queue: MessageQueue
@@ -335,7 +335,8 @@ class Delivery:
         """Settle the send if the attempt has succeeded; else return its failure."""
         failure = classify_outcome(self._address, outcome)
         if failure is None and self._queue is not None and isinstance(outcome, RemotingCommand):
-            self.settle(_decode_reply(self._address, self._queue, outcome, self._maybe_at))
+            others = self._maybe_at and tuple(sorted({*self._maybe_at} - {self._queue.broker_name}))
+            self.settle(_decode_reply(self._address, self._queue, outcome, others))
         elif failure is not None and failure.maybe_stored and self._queue is not None:
             self._maybe_at += (self._queue.broker_name,)
         return failure

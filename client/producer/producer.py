@@ -45,7 +45,7 @@ from ledgermq.client.stats import ProducerStats
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import Message, MessageExt
-from ledgermq.remoting.message.recall_handle import RecallHandle
+from ledgermq.remoting.message.recall_handle import handles_at
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .auto_batch import AutoBatcher
@@ -426,11 +426,9 @@ class Producer:
         calls = ProducerCalls(self._instance)
         timeout_ms = self._timeout_ms(timeout)
         await calls.recall(sent.queue, self.group, sent.recall_handle, timeout_ms)
-        for name in sorted({*sent.maybe_at} - {sent.queue.broker_name}):
-            handle = RecallHandle.parse(sent.recall_handle)._replace(broker_name=name).text()
-            await calls.recall(
-                sent.queue._replace(broker_name=name), self.group, handle, timeout_ms
-            )
+        for name, handle in handles_at(sent.recall_handle, sent.maybe_at).items():
+            queue = sent.queue._replace(broker_name=name)
+            await calls.recall(queue, self.group, handle, timeout_ms)
 
     async def queues(self, topic: str, *, timeout: Seconds | None = None) -> list[MessageQueue]:
         """Return the writable queues of a topic.

@@ -23,6 +23,7 @@ from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
+from ledgermq.remoting.message.recall_handle import handles_at
 
 from .responder import Responder
 from .transactions import TransactionId
@@ -198,7 +199,8 @@ def _add_result(response: pb.SendMessageResponse, out: Outgoing, stored: Stored)
     entry.message_id = out.msg_id
     entry.offset = header.queue_offset
     if header.recall_handle:
-        entry.recall_handle = header.recall_handle
+        others = handles_at(header.recall_handle, stored.maybe_at).values()
+        entry.recall_handle = ",".join((header.recall_handle, *others))
     if out.sys_flag & SysFlag.TRANSACTION_PREPARED:
         physical_offset = parse_offset_msg_id(header.msg_id).offset
         entry.transaction_id = TransactionId(

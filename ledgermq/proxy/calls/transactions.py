@@ -90,18 +90,19 @@ async def end_transaction(
 async def recall_message(
     caller: Caller, request: pb.RecallMessageRequest
 ) -> pb.RecallMessageResponse:
-    """Cancel a delayed message that is not due yet."""
-    topic = request.topic.name
-    header = RecallMessageRequest(
-        topic=topic, recall_handle=request.recall_handle, producer_group=topic
-    )
-    calls = await _leader_calls(caller, request)
+    """Cancel a delayed message that is not due yet.
+
+    The client's handle has one part for each broker group that may store a copy.
+    """
+    topic, calls = request.topic.name, await _leader_calls(caller, request)
     try:
-        broker_name = RecallHandle.parse(request.recall_handle).broker_name
+        handles = {RecallHandle.parse(h).broker_name: h for h in request.recall_handle.split(",")}
     except ValueError as e:
         raise Rejection(Code.BAD_REQUEST, f"the recall handle is invalid: {e}") from e
-    queue = MessageQueue(topic, broker_name, 0)
-    reply = await calls.ask("recall", queue, RequestCode.RECALL_MESSAGE, header, caller.left_ms)
+    for broker_name, handle in handles.items():
+        header = RecallMessageRequest(topic=topic, recall_handle=handle, producer_group=topic)
+        queue = MessageQueue(topic, broker_name, 0)
+        reply = await calls.ask("recall", queue, RequestCode.RECALL_MESSAGE, header, caller.left_ms)
     return pb.RecallMessageResponse(message_id=reply.ext.get("msgId", ""))
 
 

@@ -5,6 +5,7 @@ Source: RecallMessageHandle of RocketMQ.
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from typing import NamedTuple, Self
 
 _VERSION = "v1"
@@ -45,3 +46,10 @@ class RecallHandle(NamedTuple):
     def text(self) -> str:
         """Return the text for the client."""
         return urlsafe_b64encode(" ".join((_VERSION, *self)).encode()).decode()
+
+
+def handles_at(handle: str, broker_names: Iterable[str]) -> dict[str, str]:
+    """Return the handles of a message's copies at these broker groups, by group."""
+    return {
+        name: RecallHandle.parse(handle)._replace(broker_name=name).text() for name in broker_names
+    }

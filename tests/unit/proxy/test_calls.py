@@ -125,6 +125,22 @@ async def test_a_delayed_message_is_recalled(tmp_path):
         assert bodies(await endpoint.receive("T", wait_ms=9000)) == [b"kept"]
 
 
+@pytest.mark.thorough
+async def test_a_recall_needs_each_group_that_may_have_a_copy(tmp_path, monkeypatch):
+    add_result = sends._add_result
+    monkeypatch.setattr(
+        sends, "_add_result", lambda *a: add_result(*a[:2], a[2]._replace(maybe_at=("down",)))
+    )
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T", "DELAY")
+        timer = message("T", b"x", kind=DELAY, due_ms=int(time.time() * 1000) + 600_000)
+        handle = (await endpoint.ask("SendMessage", messages=[timer])).entries[0].recall_handle
+        recall = pb.RecallMessageRequest(topic=T, recall_handle=handle)
+        call = FakeCall("RecallMessage", recall, timeout_ms=2000)
+        await endpoint.serve(call)
+        assert pb.RecallMessageResponse.FromString(call.answers.get_nowait()).status.code != OK
+
+
 async def test_an_open_transaction_is_asked_for(tmp_path):
     more = {"transaction_timeout_ms": 100, "transaction_check_interval_ms": 200}
     settings = pb.Settings(client_type=1, publishing={"topics": [{"name": "T"}]})
