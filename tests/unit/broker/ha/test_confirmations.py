@@ -85,6 +85,7 @@ async def test_request_fails_while_the_slave_is_frozen(tmp_path: Path, prepare: 
         assert (await broker.ask(command)).code, "a repeat finds nothing left to do"
 
 
+@pytest.mark.thorough
 @EACH_REQUEST
 async def test_request_succeeds_when_the_slave_has_it(tmp_path: Path, prepare: Prepare) -> None:
     async with StandaloneBroker(tmp_path, **SYNC_MASTER | {"slave_timeout_ms": 60_000}) as broker:
