@@ -58,7 +58,7 @@ class Restorer:
             self._is_last = True
             self._machine.power_loss()
             self._machine.disk.wipe()
-            self._machine.boot().spawn(self._restore_all())
+            self._machine.boot().spawn(self._restore_all(self._group.truth.end))
 
     def _later(self, step: Callable[[], None], *, wipe: bool = False) -> None:
         """Cut the power, then run a step, unless the last round has begun meanwhile."""
@@ -110,8 +110,8 @@ class Restorer:
             require(is_later, "restores_reach_their_time", f"entry {last + 1} is left out")
         self._later(lambda: self._open(last))
 
-    async def _restore_all(self) -> None:
-        generation, end = await self._generation(), self._group.truth.end
+    async def _restore_all(self, end: int) -> None:
+        generation = await self._generation()
         verifier = Verifier(
             self._archive, generation, default_hours=1, now_ms=lambda: _FAR_FUTURE_MS, intact=set()
         )
