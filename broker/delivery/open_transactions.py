@@ -175,6 +175,12 @@ class OpenTransactions:
                 self._next = found[-1].offset + 1
         return replaced
 
+    async def keep_check_time(self, moved: Transaction) -> None:
+        """Give a new copy the check time of the old one, or frequent moves prevent all checks."""
+        await self.read_new()
+        if copy := self.by_key.get(moved.key):
+            copy.check_ms = min(copy.check_ms, moved.check_ms)
+
     def _transaction(self, stored: Stored, now_ms: int) -> Transaction:
         properties = decode_properties(stored.message.properties)
         if checks := number_of(properties, PropertyName.TRANSACTION_CHECK_TIMES):

@@ -230,5 +230,7 @@ class TransactionService(LeaderService):
             if must_move:
                 self._open.check_room(transaction, copy)
             await self._open.finish([(transaction, copy)], reserve=must_move)
+            if must_move:
+                await self._open.keep_check_time(transaction)
         elif must_move:
             await self._abandon(transaction, half)

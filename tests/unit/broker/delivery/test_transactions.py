@@ -440,3 +440,17 @@ async def test_busy_broker_still_stores_half_messages_again(
             [b"0", b"1", b"1", b"0"],
         )
         assert [await producer.end(broker.app, half, COMMIT) for half in halves] == [0, 0]
+
+
+@pytest.mark.thorough
+async def test_storing_a_half_message_again_postpones_no_check(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path, transaction_timeout_ms=600_000) as broker:
+        await broker.create_topic("T")
+        await broker.send("T", properties="TRAN_MSG\x01true\x02PGROUP\x01PG\x02", sys_flag=4)
+        service = broker.app.delivery.transactions
+        (before,) = await until(service._open.unfinished, what="the transaction")
+        before.check_ms -= 1000  # as if it had waited for a second
+        await service.store_again(broker.app.engine.end_pos)
+        await service._open.read_new()
+        (after,) = service._open.unfinished()
+        assert (after.pos > before.pos, after.check_ms) == (True, before.check_ms)
