@@ -5,14 +5,14 @@ send nor read that payload.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from ledgermq.remoting.addresses import join_address
 
 from .errors import CallerError
-from .ids import NodeId
+from .ids import NONE, NodeId
 from .raft.core import RaftCore
 from .raft.events import Bootstrap, Event
 
@@ -49,12 +49,14 @@ class LogComparison:
         self._own = LogEnd.of(core, has_bootstrap=True)
         # Why each node forbids the bootstrap, with its log's end for their order.
         self._objections: dict[NodeId, tuple[int, int, str]] = {}
+        self._compared = {core.self_id}
         self._gives_way = self._is_decided = False
 
     def on_report(self, peer: NodeId, address: tuple[str, int], payload: bytes) -> None:
         """Compare the log of a node that has replied to a HELLO."""
         if self._is_decided and (not self._core.bootstraps or self._core.leader is not None):
             return
+        self._compared.add(peer)
         own, node = self._own, f"{peer} at {join_address(*address)}"
         try:
             end = msgspec.msgpack.decode(payload, type=LogEnd)
@@ -75,12 +77,12 @@ class LogComparison:
                 self._objections[peer] = (end.term, end.index, reason)
         if self._is_decided:
             try:
-                self.decide()
+                self.decide(())
             except CallerError as e:
                 self._stop(e)
 
-    def decide(self) -> None:
-        """Let the core bootstrap; call it when all nodes that can be reached have replied.
+    def decide(self, members: Iterable[NodeId]) -> None:
+        """Let the core bootstrap; call it when all `members` that can be reached have replied.
 
         Raises:
             CallerError: one of them has, or may have, a longer log.
@@ -90,6 +92,14 @@ class LogComparison:
             *_, reason = max(self._objections.values())
             raise CallerError(
                 f"--bootstrap is refused: {reason}. To lose the messages that only the other node"
-                " has, add --force"
+                " has, add --force, and start that node with an empty store"
             )
+        if missing := ", ".join(sorted({*members} - self._compared)):
+            if self._own.index == NONE and not self._gives_way:
+                raise CallerError(
+                    f"--bootstrap is refused: this node's log is empty, and {missing} cannot be"
+                    " reached. Start the node with the longest log with --bootstrap. To start a"
+                    " new, empty group, add --force"
+                )
+            log.warning("--bootstrap: messages that only %s has are lost", missing)
         self._step(Bootstrap(is_allowed=not self._gives_way))

@@ -17,7 +17,7 @@ from .ids import NodeId, Standing
 from .membership import MemberList, Members
 from .peers import Peers
 from .raft.core import RaftCore
-from .raft.events import Event, GroupChanged, ListStored
+from .raft.events import Event, GroupChanged, ListKnown
 from .store.ledger import Ledger
 from .store.member_store import MemberStore
 
@@ -134,7 +134,7 @@ class GroupMembers:
 
     def _report_stored(self) -> None:
         if self._core.standing is Standing.EMPTY and (self._store.lists or self._lists):
-            self._step(ListStored())
+            self._step(ListKnown())
 
     def change(self, members: Members, write: Callable[[], None]) -> None:
         """Leader: use a new list of members; `write` appends its record.
@@ -287,6 +287,11 @@ class GroupMembers:
                 if word.startswith(CONFIGURED_WORD) and word[len(CONFIGURED_WORD) :].isdecimal():
                     counts[peer] = int(word.removeprefix(CONFIGURED_WORD))
         return counts
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether another member has greeted this one with a newer list."""
+        return self._peers.invitation is not None
 
     @property
     def logged(self) -> Members:

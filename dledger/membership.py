@@ -71,7 +71,7 @@ def configured(members: dict[NodeId, tuple[str, int]]) -> MemberList:
     return MemberList(NONE, NONE, {i: Member(*address) for i, address in members.items()})
 
 
-def is_minority(count: int, voters: int) -> bool:
+def is_no_majority(count: int, voters: int) -> bool:
     """Return whether so many nodes are no majority of the voters.
 
     A node's dLegerPeers must name more. Empty nodes start a new group when all nodes in it agree,

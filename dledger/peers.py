@@ -39,6 +39,8 @@ class PeerCallbacks:
     # The payload of this node's reply to a HELLO, and of another node's reply: see `bootstrap`.
     report: Callable[[], bytes] = bytes
     on_report: Callable[[NodeId, tuple[str, int], bytes], None] = lambda _peer, _at, _payload: None
+    # See `Peers.invitation`.
+    on_invited: Callable[[], None] = lambda: None
 
 
 class Peers:
@@ -267,6 +269,7 @@ class Peers:
         newer = self._newer_list(hello)
         if newer is not None:
             self._inviting[peer] = newer
+            self._callbacks.on_invited()
             place = newer.members[peer][:2]
             if peer in self._control and self._control[peer].place != place:
                 self._disconnect(peer)

@@ -223,6 +223,7 @@ class LogServer:
                 on_died=lambda peer: self._step(ev.PeerDied(peer)),
                 report=lambda: LogEnd.of(self.core, has_bootstrap=config.bootstrap).encode(),
                 on_report=self._on_report,
+                on_invited=lambda: self._step(ev.ListKnown()),
             ),
             host=self.host,
             security=config.security,
@@ -244,7 +245,7 @@ class LogServer:
             self._step(ev.Bootstrap())
         elif config.bootstrap:
             await self._peers.greet(self.members.logged)
-            self._comparison.decide()
+            self._comparison.decide(self.members.now)
         self._ticker.start()
         self._timers.after("mark", _MARK_INTERVAL_S, self._save_mark)
         self._scrubber.start()
@@ -566,6 +567,7 @@ class LogServer:
         log.info("role=%s term=%d leader=%s", e.role.value, e.term, e.leader)
         if e.role is not Role.LEADER:
             self.ledger.drop_staged()
+            self.members.follow()  # the lists count again if `bootstrap` has met a running group
         self._callbacks.on_role(e.role, e.term, e.leader)
 
     def _transfer_ended(self, e: fx.TransferEnded) -> None:

@@ -2,7 +2,7 @@
 
 import logging
 
-from ledgermq.dledger.membership import configured, is_minority
+from ledgermq.dledger.membership import configured, is_no_majority
 from ledgermq.dledger.server import LogServer
 from ledgermq.remoting.bodies.route import NEEDS_BOOTSTRAP, TOO_FEW_PEERS
 
@@ -31,7 +31,7 @@ class MemberAdvice:
 
     def _bootstrap(self) -> str:
         core = self._node.core
-        if not core.needs_operator:
+        if not core.needs_operator or self._node.members.is_outdated:
             return ""
         # A removed node is not in its own list.
         places = {core.self_id: self._node.config.members[core.self_id]}
@@ -45,7 +45,7 @@ class MemberAdvice:
 
     def _peers(self) -> str:
         config, members = self._node.config, self._node.members
-        if not is_minority(len(config.members), len(members.voters)):
+        if not is_no_majority(len(config.members), len(members.voters)):
             return ""
         return (
             f"dLegerPeers of {config.raft.self_id} names {len(config.members)} of the group's"

@@ -13,7 +13,7 @@ from ledgermq.broker.state.metadata_ops import decode_op
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.ids import NodeId
-from ledgermq.dledger.membership import Member, MemberList, Members, is_minority
+from ledgermq.dledger.membership import Member, MemberList, Members, is_no_majority
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.codes import ResponseCode
@@ -167,12 +167,12 @@ class MemberChanges:
         return self._put(members) or f"the members become {', '.join(names)}"
 
     def _require_long_files(self, voters: int) -> None:
-        """Check that each member's dLegerPeers fits a group of this size; see `is_minority`.
+        """Check that each member's dLegerPeers fits a group of this size; see `is_no_majority`.
 
         The log has a list by now, so a restart with a longer dLegerPeers changes no voters.
         """
         members = self._node.log.members
-        if short := [i for i, n in members.configured_counts.items() if is_minority(n, voters)]:
+        if short := [i for i, n in members.configured_counts.items() if is_no_majority(n, voters)]:
             names = ", ".join(sorted(short))
             raise _unfit(
                 f"dLegerPeers of {names} has too few nodes for a group of {voters}: after the loss"

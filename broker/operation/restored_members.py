@@ -6,7 +6,7 @@ from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.members import read_lists
-from ledgermq.dledger.membership import MemberList, is_minority
+from ledgermq.dledger.membership import MemberList, is_no_majority
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.dledger.store.snapshots import Snapshot
 
@@ -44,7 +44,7 @@ def require_recent_backup(config: BrokerConfig, saved: MemberList | None) -> Non
     Raises:
         CallerError: these members could elect a second leader beside the group in dLegerPeers.
     """
-    if saved is not None and is_minority(len(saved.members), len(config.dleger_peers)):
+    if saved is not None and is_no_majority(len(saved.members), len(config.dleger_peers)):
         raise CallerError(
             f"the backup has only the members {', '.join(sorted(saved.members))}, but"
             f" {_configured(config)}. If the group still runs, start this node with an empty store."

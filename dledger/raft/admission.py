@@ -1,6 +1,6 @@
 """Admits followers whose store was new, wiped or damaged, so that their votes and acks count again.
 
-The rules R1-R7 and their proof: docs/adr/0002.
+The rules R1-R8 and their proof: docs/adr/0002.
 """
 
 from ledgermq.dledger.ids import NodeId, Standing

@@ -25,7 +25,7 @@ from .events import (
     GroupChanged,
     LinkDown,
     LinkUp,
-    ListStored,
+    ListKnown,
     PeerDied,
     Received,
     SnapshotInstalled,
@@ -318,7 +318,7 @@ def _on_appended(s: RaftState, e: Appended) -> None:
     replication.on_appended(s, e)
 
 
-def _on_list_stored(s: RaftState, _: ListStored) -> None:
+def _on_list_known(s: RaftState, _: ListKnown) -> None:
     s.knows_list = True
 
 
@@ -388,6 +388,6 @@ _EVENTS: dict[type, Callable[[RaftState, Any], None]] = {
     BeginMoved: _on_begin_moved,
     SnapshotInstalled: follower.on_snapshot_installed,
     GroupChanged: group_change.on_group_changed,
-    ListStored: _on_list_stored,
+    ListKnown: _on_list_known,
     Bootstrap: _on_bootstrap,
 }

@@ -156,8 +156,8 @@ class GroupChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class ListStored:
-    """The store has a list of members, though the log may lack its entry: the group is not new.
+class ListKnown:
+    """The store or a greeting has a list of members, which the log may lack: the group is not new.
 
     An EMPTY member stores its leader's list before any entry of that leader.
     """
@@ -190,6 +190,6 @@ Event = (
     | BeginMoved
     | SnapshotInstalled
     | GroupChanged
-    | ListStored
+    | ListKnown
     | Bootstrap
 )

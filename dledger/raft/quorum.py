@@ -54,7 +54,8 @@ def elects(own: Standing, grants: Collection[Grant], voters: int, quorum: int) -
 def _may_be_unanimous(grants: Collection[Grant], voters: int, quorum: int) -> bool:
     """Return whether the logs of all voters together must contain all committed entries.
 
-    If a majority may have lost everything, they need not, and an operator must decide.
+    If more than a minority has forgotten, they need not, and an operator must decide. Only a loss
+    of power is left to the group: it may have taken the same entries from all.
     """
     standings = [grant.standing for grant in grants]
     empty, damaged = standings.count(Standing.EMPTY), standings.count(Standing.DAMAGED)
@@ -64,4 +65,5 @@ def _may_be_unanimous(grants: Collection[Grant], voters: int, quorum: int) -> bo
         # A leader has filled all empty stores since, and this leader, which had all entries, is one
         # of the voters. So a new group can lose its first leader before the others are admitted.
         empty = 0
-    return empty + damaged <= voters - quorum
+    lost = standings.count(Standing.LOST)
+    return empty + damaged == 0 or empty + damaged + lost <= voters - quorum

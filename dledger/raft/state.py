@@ -48,7 +48,7 @@ class RaftState:
         self.term = term
         self.vote = vote
         self.standing = standing
-        # See `ListStored` and `Bootstrap`.
+        # See `ListKnown` and `Bootstrap`.
         self.knows_list = self.bootstraps = False
         # Highest index known to be committed.
         self.commit = commit

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from ledgermq.dledger.ids import NONE, NodeId, RaftConfig, Standing
-from ledgermq.dledger.membership import is_minority
+from ledgermq.dledger.membership import is_no_majority
 from ledgermq.dledger.raft.effects import Effect, Role
 from ledgermq.dledger.raft.events import Event, LinkDown, LinkUp, PeerDied, Received, Tick
 
@@ -159,7 +159,7 @@ class Cluster:
     def lengthen_files(self, voters: tuple[NodeId, ...]) -> None:
         """Do what `addPeer` demands; a node keeps the dLegerPeers of its first day if it may."""
         for node in map(self.nodes.__getitem__, voters):
-            if is_minority(len(node.config.voters), len(voters)):
+            if is_no_majority(len(node.config.voters), len(voters)):
                 node.configure(tuple(sorted(voters)))
 
     def start(self, name: NodeId) -> None:

@@ -35,7 +35,7 @@ from ledgermq.dledger.raft.events import (
     Event,
     Fetched,
     GroupChanged,
-    ListStored,
+    ListKnown,
     Received,
     SnapshotInstalled,
     Tick,
@@ -265,7 +265,7 @@ class SimNode:
 
     def _report_list(self) -> None:
         if self._knows_list and self.store.standing is Standing.EMPTY:
-            self.handle(ListStored())
+            self.handle(ListKnown())
 
     def _follow_lists(self) -> None:
         """Drop the lists that were cut off; have the core count with the newest one."""

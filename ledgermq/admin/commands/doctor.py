@@ -276,7 +276,8 @@ def members(facts: Facts) -> Iterator[Finding]:
     """Groups that wait for --bootstrap, and nodes whose dLegerPeers is too short."""
     for broker in facts.groups():
         name, nodes = broker.broker_name, facts.answers(broker).values()
-        if stuck := [f[NEEDS_BOOTSTRAP] for f in nodes if NEEDS_BOOTSTRAP in f]:
+        stuck = [f[NEEDS_BOOTSTRAP] for f in nodes if NEEDS_BOOTSTRAP in f]
+        if stuck and LEADER_ID not in broker.broker_addrs:
             evidence, _, repair = stuck[0].partition(". ")
             cause = "Acknowledged messages may have been on the lost stores only"
             yield Finding(f"the group {name} waits for an operator", cause, evidence, repair)

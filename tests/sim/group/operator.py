@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from .group import Group
     from .member import Member
 
-# Of so many runs, one has an operator.
+# Of so many runs, one has changes of members.
 _SHARE = 4
 
 
@@ -44,9 +44,9 @@ class Operator:
         return leader is not None and leader.call(self._request, leader, name, False) == ""
 
     def start(self) -> None:
-        """Start to change members, in some runs."""
-        if self._group.seed % _SHARE == 0:
-            self._later()
+        """Start to watch the group, and in some runs to change its members."""
+        self._stopped = self._group.seed % _SHARE != 0
+        self._later()
 
     def stop(self) -> None:
         """Only complete the group."""
@@ -100,7 +100,7 @@ class Operator:
             member.start()
 
     def _bootstrap_if_asked(self) -> None:
-        """Follow the advice of a node. Only a group of two voters may need it after one fault."""
+        """Follow the advice of a node, which may ask only if more than a minority is harmed."""
         group = self._group
         for member in group.all:
             core = member.replica.log.core if member.running and member.replica else None

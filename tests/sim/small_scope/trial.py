@@ -120,8 +120,9 @@ class _Run:
                 return Outcome.RECOVERED
             require(not self._is_covered(), "liveness", "no leader, but a minority has failed")
             return self._follow_advice()
-        except (ViolationError, InvariantError):
-            if self._is_unnoticeable():
+        except (ViolationError, InvariantError) as e:
+            is_stall = isinstance(e, ViolationError) and e.name in ("liveness", "advice")
+            if not is_stall and not self._is_covered() and self._is_unnoticeable():
                 return Outcome.UNNOTICED
             raise
 
@@ -188,10 +189,8 @@ class _Run:
         files = [{*self._cluster.nodes[name].config.voters} for name in empty]
         if any(file <= empty for file in files) and _is_majority(empty, self._lists[-1]):
             return True
-        return any(
-            _is_majority({*self._kinds}, voters) and "lost" in map(self._kinds.get, voters)
-            for voters in self._lists
-        )
+        lost = {name for name, kind in self._kinds.items() if kind == "lost"}
+        return any(_is_majority(lost, voters) for voters in self._lists)
 
     def _follow_advice(self) -> Outcome:
         """Start the dead nodes that a node waits for; then bootstrap where a node asks for it."""

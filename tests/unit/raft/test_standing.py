@@ -13,7 +13,7 @@ from ledgermq.dledger.raft.events import (
     Fetched,
     LinkDown,
     LinkUp,
-    ListStored,
+    ListKnown,
     PeerDied,
 )
 from ledgermq.dledger.raft.messages import (
@@ -342,7 +342,7 @@ def test_leader_steps_down_when_a_majority_may_have_forgotten_its_successor(seco
 
 def test_empty_store_that_knows_a_list_votes_as_a_damaged_one():
     m = member(1, standing=EMPTY)
-    m.step(ListStored())
+    m.step(ListKnown())
     m.deadline()
     assert (m.core.role, m.core.needs_operator) == (Role.CANDIDATE, True)
     m.receive(vote(N1, 1, pre=True))

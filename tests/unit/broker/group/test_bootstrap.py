@@ -1,6 +1,7 @@
 """`mqbroker --bootstrap`: a group that has lost a majority continues with the longest log."""
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -29,6 +30,8 @@ async def lose_other_disks(group: Brokers) -> list[str]:
 async def test_only_the_node_with_the_longest_log_may_bootstrap(tmp_path: Path) -> None:
     async with Brokers(tmp_path, nodes=3) as group:
         best, empty, _ = await lose_other_disks(group)
+        with pytest.raises(CallerError, match=f"log is empty, and .*{best}.* cannot be reached"):
+            await group.start(empty, bootstrap=True)
         await group.start(best)
         with pytest.raises(CallerError, match=f"{best} at {HOST}:.* has a longer log.*--force"):
             await group.start(empty, bootstrap=True)
@@ -56,9 +59,15 @@ async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 async def test_node_stops_when_a_longer_log_appears_before_its_election(tmp_path: Path) -> None:
-    async with Brokers(tmp_path, nodes=5) as group:
-        best, empty, *_ = await lose_other_disks(group)
-        early = await group.start(empty, bootstrap=True)
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        behind = (await group.followers())[0].config.dleger_self_id
+        await group.crash(behind)
+        await group.send("T")
+        best = (await group.leader()).config.dleger_self_id
+        for name in list(group.apps):
+            await group.crash(name)
+        early = await group.start(behind, bootstrap=True)
         await group.start(best)
         assert f"{best} at {HOST}" in str(await early.failed)
 
@@ -72,6 +81,25 @@ async def test_force_continues_with_a_shorter_log(tmp_path: Path) -> None:
         forced = await group.start(empty, bootstrap=True, force=True)
         await until(lambda: forced.node.ready)
         assert "T" not in forced.metadata.topics
+        await group.crash(best)
+        shutil.rmtree(tmp_path / best)
+        await group.start(best)
+        await group.same_metadata()
+
+
+@pytest.mark.thorough
+async def test_lists_count_again_when_the_flag_meets_a_running_group(tmp_path: Path) -> None:
+    """Otherwise a majority of a shorter dLegerPeers could elect a second leader later."""
+    async with Brokers(tmp_path, nodes=3) as group:
+        leader = await group.leader()
+        leader.node.put_members(leader.log.members.now)
+        name = (await group.followers())[0].config.dleger_self_id
+        await group.stop(name)
+        config = replace(group.config(name), dleger_peers={name: group.peers[name]})
+        app = group.apps[name] = BrokerApp(config, bootstrap=True)
+        await app.start()
+        await until(lambda: app.log.core.leader)
+        assert (len(app.log.members.voters), app.log.core.bootstraps) == (3, False)
 
 
 @pytest.mark.thorough

@@ -62,6 +62,14 @@ async def test_doctor_names_a_node_whose_file_is_from_before_the_growth(tmp_path
         problem = f"the node n0 of {GROUP} has too few nodes in dLegerPeers"
         assert repairs[problem].startswith(f"Write dLegerPeers={first.log.members.newest.text} ")
 
+        # The operator ignores that. The greeting of one other node keeps the emptied one quiet.
+        for name in ("n0", "n1"):
+            await group.crash(name)
+        shutil.rmtree(tmp_path / "n0")
+        emptied = await start_with(group, "n0", 1)
+        await until(lambda: emptied.log.core.needs_operator or emptied.log.core.leader)
+        assert not emptied.log.is_leader
+
 
 @pytest.mark.thorough
 async def test_backup_from_before_the_growth_is_refused(tmp_path: Path) -> None:
