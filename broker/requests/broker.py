@@ -148,9 +148,13 @@ class Broker:
             self.user_changes.stop_creating()
 
     def topic_changed(self, name: str) -> None:
-        """Apply a change of a topic's layout: held requests may now reach a cut, or pass one."""
+        """Apply a change of a topic: held requests may now reach a cut, or pass one."""
         self.layouts.topic_changed(name)
-        if self.layouts.stored.get(name) is not None:
+        if name not in self.metadata.topics:
+            # Their consumers return to offset 0, before a new topic of this name has messages.
+            # Not at once: a leader trusts its queue ends only after it has applied the record.
+            asyncio.get_running_loop().call_soon(self.polling.wake_topic, name)
+        elif self.layouts.stored.get(name) is not None:
             self.polling.wake_topic(name)
             self.waiting_pops.wake_topic(name)
             self.waiting_notifications.wake_topic(name)

@@ -16,6 +16,7 @@ from ledgermq.remoting.headers.offset import (
 
 from .broker import Broker
 from .group_creation import find_or_create
+from .pull_rules import may_commit
 
 _GO_ANSWER_DELAY_S = 0.1
 
@@ -60,7 +61,7 @@ def update_offset(
     if not is_known or not (is_member or command.is_oneway):
         return _set(broker, header, command)
     _check_queue(broker, header)
-    if header.commit_offset >= 0:
+    if may_commit(broker, header.topic, header.queue_id, header.commit_offset):
         broker.node.commit_offset(*_key(header), header.commit_offset)
     return _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
 

@@ -280,8 +280,23 @@ class Pull:
         if found.status is not _AT_END and self._may_be_ahead(found):
             # With a smaller offset the consumer would read messages again.
             found.next_offset = self._offset
+        elif found.status is PullStatus.OFFSET_OVERFLOW_BADLY:
+            found.next_offset = self._offset_in_shorter_queue(found)
         if not (self._may_wait and self._hold(found)):
             self._respond(self._code_of_empty(found), found, b"")
+
+    def _offset_in_shorter_queue(self, found: PullResult) -> int:
+        """Return where a consumer continues whose queue was restored or created again.
+
+        At the end it would skip the messages since then. Tools, which do not wait, continue there.
+        """
+        header = self._header
+        if not header.sys_flag & SUSPEND_BIT:
+            return found.max_offset
+        stored = self._broker.node.query_offset(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        return min(max(stored or 0, found.min_offset), found.max_offset)
 
     def _code_of_empty(self, found: PullResult) -> int:
         """The response code without messages. Source: PullMessageProcessor of RocketMQ."""

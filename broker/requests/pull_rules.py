@@ -86,10 +86,20 @@ def check_pull(broker: Broker, header: PullMessageRequest, code: int) -> Checked
 
 def commit_offset(broker: Broker, header: PullMessageRequest) -> None:
     """Commit the consumer offset in a pull, if it has one; a follower forwards it to the leader."""
-    if header.sys_flag & COMMIT_BIT and header.commit_offset >= 0:
-        broker.commit_offset(
-            header.consumer_group, header.topic, header.queue_id, header.commit_offset
-        )
+    topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
+    if header.sys_flag & COMMIT_BIT and may_commit(broker, topic, queue_id, offset):
+        broker.commit_offset(header.consumer_group, topic, queue_id, offset)
+
+
+def may_commit(broker: Broker, topic: str, queue_id: int, offset: int) -> bool:
+    """Whether a consumer's offset may be stored; a follower leaves the decision to the leader.
+
+    An offset beyond the end is from before a restore, or from a deleted topic of the same name. It
+    would skip the messages that the queue gets until it reaches that offset.
+    """
+    if offset < 0:
+        return False
+    return offset <= broker.reader.max_offset(topic, queue_id) or not broker.node.leads_surely
 
 
 def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:

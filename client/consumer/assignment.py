@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
@@ -13,6 +14,7 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.message.priority import PRIORITY
@@ -30,6 +32,8 @@ _START_TIMEOUT_MS = 3000
 # A broker normally holds a pull until a message arrives. If an empty reply comes faster than this,
 # pause before the next pull, or the loop would spin.
 _FAST_REPLY_MS, _FAST_REPLY_PAUSE_S = 20, 0.05
+# After so long without a pull, the topic may have been deleted and created again unnoticed.
+_UNWATCHED_MS = 1000
 # Pulling pauses when this many messages behind an unfinished one are done, because a killed process
 # would repeat them; a higher limit of cached messages raises this one too.
 _MAX_DONE_AHEAD = 1000
@@ -89,6 +93,10 @@ class Assignment:
     Each response causes the next pull. A task runs only while a pull must wait for the first
     offset, a route, a connection or the end of a pause.
 
+    A restore, or a topic that is deleted and created again, puts new messages at offsets that were
+    pulled before. So after each interruption the pull starts at the last message that has arrived.
+    If the queue no longer has it, pulling continues at the first message that was stored later.
+
     Args:
         queue: the queue.
         subscription: the subscription of its topic.
@@ -123,6 +131,7 @@ class Assignment:
         self.last_pull_ms = self.last_ack_ms = wall_ms()
         self._instance = instance
         self._puller = calls.puller(queue, subscription, limits.batch)
+        self._calls = calls
         self._start_offsets = start_offsets
         self._limits = limits
         self._deliver = deliver
@@ -131,6 +140,9 @@ class Assignment:
         self._last_error = ""
         # Increased whenever pulling stops, so that the response to an earlier pull is ignored.
         self._stops = 0
+        # The connection and the time of the last response that continued the process queue.
+        self._connection: Connection | None = None
+        self._continued_ms = 0
         self._task = self._spawn(self._connect_and_pull())
 
     def reset(self, offset: int) -> None:
@@ -177,6 +189,7 @@ class Assignment:
         if self.process_queue is not None:
             self.process_queue.dropped = True
         self.process_queue = ProcessQueue(self.queue, offset)
+        self._continued_ms = 0
 
     def _pull(self, target: PullTarget | None = None) -> None:
         """Send the next pull, unless too many messages are unacknowledged."""
@@ -186,9 +199,44 @@ class Assignment:
         elif queue is None or (target := target or self._puller.connected_target()) is None:
             self._task = self._spawn(self._connect_and_pull())
         else:
-            self.last_pull_ms = wall_ms()
-            done = partial(self._on_pulled, self._stops, queue, mono_ms())
-            self._puller.send(target, queue.next_pull, self._to_commit(self), done)
+            self._send(queue, target)
+
+    def _send(self, queue: ProcessQueue, target: PullTarget) -> None:
+        now_ms, offset, commit = mono_ms(), queue.next_pull, self._to_commit(self)
+        if target.connection is not self._connection or now_ms - self._continued_ms > _UNWATCHED_MS:
+            if queue.last is not None:
+                offset = queue.last[0]
+            elif self._continued_ms and commit is not None:
+                self._task = self._spawn(self._return_to_committed(queue))
+                return
+        self.last_pull_ms = wall_ms()
+        done = partial(self._on_pulled, self._stops, queue, target, offset, now_ms)
+        self._puller.send(target, offset, commit, done)
+
+    async def _return_to_committed(self, queue: ProcessQueue) -> None:
+        """Without a message to compare, continue at the group's offset if that is lower."""
+        self._continued_ms = 0
+        with suppress(ClientError):  # followers serve pulls without a leader
+            offset = await self._start_offsets.first_offset(self.queue, _START_TIMEOUT_MS)
+            if offset < queue.committable:
+                self._restart_at(offset)
+        self._pull()
+
+    async def _return_to_time(self, queue: ProcessQueue, store_ms: int) -> None:
+        """Continue at the first message after `store_ms`, in a queue that has lost messages."""
+        try:
+            offset = await self._calls.search_offset(self.queue, store_ms + 1, _START_TIMEOUT_MS)
+        except ClientError as e:
+            await self._handle_error(e)
+            return
+        self._restart_at(offset := min(offset, queue.committable))
+        log.warning(
+            "%s: the queue was restored or created again; continuing at offset %d instead of %d",
+            self.queue,
+            offset,
+            queue.next_pull,
+        )
+        self._pull()
 
     async def _connect_and_pull(self) -> None:
         try:
@@ -209,31 +257,55 @@ class Assignment:
             self._pull()
 
     def _on_pulled(
-        self, stops: int, queue: ProcessQueue, sent_ms: int, outcome: PullReply | ClientError
+        self,
+        stops: int,
+        queue: ProcessQueue,
+        target: PullTarget,
+        offset: int,
+        sent_ms: int,
+        outcome: PullReply | ClientError,
     ) -> None:
         if stops != self._stops or self._instance.transport.closed:
             return
+        self._connection = None
         if isinstance(outcome, ClientError):
+            if isinstance(outcome, BrokerRefused) and outcome.code == ResponseCode.SYSTEM_ERROR:
+                queue.last = None  # it may be in an archive that is unreachable
             self._task = self._spawn(self._handle_error(outcome))
             return
         self._pause_s, self._last_error = _FIRST_RETRY_PAUSE_S, ""
-        offset = queue.next_pull
+        self._puller.broker_id = outcome.header.suggest_which_broker_id
         try:
-            self._accept(queue, outcome)
+            messages = outcome.decode()
+            if queue.last and _has_lost(queue.last, offset, target, outcome, messages):
+                self._task = self._spawn(self._return_to_time(queue, queue.last[1]))
+                return
+            self._accept(queue, target, offset, outcome, messages)
         except Exception as e:  # noqa: BLE001 (further pulls would commit undelivered messages)
             self._instance.fail(f"pull {self.queue}", e)
             return
-        if queue.next_pull == offset and mono_ms() - sent_ms < _FAST_REPLY_MS:
+        if outcome.header.next_begin_offset == offset and mono_ms() - sent_ms < _FAST_REPLY_MS:
             self._task = self._spawn(self._pull_after(_FAST_REPLY_PAUSE_S))
         else:
             self._pull()
 
-    def _accept(self, queue: ProcessQueue, reply: PullReply) -> None:
+    def _accept(
+        self,
+        queue: ProcessQueue,
+        target: PullTarget,
+        offset: int,
+        reply: PullReply,
+        messages: list[MessageExt],
+    ) -> None:
         """Deliver the messages of a response, or continue at the offset that it names."""
         header = reply.header
-        self._puller.broker_id = header.suggest_which_broker_id
+        if reply.moved and offset < queue.next_pull:
+            queue.last = None  # it has expired
+            return
         if not reply.moved:
-            new = queue.add(reply.decode(), header.next_begin_offset)
+            if offset == queue.next_pull or messages:
+                self._connection, self._continued_ms = target.connection, mono_ms()
+            new = queue.add(messages, header.next_begin_offset)
             if new and PRIORITY in new[0].properties:
                 _warn_of_priorities(new[0].topic)
             self._deliver(*[Received(self, queue, m, m.queue_offset) for m in new])
@@ -274,6 +346,24 @@ class Assignment:
                 log.debug("%s: %s", self.queue, e)
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
         await self._pull_after(pause_s)
+
+
+def _has_lost(
+    last: tuple[int, int],
+    offset: int,
+    target: PullTarget,
+    reply: PullReply,
+    messages: list[MessageExt],
+) -> bool:
+    """Whether the response to a pull at `offset` shows that a queue has lost pulled messages."""
+    header = reply.header
+    if reply.moved:
+        return offset > header.max_offset
+    if offset != last[0]:
+        return False
+    if header.next_begin_offset <= offset:  # a follower may only be behind
+        return target.is_leader and header.max_offset == offset
+    return all((m.queue_offset, m.store_timestamp_ms) != last for m in messages)
 
 
 @lru_cache(maxsize=1024)  # once for each topic

@@ -8,7 +8,7 @@ from ledgermq.remoting.cancellation import current_task_cancelled
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received
-from .loop_exit import exited_without_error
+from .loop_exit import Outcome, outcome_of
 from .work import Work
 
 
@@ -22,15 +22,14 @@ class AsyncLoop:
         # The task that received the message.
         self._task: asyncio.Task[Any] | None = None
 
-    def finish(self, task: asyncio.Task[Any] | None, *, failed: bool) -> None:
-        """Settle the message if `task` received it.
+    def finish(self, task: asyncio.Task[Any] | None) -> None:
+        """Give up the message if `task`, which closes the consumer, received it.
 
         It may also have been received by a helper task that has returned, for example that of
         `asyncio.wait_for(anext(…))`.
         """
         if self._received is not None and (self._task is task or _returned_normally(self._task)):
-            settle = self._messages.abandon if failed else self._messages.acknowledge
-            settle(self._received)
+            self._messages.end_loop(self._received, Outcome.UNKNOWN)
             self._received = None
 
     def __aiter__(self) -> Self:
@@ -51,10 +50,10 @@ class AsyncLoop:
     def __del__(self) -> None:
         if self._received is None:
             return
-        if exited_without_error(self._loop_code):
-            self._messages.acknowledge(self._received)
-        else:
-            self._messages.abandon(self._received, cancelled=current_task_cancelled())
+        outcome = outcome_of(self._received.message, self._loop_code)
+        if outcome is not Outcome.FINISHED and current_task_cancelled():
+            outcome = Outcome.CANCELLED
+        self._messages.end_loop(self._received, outcome)
 
 
 def _returned_normally(task: asyncio.Task[Any] | None) -> bool:

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 
 from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .assignment import Received
 
@@ -14,8 +14,12 @@ KeyOf = Callable[[MessageExt], Hashable]
 
 
 def sender_key(message: MessageExt) -> Hashable:
-    """Return topic and key; for a message without a key, its queue."""
-    return (message.topic, message.key) if message.key else _queue(message)
+    """Return topic and ordering key; for a message without one, its queue.
+
+    Not `message.key`: it falls back to the search keys, which say nothing about the order.
+    """
+    key = message.properties.get(PropertyName.SHARDING_KEY)
+    return (message.topic, key) if key else _queue(message)
 
 
 class KeyOrder:

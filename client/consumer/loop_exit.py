@@ -1,4 +1,4 @@
-"""Finds out whether `break` or `return` has ended a loop over a consumer, or an exception.
+"""Finds out what has become of the last message of a loop over a consumer.
 
 `break` and `return` acknowledge the message in hand; an exception lets it come again. Python does
 not tell an iterator why its loop ended, and the consumer's `__aexit__` sees no exception that was
@@ -6,25 +6,60 @@ caught outside the loop. Without this module, either the message would come agai
 `break`, or that of a caught exception would be lost.
 
 CPython releases the iterator of a loop at the instruction that ends the loop, and the loop's frame
-shows this instruction: POP_TOP, which cannot raise, for `break` and `return`; else the one that
-raised. An iterator that is released elsewhere counts as ended by an exception: its message comes
-again, which consumers must tolerate anyway.
+shows this instruction: POP_TOP, which cannot raise, for `break` and `return`; FOR_ITER if a wrapper
+such as `islice` has ended; else the one that raised. Only such evidence acknowledges a message.
+Without it the message comes again, which consumers must tolerate anyway.
 """
 
-import opcode
+import dis
+import inspect
 import sys
-from types import CodeType
+from enum import Enum, auto
+from itertools import takewhile
+from types import CodeType, FrameType
 
-_POP_TOP = opcode.opmap["POP_TOP"]
+_POP_TOP, _FOR_ITER = dis.opmap["POP_TOP"], dis.opmap["FOR_ITER"]
+_GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+_ASSIGNING = ("STORE_FAST", "STORE_NAME", "STORE_DEREF", "UNPACK_", "EXTENDED_ARG")
 
 
-def exited_without_error(loop_code: CodeType) -> bool:
-    """Whether `break` or `return` releases an iterator; call it in the `__del__` of the iterator.
+class Outcome(Enum):
+    """What the application has done with the last message of a loop."""
+
+    FINISHED = auto()
+    FAILED = auto()
+    CANCELLED = auto()
+    # For example behind a generator, which does not learn why its own caller has stopped.
+    UNKNOWN = auto()
+
+
+def outcome_of(message: object, loop_code: CodeType) -> Outcome:
+    """Return the outcome of an iterator's last message; call it in the `__del__` of the iterator.
 
     Args:
+        message: the last one that the iterator has returned.
         loop_code: the code of the function that contains the loop. Another function may release the
             iterator too, for example when it drops an exception whose traceback refers to it.
     """
     frame = sys._getframe(2)
-    at = frame.f_lasti
-    return frame.f_code is loop_code and at >= 0 and loop_code.co_code[at] == _POP_TOP
+    instruction = frame.f_code.co_code[frame.f_lasti] if frame.f_lasti >= 0 else None
+    if instruction == _FOR_ITER:
+        # The wrapper may also have raised or dropped the message, as `map` and `takewhile` can.
+        return Outcome.FINISHED if _is_loop_variable(message, frame) else Outcome.UNKNOWN
+    if frame.f_code is not loop_code:
+        return Outcome.UNKNOWN
+    if instruction == _POP_TOP:
+        return Outcome.FINISHED
+    return Outcome.UNKNOWN if loop_code.co_flags & _GENERATOR else Outcome.FAILED
+
+
+def _is_loop_variable(message: object, frame: FrameType) -> bool:
+    """Whether the `for` loop that asks for its next item has run its body with `message`."""
+    following = (i for i in dis.get_instructions(frame.f_code) if i.offset > frame.f_lasti)
+    for store in takewhile(lambda i: i.opname.startswith(_ASSIGNING), following):
+        # Since Python 3.13, one instruction can have two names.
+        names = store.argval if isinstance(store.argval, tuple) else (store.argval,)
+        stored = names[:1] if "LOAD" in store.opname else names
+        if any(isinstance(name, str) and frame.f_locals.get(name) is message for name in stored):
+            return True
+    return False

@@ -20,6 +20,7 @@ class ProcessQueue:
         dropped: the queue was reassigned or reset; do not deliver or commit its messages.
         retired: the queue goes to another member; finish what is in progress, deliver no more.
         sending: the number of messages that are being sent back.
+        last: offset and store time of the last message that was added.
 
     Invariant: every stored offset is < `next_pull`, and `committable` never decreases.
     """
@@ -31,6 +32,7 @@ class ProcessQueue:
         self.dropped = False
         self.retired = False
         self.sending = 0
+        self.last: tuple[int, int] | None = None
         # By offset: how many messages came before, and the message.
         self._unacked: OrderedDict[int, tuple[int, MessageExt]] = OrderedDict()
         self._added = 0
@@ -79,6 +81,8 @@ class ProcessQueue:
                 self.cached_bytes += len(message.body)
                 self.next_pull = message.queue_offset + 1
                 new.append(message)
+        if new:
+            self.last = new[-1].queue_offset, new[-1].store_timestamp_ms
         self.next_pull = max(self.next_pull, next_pull)
         return new
 

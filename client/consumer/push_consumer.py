@@ -70,8 +70,8 @@ class Consumer:
     and SIGTERM.
 
     Several tasks may iterate over one consumer. To iterate by hand, keep the iterator:
-    `it = aiter(consumer)`, then `await anext(it)`. Each `anext` acknowledges the previous message;
-    a normal exit of the `async with` acknowledges the last one.
+    `it = aiter(consumer)`, then `await anext(it)`. Each `anext` acknowledges the previous message.
+    The last one comes again unless you call its `ack`; so does the last one behind a generator.
 
     `close`, the end of `async with` and the cancellation of `run` let messages under way finish for
     `drain_timeout`. What is not finished then comes again, and does not count as failed.
@@ -221,7 +221,7 @@ class Consumer:
         try:
             if exc is None or isinstance(exc, Exception):
                 for loop in list(self._loops):
-                    loop.finish(asyncio.current_task(), failed=exc is not None)
+                    loop.finish(asyncio.current_task())
                 await self._work.settle_abandoned(exc)
         finally:
             await self.close()

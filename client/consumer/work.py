@@ -14,11 +14,15 @@ from ledgermq.client.hooks import Hooks, checked_hooks, observed
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.cancellation import current_task_cancelled
 from ledgermq.remoting.iteration_limit import IterationLimit
+from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received
+from .loop_exit import Outcome
 from .member import Member
-from .settlement import Settlement
+from .settlement import Settlement, describe
+
+log = get_logger(__name__)
 
 Handler = Callable[[MessageExt], Awaitable[object] | object]
 
@@ -43,14 +47,10 @@ def check_handler(handler: Any) -> None:
 
 
 class _Abandoned(NamedTuple):
-    """A message whose loop was left by an exception.
-
-    Attributes:
-        cancelled: its task was cancelled. If the consumer stops too, the message has not failed.
-    """
+    """The last message of a loop, which the application may not have finished."""
 
     received: Received
-    cancelled: bool
+    outcome: Outcome
 
 
 class Work:
@@ -64,7 +64,7 @@ class Work:
 
     Attributes:
         workers: the tasks that `handle` messages.
-        abandoned: messages whose loops an exception has ended; it may or may not reach `__aexit__`.
+        abandoned: the unfinished messages of loops that have ended.
     """
 
     def __init__(
@@ -146,13 +146,16 @@ class Work:
         self._stats.acknowledged += 1
         self._member.acknowledge(received)
 
-    def abandon(self, received: Received, *, cancelled: bool = False) -> None:
-        """Record that an exception ended the loop over this message.
+    def end_loop(self, received: Received, outcome: Outcome) -> None:
+        """Settle the last message of a loop.
 
-        `resume` or `__aexit__` sends the message back, whichever runs next.
+        Unless it is finished, `resume` or `settle_abandoned` gets it, whichever runs next.
         """
-        self.release(received)
-        self.abandoned.append(_Abandoned(received, cancelled))
+        if outcome is Outcome.FINISHED:
+            self.acknowledge(received)
+        else:
+            self.release(received)
+            self.abandoned.append(_Abandoned(received, outcome))
 
     def release(self, received: Received) -> None:
         """Record that the application no longer processes this message."""
@@ -261,12 +264,23 @@ class Work:
         )
 
     async def settle_abandoned(self, error: Exception | None) -> None:
-        """Settle the messages whose loops have ended by an exception, when the consumer ends.
+        """Send back the abandoned messages that have failed, when the consumer ends.
+
+        The others stay unacknowledged: they come again, and do not count as failed.
 
         Args:
             error: the exception that ends the consumer.
         """
         abandoned, self.abandoned = self.abandoned, []
         decision = error if isinstance(error, Retry | Reject) else None
-        failed = [a.received for a in abandoned if not a.cancelled]
+        failed = []
+        for received, outcome in abandoned:
+            if outcome is Outcome.FAILED or (outcome is Outcome.UNKNOWN and error is not None):
+                failed.append(received)
+            elif outcome is Outcome.UNKNOWN and received.process_queue.is_open(received.offset):
+                log.warning(
+                    "%s will be delivered again: its iterator cannot tell whether it was finished."
+                    " Loop over the consumer itself, or call message.ack()",
+                    describe(received),
+                )
         await asyncio.gather(*(self._settlement.failed(r, decision) for r in failed))

@@ -7,6 +7,7 @@ from contextlib import suppress
 from types import TracebackType
 
 from ledgermq.client.consumer import push_consumer
+from ledgermq.client.consumer.loop_exit import Outcome
 from ledgermq.client.consumer.stop_signals import StopRequest, stop_on_signal
 from ledgermq.client.errors import ClientClosed
 from ledgermq.client.stats import ConsumerStats
@@ -92,10 +93,9 @@ class Consumer(BlockingClient[push_consumer.Consumer]):
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if exc is None:
-            self._handoff.settle_own(self._client._work.acknowledge)
-        elif isinstance(exc, Exception):
-            self._handoff.settle_own(self._client._work.abandon)
+        if exc is None or isinstance(exc, Exception):
+            end_loop = self._client._work.end_loop
+            self._handoff.settle_own(functools.partial(end_loop, outcome=Outcome.UNKNOWN))
         super().__exit__(exc_type, exc, traceback)
 
     def close(self) -> None:

@@ -17,7 +17,7 @@ from types import CodeType
 from typing import Self
 
 from ledgermq.client.consumer.assignment import Received
-from ledgermq.client.consumer.loop_exit import exited_without_error
+from ledgermq.client.consumer.loop_exit import outcome_of
 from ledgermq.client.consumer.member import Member
 from ledgermq.client.consumer.work import Work
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
@@ -106,7 +106,7 @@ class MessageLoop:
 
     Args:
         handoff: of the consumer.
-        loop_code: see `exited_without_error`.
+        loop_code: see `outcome_of`.
 
     Attributes:
         received: the message that the loop body has.
@@ -146,8 +146,8 @@ class MessageLoop:
 
     def __del__(self) -> None:
         if self.received is not None:
-            work = self._handoff.work
-            self.settle(work.acknowledge if exited_without_error(self._loop_code) else work.abandon)
+            outcome = outcome_of(self.received.message, self._loop_code)
+            self.settle(partial(self._handoff.work.end_loop, outcome=outcome))
 
     def settle(self, settle: Callable[[Received], None]) -> None:
         """Call `settle` in the event loop with the unfinished message, if there is one."""

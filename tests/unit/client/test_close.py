@@ -138,14 +138,14 @@ class TestConsumer:
             with pytest.raises(ClientClosed, match="looked for a leader"):
                 await asking
 
-    async def test_manual_iteration_with_timeouts_acknowledges_the_last_message(self, cluster):
+    async def test_manual_iteration_with_timeouts_commits_all_but_the_last_message(self, cluster):
         """Before Python 3.12, `wait_for` awaits the message in a separate task."""
         fill(cluster, 3)
         async with consumer(cluster) as c:
             messages = aiter(c)
             for _ in range(2):
                 await asyncio.wait_for(anext(messages), 10)
-        assert cluster.group.offsets["cg", "T", 0] == 2
+        assert cluster.group.offsets["cg", "T", 0] == 1
 
 
 class TestProducer:
@@ -170,7 +170,7 @@ class TestProducer:
 
 
 class TestSync:
-    def test_exit_acknowledges_only_messages_of_its_own_thread(self, remote):
+    def test_exit_gives_back_the_message_of_another_thread(self, remote):
         for body in (b"a", b"b"):
             remote.put(body)
         begun, go_on = threading.Event(), threading.Event()
@@ -186,7 +186,9 @@ class TestSync:
             working.start()
             begun.wait(10)
             mine = iter(c)
-            assert next(mine).body == b"b"
+            message = next(mine)
+            assert message.body == b"b"
+            message.ack()
         assert remote.committed() == 2  # the broker has stored the other one again
         go_on.set()
         working.join(10)

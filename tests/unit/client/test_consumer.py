@@ -205,13 +205,29 @@ class TestLoop:
             with pytest.raises(ClientClosed):
                 await anext(aiter(c))
 
-    async def test_manual_iterator_acknowledges_at_normal_exit(self, cluster):
-        fill(cluster, 2)
+    @pytest.mark.parametrize("acks", [False, True])
+    async def test_last_message_of_a_manual_iterator_needs_an_ack(self, cluster, caplog, acks):
+        fill(cluster, 3)
         async with consumer(cluster) as c:
             kept = aiter(c)
             await anext(kept)
-        assert committed(cluster) == 1
-        del kept
+            last = await anext(kept)
+            if acks:
+                await last.ack()
+        assert (committed(cluster), cluster.broker.count(BACK)) == (1 + acks, 0)
+        assert ("call message.ack()" in caplog.text) != acks
+
+    async def test_error_caught_behind_a_generator_does_not_acknowledge(self, cluster):
+        fill(cluster, 2)
+
+        async def decoded(c):
+            async for message in c:
+                yield message
+
+        async with consumer(cluster) as c:
+            with pytest.raises(ValueError, match="mine"):
+                await failing_loop(decoded(c))
+        assert committed(cluster) == 0
 
     async def test_manual_iterator_sends_back_after_an_error(self, cluster):
         fill(cluster, 2)

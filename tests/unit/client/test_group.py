@@ -10,6 +10,7 @@ from ledgermq.client.consumer import assignment as assignment_module
 from ledgermq.client.consumer import member as member_module
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
+from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.headers.pull import PullMessageRequest
@@ -215,7 +216,7 @@ class TestOffsets:
             cluster.put("T", 0, b"%d" % i)
         async with consumer(cluster) as c:
             loop = aiter(c)
-            first = [(await anext(loop)).body for _ in range(4)]
+            first = [(await anext(loop)).body for _ in range(5)][:4]  # the last one comes again
         async with consumer(cluster) as c:
             loop = aiter(c)
             second = [(await anext(loop)).body for _ in range(6)]
@@ -342,6 +343,35 @@ class TestOffsets:
             assert [a.process_queue.committable for a in assigned(c)] == [39]
 
 
+@pytest.mark.parametrize(
+    ("has_pulled", "new"),
+    [(True, 20), (True, 4), (True, 2), (False, 20)],
+    ids=["longer", "ends at the last message", "shorter", "idle consumer"],
+)
+async def test_skips_nothing_after_a_restore(cluster, has_pulled, new):
+    cluster.topics["T"], cluster.broker.max_hold_s = 1, 0.05
+    for _ in range(10):
+        cluster.put("T", 0, b"old")
+    cluster.group.offsets["cg", "T", 0] = 0 if has_pulled else 10
+    seen = []
+    async with consumer(cluster) as c:
+        running = asyncio.create_task(c.run(lambda message: seen.append(message.body)))
+        await until(lambda: len(seen) == 10 * has_pulled and offset(cluster) == 10)
+        await until(lambda: any(a._continued_ms for a in assigned(c)))
+        await cluster.broker.stop()
+        stopped_ms = wall_ms()
+        await until(lambda: wall_ms() > stopped_ms)
+        del cluster.group.records["T", 0][5:]
+        cluster.group.offsets["cg", "T", 0] = 5
+        for _ in range(new):
+            cluster.put("T", 0, b"new")
+        await cluster.broker.start()
+        await until(lambda: seen.count(b"new") == new)
+        await c.close()
+        await running
+    assert seen.count(b"old") == 10 * has_pulled
+
+
 def assigned(c):
     return [a for a in c._member.assignments.values() if a.queue.topic == "T"]
 
@@ -399,7 +429,7 @@ class TestPullRequests:
             trio.elect(nodes[1])
             trio.group.append("T", 0, b"y", "", nodes[1].address)
             assert (await anext(loop)).body == b"y"
-        assert offset(trio) == 2
+        assert offset(trio) == 1
 
     async def test_sends_a_heartbeat_if_the_broker_does_not_know_the_group(self, cluster):
         cluster.broker.refuse(PULL, 24, "the consumer's subscription not exist", times=1)

@@ -104,8 +104,9 @@ async def test_a_warning_names_the_message(
     cluster.put("T", 0, b"x", UNIQ_KEY="ID7")
     async with consumer(cluster, handler_timeout=None) as c:
         loop = aiter(c)
-        await anext(loop)
+        message = await anext(loop)
         await until(lambda: "message ID7 of MessageQueue" in caplog.text, what="the warning")
+        await message.ack()
     slow = [r for r in caplog.records if r.levelno == logging.WARNING and "ID7" in r.message]
     assert len(slow) == 1
 

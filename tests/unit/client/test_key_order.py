@@ -19,7 +19,7 @@ def consumer(cluster, **kwargs):
     ("properties", "options"),
     [
         ({"__SHARDINGKEY": "k{}"}, {"ordered": True}),
-        ({"KEYS": "k{} other"}, {"ordered": True}),
+        ({"KEYS": "k{} other"}, {"order_by": lambda m: m.key}),
         ({"customer": "{}"}, {"order_by": lambda m: m.properties["customer"]}),
     ],
     ids=["key", "first of keys", "order_by"],
@@ -60,11 +60,11 @@ async def test_keys_keep_their_order_and_run_side_by_side(cluster, properties, o
 )
 async def test_messages_without_a_key_keep_the_order_of_their_queue(cluster, options):
     for i in range(10):
-        cluster.put("T", 0, b"%d" % i)
+        cluster.put("T", 0, b"%d" % i, KEYS=f"search-{i}")
     seen = []
 
     async def handler(message):
-        await asyncio.sleep(0.001 if len(seen) % 2 else 0)
+        await asyncio.sleep(0 if message.queue_offset % 2 else 0.001)
         seen.append(int(message.body))
 
     async with consumer(cluster, **options) as c:

@@ -5,11 +5,12 @@ import concurrent.futures
 import contextlib
 import sys
 from collections.abc import Callable
+from itertools import count, islice, takewhile
 from types import CodeType
 
 import pytest
 
-from ledgermq.client.consumer.loop_exit import exited_without_error
+from ledgermq.client.consumer.loop_exit import Outcome, outcome_of
 
 
 class Watched:
@@ -29,15 +30,20 @@ class Watcher:
     def __init__(self, left: list[bool], loop_code: CodeType) -> None:
         self._left = left
         self._loop_code = loop_code
+        self._last = 1000
+
+    def __iter__(self) -> "Watcher":
+        return self
 
     def __next__(self) -> int:
-        return 1
+        self._last += 1
+        return self._last
 
     async def __anext__(self) -> int:
         return 1
 
     def __del__(self) -> None:
-        self._left.append(exited_without_error(self._loop_code))
+        self._left.append(outcome_of(self._last, self._loop_code) is Outcome.FINISHED)
 
 
 def fail() -> None:
@@ -91,6 +97,42 @@ async def by_return_in_with(source: Watched) -> int:
 async def by_sync_break(source: Watched) -> None:
     for _ in source:
         break
+
+
+async def by_islice(source: Watched) -> None:
+    for _ in islice(source, 2):
+        pass
+
+
+async def by_zip(source: Watched) -> None:
+    for _number, _item in zip(range(2), source, strict=False):
+        pass
+
+
+async def by_comprehension(source: Watched) -> list[str]:
+    return [str(item) for item in islice(source, 2)]
+
+
+async def by_zip_that_drops_an_item(source: Watched) -> None:
+    for _item, _number in zip(source, range(2), strict=False):
+        pass
+
+
+async def by_takewhile(source: Watched) -> None:
+    numbers = count()
+    for _ in takewhile(lambda _: next(numbers) < 2, source):
+        pass
+
+
+async def by_error_in_map(source: Watched) -> None:
+    numbers = iter([1, 0])
+    for _ in islice(map(lambda item: item // next(numbers), source), 5):  # noqa: C417
+        pass
+
+
+async def by_raise_in_islice(source: Watched) -> None:
+    for _ in islice(source, 1):
+        fail()
 
 
 async def by_raise(source: Watched) -> None:
@@ -153,6 +195,9 @@ Way = Callable[[Watched], object]
         by_bare_return,
         by_return_in_with,
         by_sync_break,
+        by_islice,
+        by_zip,
+        by_comprehension,
     ],
     ids=lambda w: w.__name__,
 )
@@ -173,6 +218,10 @@ async def test_detects_normal_exit(way):
         by_operator,
         by_cancellation,
         by_sync_raise,
+        by_zip_that_drops_an_item,
+        by_takewhile,
+        by_error_in_map,
+        by_raise_in_islice,
     ],
     ids=lambda w: w.__name__,
 )

@@ -43,6 +43,25 @@ def test_close_commits_neither_the_unfinished_message_nor_prefetched_ones(remote
     assert remote.committed() == 100
 
 
+def test_interrupt_caught_behind_a_kept_iterator_does_not_acknowledge(remote):
+    fill(remote, 5)
+    with consumer(remote) as c, suppress(KeyboardInterrupt):
+        offsets = (message.queue_offset for message in c)
+        for offset in offsets:
+            if offset == 2:
+                raise KeyboardInterrupt
+    assert remote.committed() == 2
+
+
+def test_end_of_islice_acknowledges(remote):
+    fill(remote, 5)
+    with consumer(remote) as c:
+        for _ in islice(c, 3):
+            pass
+    assert remote.committed() == 3
+    assert remote.cluster.broker.count(RequestCode.CONSUMER_SEND_MSG_BACK) == 0
+
+
 def test_pulls_commit_only_finished_messages(remote):
     """What a killed process leaves behind."""
     fill(remote, 50)

@@ -120,7 +120,7 @@ async def test_nothing_is_lost_if_the_broker_does_not_take_a_message_back(cluste
 
 async def test_an_ordered_consumer_commits_up_to_the_unfinished_message(cluster):
     for i in range(3):
-        cluster.put("T", 0, b"%d" % i, KEYS=f"k{i}")
+        cluster.put("T", 0, b"%d" % i, **{"__SHARDINGKEY": f"k{i}"})
     seen = []
 
     async def handler(message):

@@ -474,12 +474,28 @@ async def test_pull_with_large_unknown_fields_is_not_held(tmp_path: Path) -> Non
 async def test_topic_deleted_while_a_pull_is_held(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         app = await filled(group)
-        asking = asyncio.create_task(group.ask(app, waiting(5, suspend_timeout_millis=300)))
+        asking = asyncio.create_task(group.ask(app, waiting(5)))
         await held(app)
         await group.delete_topic("T")
+        await until(lambda: not app.requests.polling, 5)
         reply = await asking
-        assert reply.code in (17, 19, 21)
+        assert (reply.code, reply.ext["nextBeginOffset"]) == (21, "0")
         assert not app.failed.done()
+
+
+@pytest.mark.parametrize("stored", [None, 2])
+async def test_consumer_beyond_the_end_continues_at_the_stored_offset(
+    tmp_path: Path, stored: int | None
+) -> None:
+    """As after a restore, or in a topic that was deleted and created again."""
+    async with Brokers(tmp_path) as group:
+        app = await filled(group)
+        if stored is not None:
+            app.node.commit_offset("CG", "T", 0, stored)
+        stale = pull_request("T", 9, sys_flag=WAIT | COMMIT, commit_offset=9)
+        reply = await group.ask(app, stale)
+        assert (reply.code, reply.ext["nextBeginOffset"]) == (21, str(stored or 0))
+        assert app.node.query_offset("CG", "T", 0) == stored
 
 
 async def test_stop_answers_held_pulls(tmp_path: Path) -> None:
