@@ -19,8 +19,10 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC, queue_now
+from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey, unpack_source
@@ -36,6 +38,8 @@ _PAUSE_MS: Final = 20
 _MAX_BATCH: Final = 512
 # Maximum sleep, because an operator may set the clock in the meantime.
 _MAX_SLEEP_MS: Final = 1000
+# This long after a recall, the first message of each queue is checked; later recalls share that.
+_DROP_RECALLED_MS: Final = 5000
 # Maximum time for which the removal of a log file waits until its messages are stored again.
 _STORE_AGAIN_S: Final = 30.0
 # Maximum difference between the clocks of two leaders that recalls allow for. Without a limit, one
@@ -77,6 +81,8 @@ class DelayedMessages(LeaderService):
         self._wake_ms: dict[QueueKey, int] = {}
         # How many messages to read next from the queues whose last batch had due messages.
         self._batch_sizes: dict[QueueKey, int] = {}
+        # When to look for recalled messages, on the clock of `mono_ms`; 0: no recall is new.
+        self._drop_ms = 0
         # Messages before this position of the log must move, because their file will be removed.
         self._removal_pos = 0
         # Set while `store_again` waits; its result is why some messages have not moved, or None.
@@ -86,6 +92,12 @@ class DelayedMessages(LeaderService):
     def is_idle(self) -> bool:
         """Whether this node delivers, and no message waits."""
         return self._is_ready.is_set() and not self._wake_ms
+
+    @property
+    @override
+    def waiting(self) -> str:
+        count = sum(self._reader.max_offset(*q) - self._queues.offset(q) for q in self._wake_ms)
+        return f"up to {count} {self.state}" if count > 0 else self.state
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Schedule the queues that have new delayed messages."""
@@ -129,6 +141,7 @@ class DelayedMessages(LeaderService):
             with self._recalls.pending(held.properties):
                 await self._queues.append([held])
                 await self._recalls.read()
+            self._drop_ms = self._drop_ms or mono_ms() + _DROP_RECALLED_MS
         except NotStoredError as e:
             raise PeerError(ResponseCode.SYSTEM_BUSY, str(e)) from e
         await self._node.confirm()
@@ -168,6 +181,11 @@ class DelayedMessages(LeaderService):
         if self._known_steps != self._steps.count:
             self._known_steps = self._steps.count
             self._wake_ms = dict.fromkeys(self._wake_ms, 0)
+        if 0 < self._drop_ms <= mono_ms():
+            self._drop_ms = 0
+            later = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms > now_ms]
+            self._wake_ms |= dict.fromkeys(later, 0)
+            self._batch_sizes |= dict.fromkeys(later, 1)
         due = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms <= now_ms]
         for queue in due:
             self._wake_ms[queue] = now_ms + _PAUSE_MS  # `_deliver_from` sets the exact time
@@ -246,6 +264,8 @@ class DelayedMessages(LeaderService):
     def _move(self, stored: Stored) -> OutgoingRecord | int | None:
         """Apply `DelayRules.move`; None also for a recalled message, or one of a deleted topic."""
         offset, pos, store_ms, message = stored
+        if self._recalls.has(message.properties):
+            return None
         try:
             moved = self._rules.move(
                 message,
@@ -259,8 +279,6 @@ class DelayedMessages(LeaderService):
             return None
         if not isinstance(moved, OutgoingRecord):
             return moved
-        if self._recalls.has(moved.properties):
-            return None
         if self._recalls.is_pending(moved.properties):
             return self._rules.now_ms() + _PAUSE_MS
         topic = self._metadata.topics.get(moved.topic)

@@ -1,7 +1,7 @@
 """The recalls of timer messages.
 
-A recall is stored as a message of `RECALL_TOPIC`. A recalled message is dropped when it would leave
-its queue. That happens within half of the retention time, so its recall is still in the log.
+A recall is stored as a message of `RECALL_TOPIC`. A recalled message is dropped when it is the
+first of its queue. That takes at most half of the retention time, so the log still has its recall.
 
 A sender may send the recalled message again, with another due time and the same unique key.
 So a recall applies only to the second in which its message is due, as in RocketMQ.

@@ -110,7 +110,7 @@ class DeliveryServices:
     @property
     def undelivered(self) -> str:
         """Names what waits to be delivered, as in "delayed messages, open transactions"."""
-        return ", ".join(service.state for service in self.all if not service.is_idle)
+        return ", ".join(service.waiting for service in self.all if not service.is_idle)
 
     def lead(self, ready: bool) -> None:
         """Start when this node accepts messages, and stop when it no longer does."""

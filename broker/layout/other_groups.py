@@ -1,15 +1,16 @@
 """Sends requests to the leaders of broker groups, which it finds at the name servers."""
 
-from collections.abc import Collection
+from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.remoting.bodies.route import ClusterInfo
+from ledgermq.remoting.bodies.route import ClusterInfo, TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Sign
 from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.namesrv import RouteRequest
 from ledgermq.remoting.in_turn import ask_in_turn
 from ledgermq.remoting.tls.contexts import ClientTls
 
@@ -46,22 +47,36 @@ class OtherGroups:
 
     async def _find(self, broker_name: str) -> str:
         """Return the leader's address from the first name server that has one."""
+        async with aclosing(self._ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)) as bodies:
+            async for body in bodies:
+                group = ClusterInfo.decode(body).broker_addr_table.get(broker_name)
+                if group and (address := group.broker_addrs.get(0)):
+                    self._leaders[broker_name] = address
+                    return address
+        raise PeerError(
+            ResponseCode.SERVICE_NOT_AVAILABLE, f"no name server knows a leader of {broker_name}"
+        )
+
+    async def route(self, topic: str) -> TopicRouteData:
+        """Return a topic's route from the first name server that has one; else raise PeerError."""
+        code, ext = RequestCode.GET_ROUTEINFO_BY_TOPIC, RouteRequest(topic=topic).to_ext()
+        async with aclosing(self._ask_name_servers(code, ext)) as bodies:
+            async for body in bodies:
+                return TopicRouteData.decode(body)
+        raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"no name server has a route of {topic}")
+
+    async def _ask_name_servers(
+        self, code: int, ext: dict[str, str] | None = None
+    ) -> AsyncGenerator[bytes]:
+        """Yield the bodies of their successful responses."""
         asked = ask_in_turn(
             self._config.namesrv_addr,
-            lambda server: self._client.request(
-                server, request(RequestCode.GET_BROKER_CLUSTER_INFO), _TIMEOUT_MS
-            ),
+            lambda server: self._client.request(server, request(code, ext), _TIMEOUT_MS),
         )
         async with aclosing(asked) as outcomes:
             async for _, answer in outcomes:
                 if isinstance(answer, RemotingCommand) and answer.code == ResponseCode.SUCCESS:
-                    group = ClusterInfo.decode(answer.body).broker_addr_table.get(broker_name)
-                    if group and (address := group.broker_addrs.get(0)):
-                        self._leaders[broker_name] = address
-                        return address
-        raise PeerError(
-            ResponseCode.SERVICE_NOT_AVAILABLE, f"no name server knows a leader of {broker_name}"
-        )
+                    yield answer.body
 
     async def close(self) -> None:
         """Close the connections."""

@@ -14,6 +14,7 @@ from ledgermq.remoting.connection import Connection
 
 from .other_groups import OtherGroups
 from .progress import Progress
+from .route_check import RouteCheck
 from .store import LayoutStore
 from .topic_keeper import TopicKeeper
 
@@ -28,6 +29,7 @@ class Layouts:
     Attributes:
         stored: edits the layouts.
         others: all broker groups.
+        routes: checks the routes that differ from a layout.
     """
 
     def __init__(
@@ -39,6 +41,7 @@ class Layouts:
     ) -> None:
         self.stored = LayoutStore(node, broker_name)
         self.others = others
+        self.routes = RouteCheck(others)
         self._node = node
         self._clients = clients
         self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
@@ -78,6 +81,7 @@ class Layouts:
         tasks = [task for _, task in self._keepers.values()]
         self.lead(ready=False)
         await asyncio.gather(*tasks, return_exceptions=True)
+        await self.routes.close()
         await self.others.close()
 
     def knows_all_locks(self) -> bool:
@@ -115,7 +119,7 @@ class Layouts:
         """Whether a lock of a consumer group on a topic changes nothing in the layout."""
         layout = self.stored.get(topic)
         return layout is None or (
-            group not in layout.presumed and (group in layout.passed or not ordered)
+            group not in layout.presumed and (group in layout.passed) == ordered
         )
 
     async def record(self, group: str, topic: str, *, ordered: bool) -> None:

@@ -13,6 +13,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts, topics
+from ledgermq.remoting.bodies.registration import retired_topic
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.ids import pack_host
 from ledgermq.remoting.message.types import SysFlag
@@ -57,6 +58,7 @@ class BatchRules:
         self._node = node
         self._config = config
         self._hold = hold
+        self._retired = retired_topic(config.broker_name)
         self.answers = answers
         self.store_host = config.store_host.packed
         self.records = node.records
@@ -74,7 +76,10 @@ class BatchRules:
         """
         if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
             return 0, 0
-        found = self._node.metadata.topics[topic]
+        known = self._node.metadata.topics
+        if self._retired in known:
+            return 0, 0
+        found = known[topic]
         # The first operands save two calls for most topics.
         is_special = (found.attributes and found.has_priorities) or (
             found.order and is_closed(self._config, found)

@@ -122,7 +122,7 @@ class Broker:
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_record)
-        self.appender = SendAppender(engine.node, self.answers, self.recent)
+        self.appender = SendAppender(engine.node, self.answers, self.recent, self.layouts)
         self.new_topics = TopicCreation(engine.node, config)
         self.user_changes = UserChanges(engine.node, access)
         self.leader_hint = LeaderHint(config.dleger_self_id)

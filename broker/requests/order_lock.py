@@ -19,12 +19,23 @@ from .broker import Broker
 def lock(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
     """41: lock queues or renew their locks; the answer lists the queues that the client holds."""
     body = _body(command)
-    group, ordered = body.consumer_group, not body.unordered
-    topics = {queue.topic for queue in body.mq_set}
-    if new := [t for t in topics if not broker.layouts.is_recorded(group, t, ordered=ordered)]:
+    if new := _unrecorded(broker, body):
         return _record_and_lock(broker, connection, body, new)
     held = _lock(broker, body)
     return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+
+
+def _unrecorded(broker: Broker, body: LockBatchBody) -> list[str]:
+    """Return the topics whose layouts must change, because the group is ordered or no longer is."""
+    group, ordered = body.consumer_group, not body.unordered
+    topics = {queue.topic for queue in body.mq_set}
+    new = [t for t in topics if not broker.layouts.is_recorded(group, t, ordered=ordered)]
+    if ordered:
+        return new
+    settings = broker.metadata.groups.get(group)
+    if settings and settings.consume_message_orderly:
+        return []
+    return [topic for topic in new if not broker.locks.groups(topic).get(group)]
 
 
 async def _record_and_lock(

@@ -1,11 +1,12 @@
 """Appends the messages of a send, unless an earlier attempt has stored them, and responds."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import UNSET
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
+from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, response
@@ -17,7 +18,7 @@ from ledgermq.remoting.request_tasks import error_reply
 
 from .recent_sends import RecentSends, Sent
 from .send_responses import SendResponses
-from .send_rules import layout_rejection, property_value
+from .send_rules import layout_rejection, property_value, retired_rejection
 
 # Maximum sends that are compared with stored messages at a time; further ones are stored again.
 _MAX_COMPARING = 1000
@@ -30,8 +31,11 @@ class SendAppender:
         recent: recognises sends that repeat an earlier one.
     """
 
-    def __init__(self, node: BrokerNode, answers: SendResponses, recent: RecentSends) -> None:
-        """`answers` encodes the responses."""
+    def __init__(
+        self, node: BrokerNode, answers: SendResponses, recent: RecentSends, layouts: Layouts
+    ) -> None:
+        """`answers` encodes the responses; `layouts` are those of this broker's topics."""
+        self._layouts = layouts
         self.recent = recent
         self._node = node
         self._answers = answers
@@ -60,9 +64,21 @@ class SendAppender:
                 if isinstance(result, PeerError):  # the connection retries or logs it
                     connection.reply(command, response(result.code, result.remark))
 
-            self._node.append_all(records, done)
+            if rejection := self._rejection(command, header):
+                connection.reply(command, rejection)
+            else:
+                self._node.append_all(records, done)
             return
-        send = _Send(self._node, self._answers, connection, command, header, queue_id, records)
+        send = _Send(
+            self._node,
+            self._answers,
+            self._rejection,
+            connection,
+            command,
+            header,
+            queue_id,
+            records,
+        )
         earlier = self.recent.claim(send.sent, marked=command.field(REPEAT_FIELD) is not None)
         if earlier and len(self._comparing) < _MAX_COMPARING:
             work = send.compare(self.recent, earlier)
@@ -74,6 +90,19 @@ class SendAppender:
         if not earlier and not send.sent.is_rejected:
             self.recent.add(send.sent)
 
+    def _rejection(
+        self, command: RemotingCommand, header: SendMessageRequest
+    ) -> RemotingCommand | None:
+        """The layout decides first, because its rejection makes the sender renew its route."""
+        layouts, known = self._layouts, self._node.metadata.topics
+        topic = known.get(header.topic)
+        layout = UNSET if topic is None else topic.stored_layout
+        if layout is not UNSET and (
+            rejection := layout_rejection(header, layout, layouts.routes, oneway=command.is_oneway)
+        ):
+            return rejection
+        return retired_rejection(layouts.stored.broker_name, known)
+
 
 class _Send:
     """One request with its messages."""
@@ -82,6 +111,7 @@ class _Send:
         self,
         node: BrokerNode,
         answers: SendResponses,
+        rejection: Callable[[RemotingCommand, SendMessageRequest], RemotingCommand | None],
         connection: Connection,
         command: RemotingCommand,
         header: SendMessageRequest,
@@ -90,6 +120,7 @@ class _Send:
     ) -> None:
         self._node = node
         self._answers = answers
+        self._rejection = rejection
         self._connection = connection
         self._command = command
         self._header = header
@@ -99,13 +130,8 @@ class _Send:
         self.sent = Sent(connection, keys, [record.born_host for record in records])
 
     def append(self) -> None:
-        """Append the messages, unless the layout of their topic has changed."""
-        header = self._header
-        topic = self._node.metadata.topics.get(header.topic)
-        layout = UNSET if topic is None else topic.stored_layout
-        if layout is not UNSET and (
-            rejection := layout_rejection(header, layout, oneway=self._command.is_oneway)
-        ):
+        """Append the messages, unless their topic's layout or a retirement forbids it."""
+        if rejection := self._rejection(self._command, self._header):
             self._reject(rejection)
             return
         places: list[AppendResult] = []

@@ -5,11 +5,12 @@ from collections.abc import Mapping, Sequence
 from random import randrange
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.layout.route_check import RouteCheck
 from ledgermq.broker.log.record_builder import RECORD_FIXED_BYTES
 from ledgermq.broker.state import layouts, topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.layout import Phase, TopicLayout
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.errors import PeerError, shortened
@@ -111,6 +112,17 @@ def max_deliveries(group: SubscriptionGroupConfig, own: int | None, version: int
     return own if own is not None and version >= _OWN_LIMIT_VERSION else group.retry_max_times
 
 
+def retired_rejection(broker_name: str, known: Mapping[str, TopicConfig]) -> RemotingCommand | None:
+    """Return the response of a retired broker group to every send; its nodes may stop any time."""
+    if (mark := retired_topic(broker_name)) not in known:
+        return None
+    return response(
+        ResponseCode.NO_PERMISSION,
+        f"the broker group {broker_name} is retired (it has the topic {mark}); choose a queue from"
+        " the topic's present route",
+    )
+
+
 def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
     """Whether sends to the topic are rejected: it is ordered, and the broker not writable.
 
@@ -121,15 +133,17 @@ def is_closed(config: BrokerConfig, topic: TopicConfig) -> bool:
 
 
 def layout_rejection(
-    header: SendMessageRequest, layout: TopicLayout, *, oneway: bool
+    header: SendMessageRequest, layout: TopicLayout, routes: RouteCheck, *, oneway: bool
 ) -> RemotingCommand | None:
     """Return the response to a send whose queue may be chosen by an old layout; else None.
 
     A one-way send is stored, because its sender would not repeat it.
     """
-    if oneway or layouts.accepts(layouts.required_mark(layout), header.layout or 0):
+    mark = header.layout or 0
+    if oneway or layouts.accepts(layouts.required_mark(layout), mark):
         return None
-    offer = LayoutChangedResponse(layout=layout.mark if layout.phase is Phase.SETTLED else 0)
+    may_differ = layout.phase is Phase.SETTLED and routes.is_complete(header.topic, layout, mark)
+    offer = LayoutChangedResponse(layout=layout.mark if may_differ else 0)
     return response(
         ResponseCode.SYSTEM_BUSY,
         f"the queues of topic {header.topic} have changed, and this send could overtake"

@@ -226,8 +226,8 @@ def with_passed(
 
 
 def with_known_order(layout: TopicLayout, groups: Collection[str], *, ordered: bool) -> TopicLayout:
-    """Return the layout in which these consumer groups are no longer only presumed ordered."""
-    dropped = () if ordered else set(groups).intersection(layout.presumed)
+    """Return the layout in which these consumer groups are known to be ordered, or unordered."""
+    dropped = () if ordered else set(groups)
     return replace(
         layout,
         passed={name: n for name, n in layout.passed.items() if name not in dropped},

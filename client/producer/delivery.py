@@ -266,7 +266,11 @@ class Delivery:
             self._task.cancel()
             self._task = None
         if self._remaining_ms() <= 0:
-            self.settle(self._timeout_error("the layout of the topic is changing"))
+            self.settle(
+                self._timeout_error(
+                    "the layout of the topic is changing, or one of its groups is down"
+                )
+            )
         return True
 
     def _first_connection(self) -> Connection | None:

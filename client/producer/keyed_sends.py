@@ -50,7 +50,7 @@ class KeyedSends:
         # The mark of the route by which the sends choose, and the mark in their requests.
         self._marks = (0, 0)
         self._was_rejected = False
-        # The mark that the last rejection has offered for use with any fresh route.
+        # The mark that the last rejection has offered for use with the rejected route.
         self._offered = 0
 
     def mark_for(self, route: TopicRoute) -> int:
@@ -71,8 +71,8 @@ class KeyedSends:
         """Pause, because a broker has another layout.
 
         Args:
-            offered: the broker's mark if its change is settled, else 0. The route may differ from
-                the layout for good, for example after `updateTopic`.
+            offered: the broker's mark if the route may differ from its layout, for example after
+                `updateTopic`; else 0.
         """
         self._was_rejected, self._offered = True, offered
         if not self.is_paused:
@@ -110,7 +110,8 @@ class KeyedSends:
         # Otherwise later sends would overtake those that wait for a connection.
         leaders, connect = route.addresses(masters_only=True), self._instance.connect
         await asyncio.gather(*(connect(a, _CONNECT_MS) for a in leaders), return_exceptions=True)
-        self._marks = route.mark, offered or route.mark
+        is_offered = offered and route.mark == self._marks[0]
+        self._marks = route.mark, offered if is_offered else route.mark
 
     async def _refresh(self) -> int:
         """Wait for a route with other queues; return the offered mark if that may be used."""

@@ -101,9 +101,9 @@ async def retire_group(
             question = f"Copy its {count} dead letters to another group?"
             carries = click.confirm(question, default=True, err=True)
         await despite_failover(retirement.move_topics)
-        await draining.until_empty(retirement.look)
+        await draining.until_rerouted(retirement.look)
         await despite_failover(retirement.close)
-        await draining.until_empty(retirement.look)  # it may have got a topic just before
+        await draining.until_empty(retirement.look)
         await despite_failover(partial(retirement.finish, carries=carries))
     if common.as_json:
         output.show_json({"broker": name, "mayStop": True})
@@ -166,7 +166,7 @@ class _Retirement:
         return await self._remaining(await self.move_topics())
 
     async def close(self) -> None:
-        """Keep producers away for good; the name servers forget that at each new registration."""
+        """Make the group reject sends, and register without write permission from now on."""
         leaving = find_own(await all_brokers(self.session), self.name)
         name = retired_topic(self.name)
         mark = TopicConfig(topic_name=name, read_queue_nums=1, write_queue_nums=0, perm=PERM_READ)

@@ -20,7 +20,7 @@ from ledgermq.remoting.bodies.group import (
     DelayOffsetTable,
     SubscriptionGroupTable,
 )
-from ledgermq.remoting.bodies.registration import RETIRED_PREFIX
+from ledgermq.remoting.bodies.registration import RETIRED_PREFIX, retired_topic
 from ledgermq.remoting.bodies.route import UNDELIVERED, ClusterInfo, KVTable, TopicList
 from ledgermq.remoting.bodies.stats import (
     BrokerConsumeStats,
@@ -200,6 +200,7 @@ async def with_details(session: Session, broker: Broker) -> Broker:
         groups={group: found for group, found in sorted(groups.items()) if is_own_group(group)},
         unread=await unread(session, address),
         users=await _user_names(session, broker),
+        is_retired=retired_topic(broker.name) in topics.topic_config_table,
     )
 
 

@@ -47,12 +47,23 @@ class Draining:
         """Wait until every producer has refreshed its route."""
         await asyncio.sleep(max(self._changed_ms + OLD_ROUTES_MS - mono_ms(), 0) / 1000)
 
+    async def until_rerouted(self, look: Callable[[], Awaitable[Remaining]]) -> None:
+        """Like `until_empty`, but only until no producer can have an old route."""
+        await self._until(look, lambda _before, now: now is not None)
+
     async def until_empty(self, look: Callable[[], Awaitable[Remaining]]) -> None:
         """Call `look` in rounds, until nothing is left and no producer can have an old route.
 
         Raises:
             AdminError: `MAX_FAILED_ROUNDS` rounds in a row have failed.
         """
+        await self._until(look, _is_quiet)
+
+    async def _until(
+        self,
+        look: Callable[[], Awaitable[Remaining]],
+        is_done: Callable[[Remaining | None, Remaining | None], bool],
+    ) -> None:
         before, failures = None, 0
         while True:
             try:
@@ -63,7 +74,7 @@ class Draining:
                     raise
                 output.warn(f"{e.problem}; retrying")
                 left = None
-            if mono_ms() - self._changed_ms >= OLD_ROUTES_MS and _is_quiet(before, left):
+            if mono_ms() - self._changed_ms >= OLD_ROUTES_MS and is_done(before, left):
                 return
             before = left
             await asyncio.sleep(ROUND_S)

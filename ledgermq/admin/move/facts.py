@@ -52,6 +52,7 @@ class Broker:
         unread: consumer group -> its backlog in messages (request 317).
         users: the names of its users (request 3005).
         followers: the addresses of its followers or slaves.
+        is_retired: it has the topic that `retireGroup` creates.
     """
 
     name: str
@@ -65,6 +66,7 @@ class Broker:
     unread: Mapping[str, int] = field(default_factory=dict)
     users: tuple[str, ...] = ()
     followers: tuple[str, ...] = ()
+    is_retired: bool = False
 
     @property
     def is_own(self) -> bool:

@@ -89,7 +89,7 @@ def retire(
         is_elsewhere = any(other.write_queue_nums for other in others)
         if is_elsewhere and not open_queues(here) and topic not in listed:
             continue
-        settings, now = _current(brokers, topic)
+        settings, now = _current(brokers, topic, leaving)
         queues = now | {leaving.name: 0}
         if not any(queues.values()):
             heir = min(load, key=lambda name: (name not in now, load[name], name))
@@ -99,8 +99,15 @@ def retire(
     return moves
 
 
-def _current(brokers: Sequence[Broker], topic: str) -> tuple[TopicConfig, dict[str, int]]:
-    """Return a topic's settings, and the queues that producers use at each ledgermq group."""
+def _current(
+    brokers: Sequence[Broker], topic: str, leaving: Broker | None = None
+) -> tuple[TopicConfig, dict[str, int]]:
+    """Return a topic's settings, and the queues that producers use at each ledgermq group.
+
+    Retired groups other than `leaving` are left out: they may stop at any time, and consumer groups
+    would wait at a cut that names them.
+    """
+    brokers = [b for b in brokers if b is leaving or not b.is_retired]
     if java := [b.name for b in brokers if not b.is_own and open_queues(b.topics.get(topic))]:
         raise AdminError(
             f"the Java broker {java[0]} accepts messages of {topic}; nothing was changed",

@@ -141,7 +141,7 @@ class _Switch:
 
     def _queues(self, new: Sequence[Broker]) -> dict[str, int]:
         """Return the write queues; an interrupted `cut` leaves only the read queues."""
-        known = {broker.name: broker.topics[self.topic] for broker in new}
+        known = {broker.name: broker.topics[self.topic] for broker in new if not broker.is_retired}
         is_staged = not any(map(open_queues, known.values()))
         return {
             name: one.write_queue_nums or (one.read_queue_nums if is_staged else 0)

@@ -7,6 +7,7 @@ Source: docs/reference/remoting.md §5.1.
 import re
 import struct
 import zlib
+from functools import lru_cache
 from typing import Final, Self
 
 import msgspec
@@ -53,6 +54,7 @@ RETIRED_PREFIX: Final = "%RETIRED%"
 _MAX_TOPIC_CHARS = 127
 
 
+@lru_cache(maxsize=64)
 def retired_topic(broker_name: str) -> str:
     """Return the topic whose existence makes this broker register without write permission."""
     return (RETIRED_PREFIX + re.sub(r"[^\w-]", "_", broker_name, flags=re.ASCII))[:_MAX_TOPIC_CHARS]

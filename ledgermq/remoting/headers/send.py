@@ -101,7 +101,7 @@ class LayoutChangedResponse(Header):
     """Response 2 to a send whose queue may be chosen by an old layout.
 
     Attributes:
-        layout: once the change is settled, the mark to use with a fresh route; before that, 0.
+        layout: the mark to use with the send's route, if the broker accepts that route; else 0.
     """
 
     layout: Int32

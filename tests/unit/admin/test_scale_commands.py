@@ -7,7 +7,10 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reject, SimpleConsumer
 from ledgermq.admin.move import draining, moving, options
-from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.client.errors import AdminError, BrokerRefused, ClientError
+from ledgermq.client.outgoing import Outgoing
+from ledgermq.client.producer.send_request import send_request as encoded_send
+from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
 
@@ -378,3 +381,42 @@ async def test_what_is_refused(shop):
     assert f"{SECOND} is left out" in (await shop.run(f"spreadTopic -t T -c {CLUSTER}")).err
     assert "is the last ledgermq broker group" in (await shop.run(f"retireGroup -b {GROUP}", 1)).err
     assert await shop.queues() == {GROUP: 2}
+
+
+async def test_a_retiring_group_rejects_sends_to_its_queues(shop):
+    """A sender that never looks at the route neither keeps the command waiting nor loses data."""
+    queue = (await shop.producer.queues("T"))[0]
+    await shop.join("stock")
+    await shop.producer.send("T", "backlog", queue=queue)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+    metadata = await shop.metadata(GROUP)
+    await until(lambda: f"%RETIRED%{GROUP}" in metadata.topics, what="the mark")
+    with pytest.raises(BrokerRefused, match=f"{GROUP} is retired"):
+        await shop.producer.send("T", "late", queue=queue)
+    await shop.admin.reset("stock", "T", "latest")
+    await retiring
+    await shop.groups[GROUP].create_topic("New", 2)  # with write queues, sends are batched
+    send = encoded_send("PG", Outgoing("New", b"x", 0, 0, "", ""), queue)
+    leader = await shop.groups[GROUP].leader()
+    assert (await shop.groups[GROUP].ask(leader, frame.decode(send.data[4:]))).code == 16
+
+
+@pytest.mark.thorough
+async def test_a_retired_group_takes_no_part_in_later_cuts(shop):
+    await shop.send(0)
+    await shop.run(f"retireGroup -b {GROUP} --abandonTopic T")
+    await shop.run("spreadTopic -t T -w 4")
+    await shop.send(1, 2)
+    await shop.groups[GROUP].stop()
+    assert await shop.consume("late", 2) == [[1, 2]] * KEYS
+
+
+@pytest.mark.thorough
+async def test_a_recalled_message_does_not_delay_a_retirement(shop, shown, monkeypatch):
+    monkeypatch.setattr("ledgermq.broker.delivery.delayed._DROP_RECALLED_MS", 0)
+    sent = await shop.producer.send("T", "reminder", delay=86_400)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+    await until(lambda: "it still holds up to 1 delayed messages" in shown, what="progress")
+    await shop.producer.recall(sent)
+    await until(retiring.done, what="the end of the command")
+    await retiring

@@ -410,3 +410,16 @@ async def test_a_running_consumer_finds_new_queues_at_once(
             await both.done("B", send_request("T", b"new", 2, properties="TAGS\x01paid\x02"))
             async with asyncio.timeout(60):
                 assert (await anext(aiter(consumer))).body == b"new"
+
+
+async def test_a_group_that_is_no_longer_ordered_stops_waiting(tmp_path: Path) -> None:
+    async with pair(tmp_path) as both:
+        await both.lock("A")
+        await spread(both)
+        await both.lock("A", unordered=True)  # beside an ordered member
+        assert await both.pulled("A", 1) == []
+        (await both.a.leader()).requests.locks.clear()
+        await both.lock("A", unordered=True)
+        assert await both.pulled("A", 1) == [b"new"]
+        await both.lock("A")
+        assert await both.pulled("A", 1) == []

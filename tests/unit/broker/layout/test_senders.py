@@ -2,12 +2,13 @@
 
 import asyncio
 from collections import defaultdict
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from ledgermq import Consumer, Producer, sync
-from ledgermq.broker.layout import store
+from ledgermq.broker.layout import route_check, store
 from ledgermq.broker.state import layouts
 from ledgermq.client.admin.layouts import change_layout, forget_broker, layout_at
 from ledgermq.client.errors import AdminError, NoLeader
@@ -18,6 +19,7 @@ from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.layout import ANY_LAYOUT, LayoutChange, Phase, layout_mark
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.topic import TopicRequest
 from tests.support import until
 from tests.support.brokers import pull_all
 from tests.support.requests import send_request, topic_request
@@ -223,3 +225,45 @@ async def test_impossible_layouts_change_nothing(tmp_path: Path, monkeypatch) ->
                 await both.change(1, 1)
             monkeypatch.undo()
         assert [(await both.layout(name)).number for name in "AB"] == [18, 18]
+
+
+@pytest.mark.parametrize(
+    "cause",
+    [
+        "down",
+        pytest.param("not registered", marks=pytest.mark.thorough),
+        pytest.param("deleted", marks=pytest.mark.thorough),
+    ],
+)
+async def test_keys_leave_a_group_only_if_an_operator_has_removed_it(
+    tmp_path: Path, monkeypatch, cause: str
+) -> None:
+    async def offer() -> int:
+        reply = await both.ask("A", send_request("T", layout=OLD))
+        assert reply.code == ResponseCode.SYSTEM_BUSY
+        return int(reply.ext["layout"])
+
+    async def has_route(count: int) -> bool:
+        with suppress(AdminError):
+            queues = (await both.session.route("T")).queue_datas
+            return sum(one.write_queue_nums for one in queues) == count
+        return False
+
+    monkeypatch.setattr(store, "SETTLE_MS", 0)
+    monkeypatch.setattr(route_check, "_VALID_MS", 600_000)
+    async with pair(tmp_path) as both:
+        await both.change(2, 2)
+        await has_phase(both, Phase.SETTLED)
+        if cause == "down":
+            await both.b.stop()
+        elif cause == "deleted":
+            await both.b.delete_topic("T")
+            code, header = RequestCode.DELETE_TOPIC_IN_NAMESRV, TopicRequest(topic="T")
+            await both.session.update_name_servers(code, header)
+            await both.done("A", topic_request("Other", 1))  # A registers again
+        # "not registered": only the sender's name server lacks B.
+        await until(lambda: has_route(4 if cause == "not registered" else 2))
+        routes = (await both.a.leader()).requests.layouts.routes
+        assert await offer() == 0
+        await until(lambda: not routes._checks)
+        assert await offer() == (NEW if cause == "deleted" else 0)

@@ -1,0 +1,69 @@
+"""Decides whether senders may follow a route that differs from a topic's settled layout.
+
+They may if an operator has changed the topic, for example with `updateTopic`. They must not if the
+route only lacks a broker group that is down or not registered yet: the other groups would accept
+its keys without a cut.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from ledgermq.broker.state.topics import PERM_WRITE
+from ledgermq.remoting.bodies.layout import TopicLayout, layout_mark
+from ledgermq.remoting.clock import mono_ms
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.topic import TopicRequest
+
+from .other_groups import OtherGroups
+
+# A checked route counts for this long; a sender tries again after 500 ms.
+_VALID_MS: Final = 3000
+_PAUSE_S: Final = 0.2
+
+
+class RouteCheck:
+    """Checks the routes of topics in the background, when senders ask for it."""
+
+    def __init__(self, others: OtherGroups) -> None:
+        self._others = others
+        # Topic -> the mark of its complete route, and when that was requested.
+        self._complete: dict[str, tuple[int, int]] = {}
+        self._checks: dict[str, asyncio.Task[None]] = {}
+
+    def is_complete(self, topic: str, layout: TopicLayout, mark: int) -> bool:
+        """Whether the route with this mark is known to be complete; if not, start a check."""
+        known, checked_ms = self._complete.get(topic, (0, 0))
+        if known == mark and mono_ms() - checked_ms < _VALID_MS:
+            return True
+        if topic not in self._checks:
+            task = asyncio.get_running_loop().create_task(self._check(topic, layout))
+            task.add_done_callback(lambda _: self._checks.pop(topic))
+            self._checks[topic] = task
+        return False
+
+    async def _check(self, topic: str, layout: TopicLayout) -> None:
+        now_ms = mono_ms()
+        self._complete = {t: c for t, c in self._complete.items() if now_ms - c[1] < _VALID_MS}
+        with suppress(PeerError):  # a group is down
+            queues = (await self._others.route(topic)).queue_datas
+            listed = {one.broker_name for one in queues}
+            missing = [name for name, n in layout.queues.items() if n and name not in listed]
+            if all([await self._has_deleted(name, topic) for name in missing]):
+                counts = {q.broker_name: q.write_queue_nums for q in queues if q.perm & PERM_WRITE}
+                self._complete[topic] = layout_mark(counts), now_ms
+        await asyncio.sleep(_PAUSE_S)
+
+    async def _has_deleted(self, broker_name: str, topic: str) -> bool:
+        command = request(RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic).to_ext())
+        answer = await self._others.ask(broker_name, command, {ResponseCode.TOPIC_NOT_EXIST})
+        return answer.code == ResponseCode.TOPIC_NOT_EXIST
+
+    async def close(self) -> None:
+        """Stop the checks."""
+        tasks = list(self._checks.values())
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
