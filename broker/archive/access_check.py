@@ -3,7 +3,7 @@
 import asyncio
 import os
 import secrets
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.machine import Findings
@@ -15,6 +15,8 @@ from .open_store import open_store
 from .store import DeniedError, MissingError, ObjectStore, StoreError
 
 _TIMEOUT_S = 5
+# Several objects, so that a listing shows whether the store sorts them.
+_SUFFIXES = "cadb"
 _CONTENT = b"ledgermq checks its access with this object. It may be deleted.\n"
 
 
@@ -41,13 +43,14 @@ async def access_problem(store: ObjectStore, config: BrokerConfig) -> str:
 
 
 async def _try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]:
-    """Put, get, list and delete an object; return each cause of failure with its operations.
+    """Put, get, list and delete objects; return each cause of failure with its operations.
 
     Raises:
         UnmarkedError: the store is a folder that is not marked as an archive.
     """
     folder = f"{group_prefix(config.broker_cluster_name, config.broker_name)}/check/"
-    name = folder + secrets.token_hex(8)
+    token = secrets.token_hex(8)
+    objects = [folder + token + suffix for suffix in _SUFFIXES]
     failed: dict[str, list[str]] = {}
 
     async def attempt(operation: str, call: Awaitable[object]) -> None:
@@ -59,12 +62,17 @@ async def _try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]
         except DeniedError as e:
             failed.setdefault(e.cause, []).append(operation)
 
+    async def for_each(call: Callable[[str], Awaitable[None]]) -> None:
+        outcomes = await asyncio.gather(*map(call, objects), return_exceptions=True)
+        for error in filter(None, outcomes):
+            raise error
+
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            await attempt("put", store.put(name, _CONTENT))
-            await attempt("get", store.get(name))
-            await attempt("list", store.list(folder, limit=1))
-            await attempt("delete", store.delete(name))
+            await attempt("put", for_each(lambda name: store.put(name, _CONTENT)))
+            await attempt("get", store.get(objects[0]))
+            await attempt("list", store.list(folder, folder + token, len(objects)))
+            await attempt("delete", for_each(store.delete))
     except TimeoutError:
         return [f"{store.place}: no response within {_TIMEOUT_S} s"]
     except UnmarkedError:

@@ -118,10 +118,27 @@ class LocalLog:
         self, generation: str, previous: str, first: int, last: int, hours_of: Callable[[str], int]
     ) -> Piece:
         """Sort the entries from `first` on, up to `last`, the file's end or `PIECE_BYTES`."""
+        return await self._piece(generation, previous, first, last, hours_of, self._memory)
+
+    async def piece_again(
+        self, generation: str, first: int, last: int, hours_of: Callable[[str], int]
+    ) -> Piece:
+        """Like `piece`, without a predecessor, and beside the upload of the next piece."""
+        return await self._piece(generation, "", first, last, hours_of, PieceMemory())
+
+    async def _piece(
+        self,
+        generation: str,
+        previous: str,
+        first: int,
+        last: int,
+        hours_of: Callable[[str], int],
+        memory: PieceMemory,
+    ) -> Piece:
         chunks = self._chunks(first, last, PIECE_BYTES)
 
         def make() -> Piece:
-            contents = sort_entries(chunks, hours_of, self._memory)
+            contents = sort_entries(chunks, hours_of, memory)
             return build_piece(generation, previous, self._span(chunks), contents)
 
         return await self._in_thread(first, make)

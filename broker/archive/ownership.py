@@ -18,6 +18,7 @@ from . import names
 from .format import Manifest, decode_manifest, encode_manifest
 from .local_log import LocalLog
 from .names import Kind, Name
+from .repair import Repair
 from .store import MissingError, ObjectStore, list_all
 
 if TYPE_CHECKING:
@@ -38,12 +39,18 @@ class Ownership:
     """For the ready leader. Its methods raise `StoreError` and `LedgerMQError`."""
 
     def __init__(
-        self, node: "Node", config: BrokerConfig, store: ObjectStore, local: LocalLog
+        self,
+        node: "Node",
+        config: BrokerConfig,
+        store: ObjectStore,
+        local: LocalLog,
+        repair: Repair,
     ) -> None:
         self._node = node
         self._config = config
         self._store = store
         self._local = local
+        self._repair = repair
         self._prefix = names.group_prefix(config.broker_cluster_name, config.broker_name)
         # The objects of the last survey; they match the log.
         self._checked: set[Name] = set()
@@ -138,7 +145,7 @@ class Ownership:
         if newest is None or newest.generation != state.generation:
             return await self._list(state.generation, Kind.DIRECTORY, state.next_index)
         found = await self._list(state.generation, Kind.DIRECTORY, newest.first_index)
-        if newest not in found:
+        if newest not in found and not await self._repair.directory(newest):
             raise self._lost(state.directory, state.generation)
         return found
 

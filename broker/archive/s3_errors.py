@@ -56,6 +56,9 @@ def explain(text: str, right: str, url: str) -> tuple[type[StoreError], str]:
         return UnavailableError, f"the cloud gives this machine no credentials ({response})"
     if status in {"401", "403"}:
         return DeniedError, f"access is denied ({response}). Grant {right} in the policy"
+    if (code, right) == ("InvalidRequest", "s3:PutObject"):
+        advice = "A bucket with Object Lock needs objectStoreSignPayload=true"
+        return UnavailableError, f"{url} responds {response}. {advice}"
     if code or status >= "500" or status == "429":
         return UnavailableError, f"{url} responds {response}"
     return UnavailableError, f"{url} responds {status}, not as S3 does. Check objectStoreEndpoint"

@@ -85,10 +85,15 @@ class S3Store(ObjectStore):
                 found += [
                     Listed(item["path"], item["size"])
                     for item in page
-                    if item["path"] > after  # obstore drops a final "/" of `after`
+                    # obstore drops a final "/": that of `after`, and that of the empty objects
+                    # with which consoles and copy tools mark folders.
+                    if item["path"] > after and item["size"]
                 ]
                 if len(found) >= limit:
                     break
+        if found != sorted(found):  # a sweep would delete the wrong snapshots
+            cause = "the server does not list objects in the order of their names. Use another one"
+            raise DeniedError(self.place, prefix, cause)
         return found[:limit]
 
     @override
@@ -135,6 +140,8 @@ def _client(config: ArchiveKeys, keys: Credentials | None) -> obstore.store.S3St
         "unsigned_payload": not config.object_store_sign_payload,
         "disable_bulk_delete": True,  # not all servers have it
     }
+    if config.object_store_sign_payload:
+        settings["checksum_algorithm"] = "SHA256"  # AWS requires a checksum with Object Lock
     # Above the limit in `_call`, which reports it.
     timeout = timedelta(milliseconds=2 * config.object_store_timeout_ms)
     try:

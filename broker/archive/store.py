@@ -44,7 +44,7 @@ class ObjectStore(Protocol):
     """Objects by name. Every call ends within a bounded time, and raises only `StoreError`.
 
     A name consists of parts with "/" between them. A part is not empty and does not start with a
-    dot. No name is the folder of another one.
+    dot. No name is the folder of another one, and no object is empty.
 
     Attributes:
         place: `s3://bucket` or the folder, for messages.

@@ -6,6 +6,9 @@ shows it as expired. First offsets never fall, so neither the present leader nor
 restored to the last day needs that object, even if a deposed leader deletes it.
 
 Only the group's own generation is listed: an ancestor may belong to a group that still runs.
+
+A missing object is never taken for an expired one. The sweep uploads it again if the local log has
+its entries, and reports it otherwise.
 """
 
 import asyncio
@@ -27,9 +30,10 @@ from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.override import override
 
 from . import names
-from .expiry_rules import ExpiryRules
+from .expiry_rules import ExpiryRules, is_readable
 from .format import DamagedObjectError, Directory, Span, decode_directory, decode_snapshot
 from .names import Kind, Name
+from .repair import Repair
 from .store import PAGE, MissingError, ObjectStore, StoreError, list_all
 
 if TYPE_CHECKING:
@@ -60,6 +64,7 @@ class _Sweep:
         is_trimmed: whether the committed trim covers the last directory that was read.
         expired: of the newest piece that has expired together with all older ones read so far.
         deleted: number of deleted objects.
+        lost: a data object that readers need, and that cannot be uploaded again.
     """
 
     generation: str
@@ -70,6 +75,7 @@ class _Sweep:
     is_trimmed: bool = False
     expired: Span | None = None
     deleted: int = 0
+    lost: str = ""
 
     def previous(self, directory: Directory) -> str:
         """Return the directory to read after this one; "" where every reader stops."""
@@ -95,6 +101,7 @@ class Sweeper(LeaderTask):
         clock: AgeClock,
         needed: NeededOffsets,
         check_owner: Callable[[], Awaitable[None]],
+        repair: Repair,
     ) -> None:
         """Create the sweeper; `lead` starts it.
 
@@ -105,6 +112,7 @@ class Sweeper(LeaderTask):
             clock: for the age of messages.
             needed: see `EngineEvents.needed_offsets`.
             check_owner: see `Uploader.check_owner`.
+            repair: uploads lost objects again.
         """
         super().__init__()
         self._node = node
@@ -114,6 +122,7 @@ class Sweeper(LeaderTask):
         self._clock = clock
         self._needed = needed
         self._check_owner = check_owner
+        self._repair = repair
         self._is_requested = asyncio.Event()
         self.problem = ""
         self.failures = self.sweeps = 0
@@ -166,7 +175,7 @@ class Sweeper(LeaderTask):
             try:
                 batch = await self._read_batch(sweep)
             except MissingError:
-                if sweep.directory.startswith(f"{sweep.generation}/") and not sweep.is_trimmed:
+                if not (sweep.is_trimmed or await self._is_expired_ancestor(sweep)):
                     raise
                 break  # an earlier sweep, an ancestor's owner or an operator has deleted the rest
             await self._sweep_batch(sweep, batch)
@@ -176,8 +185,28 @@ class Sweeper(LeaderTask):
             await self._delete(sweep, kind, range(sweep.end_index))
         if sweep.deleted:
             log.info("%d expired or unused objects of the archive are deleted", sweep.deleted)
-        self.problem = ""
+        self.problem = sweep.lost and (
+            f"{self._store.place} lacks {sweep.lost}, and its messages cannot be read. Put back a"
+            " copy, then run mqadmin deleteExpiredCommitLog; mqadmin verifyArchive lists all losses"
+        )
+        if self.problem:
+            log.warning("%s", self.problem)
         self.sweeps += 1
+
+    async def _is_expired_ancestor(self, sweep: _Sweep) -> bool:
+        """Whether the next directory is an ancestor's, and no message up to it can be needed."""
+        name = names.parse_name(sweep.directory)
+        if name is None or name.generation == sweep.generation:
+            return False
+        states = self._metadata, sweep.restore_state
+        hours = {0, *(state.expiry.hours(topic) for state in states for topic in state.topics)}
+        if name.detail > min(map(self._expired_ms, hours)):
+            return False
+        needed, queues = await self._needed(self._metadata.topics), self._node.dispatcher.queues
+        return all(
+            (local := queues.get(*queue)) is None or offset >= local.min_offset
+            for queue, offset in needed.items()
+        )
 
     def _expired_ms(self, hours: int) -> int:
         return self._clock.expired_ms(hours or self._config.tiered_store_file_reserved_hours)
@@ -216,7 +245,7 @@ class Sweeper(LeaderTask):
         name, blocks = sweep.directory, 0
         while name and len(batch) < _BATCH_DIRECTORIES and blocks < _BATCH_BLOCKS:
             try:
-                directory = decode_directory(name, await self._store.get(name))
+                directory = await self._read_directory(sweep, name)
             except (MissingError, DamagedObjectError):
                 if batch:
                     break  # sweep the newer ones first
@@ -225,6 +254,18 @@ class Sweeper(LeaderTask):
             blocks += sum(len(data.blocks) for data in directory.objects)
             name = sweep.previous(directory)
         return batch
+
+    async def _read_directory(self, sweep: _Sweep, name: str) -> Directory:
+        try:
+            return decode_directory(name, await self._store.get(name))
+        except (MissingError, DamagedObjectError):
+            parts = names.parse_name(name)
+            if parts is None or parts.generation != sweep.generation:
+                raise
+            await self._check_generation(sweep.generation)
+            if not await self._repair.directory(parts):
+                raise
+        return decode_directory(name, await self._store.get(name))
 
     def _is_trimmed(self, span: Span) -> bool:
         return span.end_pos <= self._metadata.expiry.begin_pos
@@ -251,10 +292,30 @@ class Sweeper(LeaderTask):
         indexes = range(oldest.span.first_index, sweep.end_index)
         # Snapshots first: each one that exists can be restored.
         await self._delete(sweep, Kind.SNAPSHOT, range(min(whole_index, sweep.restore_index)))
+        unseen = {name for name in kept if name.startswith(f"{sweep.generation}/")}
+
+        def is_kept(name: Name) -> bool:
+            unseen.discard(str(name))
+            return str(name) in kept
+
         for kind in (Kind.DIRECTORY, Kind.DATA):
-            await self._delete(sweep, kind, indexes, lambda name: str(name) in kept)
+            await self._delete(sweep, kind, indexes, is_kept)
+        for directory in batch.values():
+            await self._replace_lost(sweep, directory, unseen)
         sweep.directory, sweep.end_index = sweep.previous(oldest), indexes.start
         sweep.is_trimmed, sweep.expired = self._is_trimmed(oldest.span), expired
+
+    async def _replace_lost(self, sweep: _Sweep, directory: Directory, unseen: set[str]) -> None:
+        """Upload the data objects of a piece that the listing has lacked, or note their loss."""
+        lost = [data for data in directory.objects if data.name in unseen]
+        if not lost:
+            return
+        await self._check_generation(sweep.generation)
+        if await self._repair.data(sweep.generation, directory, {data.name for data in lost}):
+            return
+        for data in lost:
+            if any(is_readable(self._metadata, block) for block in data.blocks):
+                sweep.lost = data.name
 
     async def _expire(self, rules: ExpiryRules, batch: dict[str, Directory]) -> None:
         raised = rules.raised_offsets(batch.values(), await self._needed(self._metadata.topics))

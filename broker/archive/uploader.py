@@ -21,7 +21,8 @@ from . import names
 from .format import Encoded, SnapshotHead, encode_snapshot
 from .local_log import LocalLog
 from .names import Kind, Name
-from .ownership import Ownership
+from .ownership import ForeignArchiveError, Ownership
+from .repair import Repair
 from .store import ObjectStore, StoreError, list_all
 
 if TYPE_CHECKING:
@@ -38,6 +39,8 @@ _SURVEY_MS: Final = 60_000
 _MAX_TICK_S: Final = 1.0
 _MAX_BACKOFF_TICKS: Final = 10
 _WARNING_MS: Final = 60_000
+# Docker kills a process 10 s after it has asked it to stop.
+_LAST_UPLOAD_S: Final = 3.0
 
 
 @dataclass(slots=True)
@@ -79,7 +82,11 @@ class _Progress:
 
 
 class Uploader(LeaderTask):
-    """Uploads tails, pieces and snapshots while this node leads."""
+    """Uploads tails, pieces and snapshots while this node leads.
+
+    Attributes:
+        repair: uploads lost objects again.
+    """
 
     def __init__(
         self,
@@ -108,7 +115,8 @@ class Uploader(LeaderTask):
         self._hours_of = hours_of
         self._on_damage = on_damage
         self._local = LocalLog(node.log)
-        self._ownership = Ownership(node, config, store, self._local)
+        self.repair = Repair(node.log, store, self._local, hours_of)
+        self._ownership = Ownership(node, config, store, self._local, self.repair)
         self._progress = _Progress()
         self._warned_ms: int | None = None
 
@@ -145,6 +153,30 @@ class Uploader(LeaderTask):
         self.status.problem = ""
         self._local.free_memory()
         super().lead(ready)
+
+    async def upload_rest(self) -> None:
+        """Upload the applied entries that the archive lacks, when a node stops without a successor.
+
+        The node need not lead: applied entries are committed, and tails need no record in the log.
+        """
+        await super().close()
+        state, applied = self._node.metadata.archive, self._node.dispatcher.applied
+        if state is None or state.is_stopped:
+            return
+        if not self._log.begin.index <= state.next_index <= applied:
+            return
+        self._progress.generation = state.generation
+        try:
+            async with asyncio.timeout(_LAST_UPLOAD_S):
+                await self._follow(await self._ownership.survey())
+                await self._put_tails(applied)
+        except ForeignArchiveError:
+            pass  # the archive is another group's, or a leader has uploaded more
+        except (TimeoutError, StoreError, LedgerMQError) as e:
+            log.warning(
+                "the archive may lack the end of the log until the group runs again: %s",
+                str(e) or f"the upload took more than {_LAST_UPLOAD_S:g} s",
+            )
 
     @override
     async def close(self) -> None:

@@ -104,8 +104,8 @@ class ArchiveKeys:
     )  # fmt: skip
     object_store_sign_payload: bool = key(
         "objectStoreSignPayload", v.boolean, False,
-        "Sign the content of uploads too, so that the server checks it. This costs CPU time, and"
-        " adds little to https", ours=True,
+        "Sign the content of uploads and send its SHA-256 checksum, which AWS requires in a bucket"
+        " with Object Lock. This costs CPU time", ours=True,
     )  # fmt: skip
     object_store_timeout_ms: int = key(
         "objectStoreTimeoutMs", v.integer(100), 60_000,

@@ -212,6 +212,7 @@ class Replica(Engine):
             clock=self._retention.clock,
             needed=self._events.needed_offsets,
             check_owner=self.uploader.check_owner,
+            repair=self.uploader.repair,
         )
 
     def _make_history(self) -> "ArchiveHistory":
@@ -378,9 +379,12 @@ class Replica(Engine):
 
     @override
     async def close(self) -> None:
+        is_last = self.node.leader_address is None and not self._stopped
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
+        if is_last and self.uploader is not None:
+            await self.uploader.upload_rest()
         for task in filter(None, (self.sweeper, self.uploader)):
             await task.close()
         if self._history is not None:

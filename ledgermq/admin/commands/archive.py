@@ -75,7 +75,25 @@ async def _restore(
             other_members=other_members,
             on_progress=on_progress,
         )
+    if until_ms is not None:
+        await _warn_of_early_end(archive, generations[0], until_ms, restored)
     return generations[0], restored
+
+
+async def _warn_of_early_end(
+    archive: ArchiveReader, generation: str, until_ms: int, restored: Restored
+) -> None:
+    """Warn if no archived entry is as late as `until_ms`. It is no error: the group may be idle."""
+    points = await archive.restore_points(await archive.manifest(generation))
+    if until_ms <= points.last_ms + 1:
+        return
+    advice = "Messages that the group stored in between are missing; keep its old stores"
+    if until_ms > wall_ms():
+        advice = "That is in the future, so nothing is undone. Check the time zone"
+    output.warn(
+        f"the archive ends at {time_text(restored.last_ms)}, before --until {time_text(until_ms)}."
+        f" {advice}"
+    )
 
 
 async def _generations(

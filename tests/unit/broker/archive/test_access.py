@@ -5,7 +5,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -243,3 +243,36 @@ def test_exit_waits_for_the_thread_that_passed_the_last_result(
     monkeypatch.setenv(SECRET_KEY_VARIABLE, SECRET_KEY)
     command = [sys.executable, "-c", _LATE_THREAD, s3.url]
     assert "returned" in subprocess.check_output(command, text=True)
+
+
+def listing(*objects: tuple[str, int]) -> Callable[[str], tuple[int, str] | None]:
+    """A `respond` that lists these keys and sizes."""
+    rows = "".join(
+        f"<Contents><Key>{key}</Key><Size>{size}</Size>"
+        "<LastModified>2026-01-01T00:00:00.000Z</LastModified></Contents>"
+        for key, size in objects
+    )
+    body = f"<ListBucketResult>{rows}</ListBucketResult>"
+    return lambda asked: (200, body) if asked == "list" else None
+
+
+async def test_folder_markers_are_not_listed(tmp_path: Path, s3: ScriptedS3) -> None:
+    s3.respond = listing(("a/", 0), ("a/b/", 0), ("a/b/c", 1))
+    assert await open_store(load(tmp_path, **s3.settings)[0]).list("a/", limit=1) == [("a/b/c", 1)]
+
+
+def test_unsorted_listing_is_rejected(tmp_path: Path, s3: ScriptedS3) -> None:
+    s3.respond = listing(("z/2", 1), ("z/1", 1))
+    assert "cannot list: the server does not list objects in the order" in problems(
+        tmp_path, s3.settings
+    )
+
+
+def test_signed_uploads_have_the_checksum_for_object_lock(tmp_path: Path, s3: ScriptedS3) -> None:
+    def respond(asked: str) -> tuple[int, str] | None:
+        is_refused = asked == "put" and "x-amz-checksum-sha256" not in s3.headers
+        return s3_error(400, "InvalidRequest") if is_refused else None
+
+    s3.respond = respond
+    assert "needs objectStoreSignPayload=true" in problems(tmp_path, s3.settings)
+    assert problems(tmp_path, s3.settings | {"objectStoreSignPayload": "true"}) == ""

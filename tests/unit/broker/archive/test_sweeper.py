@@ -319,3 +319,26 @@ async def test_sweep_ends_where_the_ancestor_is_deleted(scene: Scene, tmp_path: 
     await scene.sweep_two_days()
     assert scene.old_classes() == set()
     assert scene.app.metadata.expiry.begin_pos > 0
+
+
+@pytest.mark.thorough
+async def test_missing_directory_of_an_ancestor_is_no_trim(scene: Scene, tmp_path: Path) -> None:
+    await scene.fill()
+    lost = str(scene.names(Kind.DIRECTORY)[2])  # the next one has only fillers
+    await scene.restore(tmp_path / "backup")
+    scene.age(DEFAULT)
+    await scene.sweep_two_days()
+    content = scene.store.objects.pop(lost)
+    assert f"{lost}: the object is missing" in await scene.sweep()
+    scene.store.objects[lost] = content
+    assert await scene.sweep() == ""
+    assert scene.app.metadata.expiry.begin_pos == 0
+
+
+@pytest.mark.thorough
+async def test_lost_data_that_the_log_lacks_is_reported(scene: Scene) -> None:
+    lost = str(scene.names(Kind.DATA)[0])
+    content = scene.store.objects.pop(lost)
+    assert f"lacks {lost}" in await scene.sweep()
+    scene.store.objects[lost] = content
+    assert await scene.sweep() == ""

@@ -239,3 +239,40 @@ async def test_only_disable_stops_the_archive_and_the_gap_is_recorded(
         assert (resumed.generation, resumed.is_stopped) == (state.generation, False)
         assert [gap[:2] for gap in map(astuple, resumed.gaps)] == [(state.next_index, index - 1)]
         assert names_of(store.objects, state.generation, Kind.SNAPSHOT)[-1].first_index == index
+
+
+@pytest.mark.parametrize(
+    ("kind", "which"),
+    [
+        (Kind.DATA, 0),
+        pytest.param(Kind.DIRECTORY, 0, marks=pytest.mark.thorough),
+        pytest.param(Kind.DIRECTORY, -1, marks=pytest.mark.thorough),
+    ],
+)
+async def test_lost_object_is_uploaded_again_from_the_log(
+    tmp_path: Path, store: MemoryStore, kind: Kind, which: int
+) -> None:
+    async with Brokers(tmp_path, **ARCHIVED) as group:
+        await fill(group)
+        lost = str(names_of(store.objects, (await uploaded(group)).generation, kind)[which])
+        content = store.objects.pop(lost)
+        (await group.leader()).engine.remove_expired()
+        await until(lambda: store.objects.get(lost) == content, what="the upload")
+        await fill(group)
+        await check_whole(group, store)
+
+
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.thorough)])
+async def test_last_node_uploads_the_end_of_the_log_at_its_stop(
+    tmp_path: Path, store: MemoryStore, monkeypatch: pytest.MonkeyPatch, nodes: int
+) -> None:
+    monkeypatch.setattr(uploader, "_LAST_UPLOAD_S", 60)
+    async with Brokers(tmp_path, nodes=nodes, **ARCHIVED) as group:
+        await group.create_topic("T")
+        state, leader = await uploaded(group), await group.leader()
+        monkeypatch.setattr(uploader.Uploader, "_must_flush", lambda _: False)
+        await group.send("T", b"the last message")
+        for name in sorted(group.apps, key=lambda name: group.apps[name] is leader):
+            await group.stop(name)
+            await until(lambda: len(group.apps) != 1 or not leader.node.ready)
+    assert any(b"the last message" in data for data in of_generation(store, state).values())

@@ -259,3 +259,16 @@ async def test_generation_that_lost_its_snapshots_is_not_overlooked(
     store.objects[f"{group}/check/1"] = store.objects[f"{group}/notes"] = b"no generation"
     assert await ArchiveReader(store).generations(group) == [generation]
     assert "has no snapshot" in (await verify(store, generation)).problems[0]
+
+
+@pytest.mark.thorough
+async def test_time_after_the_end_of_the_archive_is_named(tmp_path: Path, folder: Path) -> None:
+    keys = ARCHIVED | {"tiered_store_file_path": folder, "heartbeat_interval_ms": 30}
+    async with Brokers(tmp_path / "old", **keys) as old:
+        await fill(old)
+    await next_ms()
+    for name, more_ms, advice in (("past", 0, "are missing"), ("future", 28_800_000, "time zone")):
+        conf = conf_of(Brokers(tmp_path / name, **keys), tmp_path / f"{name}.conf")
+        until_ms = str(await next_ms() + more_ms)
+        done = await mqadmin("restoreStore", "--from-archive", "-c", conf, "--until", until_ms)
+        assert (done.code, "the archive ends at" in done.err, advice in done.err) == (0, True, True)
