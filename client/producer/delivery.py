@@ -26,6 +26,7 @@ from ledgermq.client.routing.failure import Failure, Step, classify_outcome
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import QueuePicker, TopicRoute
 from ledgermq.remoting.bodies.layout import ANY_LAYOUT
+from ledgermq.remoting.bodies.registration import RETIRED_PREFIX
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
@@ -416,9 +417,11 @@ class Delivery:
         self._maybe_stored |= failure.maybe_stored
         if self._queue is not None:
             self._avoid_broker = self._queue.broker_name
-        # The client chose the queue, so the topic now has fewer queues than in the cached route.
+        # The client chose the queue, so the cached route has a queue that no longer accepts sends.
         chosen = self._fixed_queue is None or bool(self._key)
-        is_old_route = chosen and _code(failure) == ResponseCode.INVALID_PARAMETER
+        is_old_route = chosen and (
+            _code(failure) == ResponseCode.INVALID_PARAMETER or RETIRED_PREFIX in str(failure.error)
+        )
         if failure.step is Step.GIVE_UP and not is_old_route:
             self._suspect_silent_leader(failure.error)
             raise self._final_error(failure)

@@ -101,6 +101,7 @@ async def retire_group(
             question = f"Copy its {count} dead letters to another group?"
             carries = click.confirm(question, default=True, err=True)
         await despite_failover(retirement.move_topics)
+        draining.routes_changed()
         await draining.until_rerouted(retirement.look)
         await despite_failover(retirement.close)
         await draining.until_empty(retirement.look)
@@ -119,7 +120,6 @@ class _Survey:
     leaving: Broker
     heirs: Sequence[Broker]
     moves: Sequence[Move]
-    is_closed: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +157,7 @@ class _Retirement:
             await switch_producers(self.session, now.brokers, move, is_strict=is_strict)
             self.common.progress(f"{move.topic} has moved to {move.describe()}.")
         await route_producers_away(self.session, self.name)
-        if now.moves or not now.is_closed:
+        if now.moves:
             self.draining.routes_changed()
         return now.leaving
 
@@ -198,7 +198,7 @@ class _Retirement:
         values = await order_values(self.session)
         listed = {topic for topic, value in values.items() if self.name in names_in(value)}
         moves = placement.retire(brokers, leaving, heirs, listed)
-        return _Survey(brokers, leaving, heirs, moves, self.name in closed)
+        return _Survey(brokers, leaving, heirs, moves)
 
     async def _is_strict(self, now: _Survey, move: Move) -> bool:
         return self.all_ordered or await is_ordered(self.session, now.brokers, move.topic)

@@ -420,3 +420,10 @@ async def test_a_recalled_message_does_not_delay_a_retirement(shop, shown, monke
     await shop.producer.recall(sent)
     await until(retiring.done, what="the end of the command")
     await retiring
+
+
+@pytest.mark.thorough
+async def test_a_producer_with_an_old_route_leaves_a_retired_group(shop):
+    await shop.producer.send("T", "caches the route")
+    await shop.run(f"retireGroup -b {GROUP} --abandonTopic T")
+    assert (await shop.producer.send("T", "without a key")).queue.broker_name == SECOND
