@@ -15,7 +15,7 @@ from .open_store import open_store
 from .store import DeniedError, MissingError, ObjectStore, StoreError
 
 _TIMEOUT_S = 5
-# Several objects, so that a listing shows whether the store sorts them.
+# The objects are put in this order, so that a listing shows whether the store sorts them.
 _SUFFIXES = "cadb"
 _CONTENT = b"ledgermq checks its access with this object. It may be deleted.\n"
 
@@ -63,9 +63,8 @@ async def _try_operations(store: ObjectStore, config: BrokerConfig) -> list[str]
             failed.setdefault(e.cause, []).append(operation)
 
     async def for_each(call: Callable[[str], Awaitable[None]]) -> None:
-        outcomes = await asyncio.gather(*map(call, objects), return_exceptions=True)
-        for error in filter(None, outcomes):
-            raise error
+        for name in objects:
+            await call(name)
 
     try:
         async with asyncio.timeout(_TIMEOUT_S):
