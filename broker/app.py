@@ -20,6 +20,7 @@ from ledgermq.remoting.tls.contexts import client_tls, server_tls
 from .config.access import initial_users, read_access
 from .config.fields import BrokerConfig
 from .config.machine import replace_marker_folders
+from .delivery.retries import retry_owners
 from .delivery.services import DeliveryServices
 from .group.dispatch import Dispatcher
 from .group.engine import Replica, ReplicaEvents
@@ -106,6 +107,10 @@ class BrokerApp:
         self.engine = self.mode.engine
         self.metadata = self.engine.metadata
         self.access.users.stored = self.metadata.users
+        if self.access.guard is not None:
+            self.access.guard.retry_owners = lambda topic: retry_owners(
+                topic, self.metadata.groups, self.metadata.topics
+            )
         self.stats = self.engine.stats
         self.node = self.engine.node
         self.reader = self.engine.reader

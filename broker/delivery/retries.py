@@ -77,28 +77,41 @@ def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> li
     return [GroupQueue(group, retry, queue_id) for queue_id in reversed(range(max(count, 1)))]
 
 
-def own_copies(retry: str, group: str, groups: Container[str]) -> Filter | None:
+def own_copies(
+    retry: str, group: str, groups: Container[str], sql: Filter | None = None
+) -> Filter | None:
     """Return a group's filter for a shared retry topic; None: the group reads everything.
 
-    A message passes unless it is certainly for another of the existing `groups`.
+    A message passes unless it is certainly for another of the existing `groups`, or `sql`, the
+    consumer's own filter, rejects it.
     """
     if not topics.is_retry(retry):
-        return None
+        return sql
     readers = _readers(retry)
     others = {name for name in readers if name != group and name in groups}
     if group not in readers or not others:
-        return None
-    return Filter(lambda properties: _owner(retry, properties) not in others, comparisons=1)
+        return sql
+
+    def is_wanted(properties: Mapping[str, str]) -> bool:
+        return _owner(retry, properties) not in others and (sql is None or sql.matches(properties))
+
+    return Filter(is_wanted, comparisons=sql.comparisons + 1 if sql else 1)
 
 
 def is_needed_by_others(
     retry: str, group: str, groups: Container[str], known_topics: Container[str]
 ) -> bool:
     """Whether another group than `group` may have messages in a retry topic."""
-    return any(
-        name != group and name in groups and (topic is None or topic in known_topics)
+    return any(name != group for name in retry_owners(retry, groups, known_topics))
+
+
+def retry_owners(retry: str, groups: Container[str], known_topics: Container[str]) -> list[str]:
+    """Return the consumer groups that may have messages in a retry topic."""
+    return [
+        name
         for name, topic in _readers(retry).items()
-    )
+        if name in groups and (topic is None or topic in known_topics)
+    ]
 
 
 def _readers(retry: str) -> dict[str, str | None]:

@@ -171,8 +171,13 @@ class Broker:
             held.reject(partial(self.access.rejection, name))
         # Otherwise consumers keep their queues and producers get checks until they expire.
         for connection in self.clients.connections():
-            if connection.account == name and self.access.is_revoked(connection):
+            if connection.account != name:
+                continue
+            if self.access.is_revoked(connection):
                 self.manager.connection_closed(connection)
+            for group, known in self.clients.groups_of(connection).items():
+                if not self.access.may_consume(connection, group, known.subscriptions):
+                    self.manager.notify(self.clients.unregister(connection, consumer_group=group))
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run held pulls and pops for new messages; None: run all."""

@@ -308,7 +308,7 @@ async def _read(
     reader = broker.reader
     is_retry = queue.topic != p.header.topic
     codes, sql = (None, None) if is_retry else (p.codes, p.sql)
-    sql = sql or own_copies(queue.topic, queue.group, broker.metadata.groups)
+    sql = own_copies(queue.topic, queue.group, broker.metadata.groups, sql)
     limits = (p.header.max_msg_nums - p.count, _max_bytes(broker) - p.size)
     count, size = sql_limits(sql.comparisons) if sql else limits
     while True:

@@ -79,8 +79,8 @@ def check_pull(broker: Broker, header: PullMessageRequest, code: int) -> Checked
             f"the consumer group[{header.consumer_group}] is forbidden for topic[{header.topic}]",
         )
     codes, sql = _filter(broker, header, may_broadcast=group.consume_broadcast_enable)
-    if sql is None and header.topic == topics.retry_topic(header.consumer_group):
-        sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups)
+    if header.topic == topics.retry_topic(header.consumer_group):
+        sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups, sql)
     return CheckedPull(topic, group, codes, sql)
 
 

@@ -97,7 +97,7 @@ async def put_rules(
     given = users.rules_in(acl)
     if not 0 < len(given) <= users.MAX_RULES_PER_USER:
         raise invalid(f"the request has {len(given)} rules: give 1 to {users.MAX_RULES_PER_USER}")
-    rules = [users.checked_rule(rule) for rule in given]
+    rules = [users.new_rule(rule) for rule in given]
 
     def merge(known: User | None) -> User:
         return users.with_rules(_existing(name, known), rules)

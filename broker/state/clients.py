@@ -180,6 +180,11 @@ class ClientTable(Generic[C]):
         """The connections that have joined a group."""
         return list(self._joined)
 
+    def groups_of(self, connection: C) -> dict[str, ConsumerGroup[C]]:
+        """The consumer groups in which a connection has a member, by name."""
+        found = ((name, self._consumers.get(name)) for name in self._joined.get(connection, ()))
+        return {name: group for name, group in found if group and connection in group.members}
+
     def has_member(self, connection: C) -> bool:
         """Whether a client of the connection is in a group."""
         for name in self._joined.get(connection, ()):

@@ -110,12 +110,15 @@ class Accounts:
         Raises:
             Rejection: the account lacks a permission.
         """
-        guard = self._access.guard
-        name = keys.access_key if keys else ""
         for need in needs:
-            if guard is not None and not guard.allows(name, remote, need):
-                kind = "group" if need.is_group else "topic"
+            if not self.allows(keys, remote, need):
+                name, kind = keys.access_key if keys else "", "group" if need.is_group else "topic"
                 raise Rejection(Code.FORBIDDEN, f"{name} has no permission for {kind} {need.name}")
+
+    def allows(self, keys: Credentials | None, remote: str, need: Need) -> bool:
+        """Whether the client's account has a permission."""
+        guard = self._access.guard
+        return guard is None or guard.allows(keys.access_key if keys else "", remote, need)
 
     # --- calls that stay open -----------------------------------------------------------------
 

@@ -58,6 +58,7 @@ class Client:
         group: its consumer group; "" for a producer.
         keys: the keys of its account.
         topics: the topics of a producer.
+        may_send: whether its present rules let it send to a topic, and so get its checks.
         subscriptions: the subscriptions of a consumer, by topic.
         is_ordered: its consumer group is a FIFO group.
         has_failed: a background job of its connections has failed, so it must be replaced.
@@ -84,6 +85,7 @@ class Client:
         self.group = group
         self.keys = keys
         self.topics: set[str] = set()
+        self.may_send: Callable[[str], bool] = lambda _topic: False
         self.streams: list[SendCommand] = []
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = False

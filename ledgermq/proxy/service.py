@@ -78,7 +78,7 @@ class Service:
         try:
             await self._accounts.load(call.headers)
             with self._accounts.watching(call, ()):
-                await telemetry(self._identify(call), call)
+                await telemetry(self._identify(call), call, self._accounts)
         except Rejection as e:
             log.info("Telemetry of %s rejected: %s", call.remote, e)
             command = pb.TelemetryCommand()

@@ -28,6 +28,9 @@ def check_transaction(client: Client, _connection: Connection, command: Remoting
     """Pass a broker's transaction check (request 39) to the producer."""
     header = CheckTransactionStateRequest.of(command)
     message = decode_record(command.body)
+    if not client.may_send(message.topic):
+        log.info("%s gets no transaction check: it may not send to %s", client.id, message.topic)
+        return
     check = pb.TelemetryCommand()
     orphan = check.recover_orphaned_transaction_command
     orphan.transaction_id = TransactionId(

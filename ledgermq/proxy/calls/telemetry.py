@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from ledgermq.client.errors import ClientError
+from ledgermq.proxy.accounts import Accounts
 from ledgermq.proxy.client_settings import NODE, consumer_settings, producer_settings
 from ledgermq.proxy.clients import Client, SendCommand
 from ledgermq.proxy.context import Caller
@@ -12,6 +13,7 @@ from ledgermq.proxy.names import check_group_name, check_topic_name
 from ledgermq.proxy.requests import parse
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code
+from ledgermq.remoting.acl.rules import Need, Perm
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.logger import get_logger
 
@@ -27,7 +29,7 @@ _TIMEOUT_MS: Final = 2000
 _RETRY_S: Final = 2.0
 
 
-async def telemetry(caller: Caller, call: Call) -> None:
+async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
     """Serve a client's long-lived stream: receive its settings, and relay requests of brokers."""
     client: Client | None = None
     resending: asyncio.Task[None] | None = None
@@ -46,7 +48,7 @@ async def telemetry(caller: Caller, call: Call) -> None:
         while (data := await call.receive()) is not None:
             command = parse(pb.TelemetryCommand, data)
             if command.HasField("settings"):
-                registered = _register(caller, command.settings)
+                registered = _register(caller, call.remote, command.settings, accounts)
                 leave()
                 client = registered
                 client.streams.append(send)
@@ -62,20 +64,24 @@ async def telemetry(caller: Caller, call: Call) -> None:
         leave()
 
 
-def _register(caller: Caller, settings: pb.Settings) -> Client:
+def _register(caller: Caller, remote: str, settings: pb.Settings, accounts: Accounts) -> Client:
+    """Register a client with its own rights: the brokers may not check them."""
     clients, requested = caller.endpoint.clients, settings.subscription
     if not settings.HasField("subscription"):
         topics = {topic.name for topic in settings.publishing.topics}
         for topic in topics:
             check_topic_name(topic)
         client = clients.get(caller.identity, "", caller.keys)
-        client.publish(topics)
+        client.may_send = lambda t: accounts.allows(caller.keys, remote, Need.topic(t, Perm.PUB))
+        client.publish(filter(client.may_send, topics))
         return client
     check_group_name(requested.group.name)
     subscriptions = {}
     for entry in requested.subscriptions:
         check_topic_name(entry.topic.name)
         subscriptions[entry.topic.name] = subscription_of(entry.topic.name, entry.expression)
+    needs = [Need.topic(topic, Perm.SUB) for topic in subscriptions]
+    accounts.check(caller.keys, remote, [Need.group(requested.group.name), *needs])
     client = clients.get(caller.identity, requested.group.name, caller.keys)
     if subscriptions:  # the Rust client names none
         for topic in client.subscriptions.keys() - subscriptions.keys():

@@ -2,6 +2,7 @@
 
 import logging
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 from ledgermq.remoting.addresses import is_loopback, split_address
@@ -16,7 +17,7 @@ from .credentials import ACCESS_KEY, Credentials, is_signed
 from .file_accounts import SAMPLE_SECRETS
 from .guard import AccessGuard
 from .rule_files import FILE, RuleFiles, find_folder
-from .rules import Account, Need, Perm, Rules
+from .rules import RETRY_PREFIX, Account, Need, Perm, Rules
 from .user_table import UserTable
 
 log = logging.getLogger(__name__)
@@ -156,9 +157,15 @@ class Access:
 
     def may_send(self, connection: Connection, topic: str) -> bool:
         """Whether the client that sends heartbeats on a connection may send to a topic."""
-        account, remote = connection.account, connection.remote
-        need = Need.topic(topic, Perm.PUB)
-        return self.guard is None or self.guard.allows(account, remote, need)
+        return self._grants(connection, Need.topic(topic, Perm.PUB))
+
+    def may_consume(self, connection: Connection, group: str, topics: Iterable[str]) -> bool:
+        """Whether that client may stay a member of a consumer group with these topics."""
+        named = (Need.topic(t, Perm.SUB) for t in topics if t != RETRY_PREFIX + group)
+        return all(self._grants(connection, need) for need in (Need.group(group), *named))
+
+    def _grants(self, connection: Connection, need: Need) -> bool:
+        return self.guard is None or self.guard.allows(connection.account, connection.remote, need)
 
     def is_revoked(self, connection: Connection) -> bool:
         """Whether the keys that signed a connection's last heartbeat are no longer valid."""

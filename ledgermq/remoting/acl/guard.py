@@ -1,7 +1,7 @@
 """Authenticates and authorizes each request before its handler runs."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -17,7 +17,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from .credentials import ACCESS_KEY, decode_head, is_signed
 from .needs import READING, needs_of
 from .operator_needs import operator_needs
-from .rules import Account, Need, Perm, Rules
+from .rules import RETRY_PREFIX, Account, Need, Perm, RetryNeed, Rules
 from .user_table import UserTable
 
 log = logging.getLogger(__name__)
@@ -50,12 +50,16 @@ class AccessGuard:
     A follower checks a request before it forwards it, and signs it with the nodes' account, so that
     no client can claim to be forwarded. The leader checks the forwarded user again, because the
     follower may lack the newest changes.
+
+    Attributes:
+        retry_owners: returns the existing consumer groups that use a retry topic.
     """
 
     def __init__(self, rules: Callable[[], Rules], users: UserTable | None = None) -> None:
         """`rules` returns the file's accounts that apply now; `users` count too, if given."""
         self._rules = rules
         self._users = users
+        self.retry_owners: Callable[[str], Sequence[str]] = lambda _topic: ()
         self._logged: dict[tuple[str, int], int] = {}
 
     def guard(self, registry: ProcessorRegistry) -> ProcessorRegistry:
@@ -132,7 +136,28 @@ class AccessGuard:
             return True
         if need is None:
             return account.enabled and account.may_everything
-        return account.enabled and not (self._has_rules(account) and account.lacks([need], host))
+        return account.enabled and self._lacks(account, [need], host) is None
+
+    def _lacks(self, account: Account, needs: Sequence[Need], host: str) -> Need | None:
+        """Return the first permission that an account lacks, if its rules are enforced."""
+        if account.policy is None or not self._has_rules(account):
+            return None
+        if RetryNeed in map(type, needs):
+            needs = [found for need in needs for found in self._of_owners(need, needs)]
+        return account.lacks(needs, host)
+
+    def _of_owners(self, need: Need, needs: Sequence[Need]) -> list[Need]:
+        """Replace the need for a retry topic by those for the consumer groups that use it.
+
+        A group's requests for its own retry topic need no other: pulls get only its messages.
+        """
+        if not isinstance(need, RetryNeed):
+            return [need]
+        owners = self.retry_owners(RETRY_PREFIX + need.name)
+        is_named = any(type(n) is Need and n.is_group and n.name == need.name for n in needs)
+        if not owners or (is_named and need.name in owners):
+            return [need]
+        return [Need.group(owner, need.perm) for owner in owners]
 
     def is_revoked(self, connection: Connection) -> bool:
         """Whether the keys that signed a connection's last heartbeat are no longer valid."""
@@ -191,7 +216,7 @@ class AccessGuard:
             needs = operator_needs(command, self._users.cluster)
         if needs is None and not account.admin:
             raise _no_administrator(account, command.code, host)
-        if needs and (lacking := account.lacks(needs, host)) and self._has_rules(account):
+        if needs and (lacking := self._lacks(account, needs, host)):
             raise _no_permission(account, lacking, host)
         if is_logged:
             who, where = command.ext.get(ACCOUNT_FIELD, name), command.ext.get(CLIENT_FIELD, remote)

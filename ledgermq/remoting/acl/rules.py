@@ -78,7 +78,7 @@ class Need(NamedTuple):
         """For a topic. A retry topic counts as its group, whose consumers also send to it."""
         if name.startswith(RETRY_PREFIX):
             perm = perm & ~Perm.PUB | Perm.SUB if perm & Perm.PUB else perm
-            return cls(name.removeprefix(RETRY_PREFIX), perm, GROUP)
+            return RetryNeed(name.removeprefix(RETRY_PREFIX), perm, GROUP)
         return cls(name, perm)
 
     @classmethod
@@ -92,6 +92,12 @@ class Need(NamedTuple):
         return self.kind == GROUP
 
 
+class RetryNeed(Need):
+    """The need for a retry topic. Its name may also be GROUP_TOPIC, of a group that pops."""
+
+    __slots__ = ()
+
+
 class Rule(msgspec.Struct, frozen=True, array_like=True):
     """Allows or denies a user some actions on a resource.
 
@@ -99,8 +105,8 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
         await admin.set_rules("shop", [Rule("Topic:shop*", ["Pub", "Sub"])])
 
     Attributes:
-        resource: "Topic:", "Group:", "Cluster:" or "Namespace:", then a name, a prefix and "*", or
-            "*"; or "*" alone.
+        resource: "Topic:", "Group:" or "Cluster:", then a name, a prefix and "*", or "*"; or "*"
+            alone.
         actions: any of "Pub", "Sub", "Create", "Update", "Delete", "Get", "List", "All".
         decision: "Allow" or "Deny".
         source_ips: the rule applies only to clients at these addresses or CIDR ranges, if any.

@@ -25,6 +25,7 @@ from .rules import (
     DENY,
     GROUP,
     MAX_RESOURCE_CHARS,
+    RETRY_PREFIX,
     TOPIC,
     Account,
     Policy,
@@ -44,7 +45,10 @@ NORMAL: Final = "Normal"
 ENABLE: Final = "enable"
 DISABLE: Final = "disable"
 _SUBJECT_TYPE: Final = "User"
-_RESOURCE_TYPES: Final = (TOPIC, GROUP, CLUSTER, "Namespace")
+_NAMESPACE: Final = "Namespace"
+_RESOURCE_TYPES: Final = (TOPIC, GROUP, CLUSTER, _NAMESPACE)
+# With the full-width comma and semicolon, and the ideographic comma.
+_SEPARATORS: Final = frozenset(",;\uff0c\uff1b\u3001")
 _MAX_ADDRESS_CHARS: Final = 49
 _QUOTED_CHARS: Final = 60
 
@@ -176,6 +180,21 @@ def checked_rule(rule: Rule) -> Rule:
         [_source_ip(text.strip()) for text in rule.source_ips],
         _policy_type(rule.policy_type),
     )
+
+
+def new_rule(rule: Rule) -> Rule:
+    """Like `checked_rule`, and reject a rule that can never match; stored ones stay readable."""
+    rule = checked_rule(rule)
+    kind, _, name = rule.resource.partition(":")
+    if kind == _NAMESPACE:
+        advice = f"write Topic:{name.rstrip('*')}%* and Group:{name.rstrip('*')}%*"
+    elif not _SEPARATORS.isdisjoint(name):
+        advice = "give one resource for each rule; mqadmin separates them by commas"
+    elif kind == TOPIC and name.startswith(RETRY_PREFIX) and rule.decision == DENY:
+        advice = f"name its consumer group, as in Group:{name.removeprefix(RETRY_PREFIX)}"
+    else:
+        return rule
+    raise invalid(f"a rule for {_quoted(rule.resource)} can never match: {advice}")
 
 
 def rules_in(acl: AclInfo) -> list[Rule]:

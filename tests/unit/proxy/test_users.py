@@ -114,3 +114,18 @@ async def test_broker_that_hides_passwords_is_reported(tmp_path):
 def test_users_need_the_inner_credentials():
     with pytest.raises(CallerError, match="innerClientAuthenticationCredentials"):
         ProxyApp(ProxyConfig(authentication_enabled=True))
+
+
+async def test_telemetry_needs_the_rights_of_a_heartbeat(tmp_path):
+    async with Endpoint(tmp_path, config=PROXY, **OPEN_BROKERS) as endpoint:
+        await set_up(endpoint)
+        foreign = pb.Settings(subscription={"group": {"name": "Other"}})
+        with endpoint.telemetry(foreign, headers=headers(SHOP)) as stream:
+            assert (await stream.command()).status.code == 40300
+        producer = pb.Settings(publishing={"topics": [{"name": "T"}, {"name": "Bills"}]})
+        with endpoint.telemetry(producer, headers=headers(SHOP)) as stream:
+            assert (await stream.command()).status.code == 20000
+            (client,) = endpoint.app._clients.all()
+            assert client.topics == {"T"}
+            await change(endpoint, put_rules("shop", Rule("Topic:T", ["All"], "Deny")))
+            await until(lambda: not client.may_send("T"), what="the end of its checks")

@@ -151,6 +151,9 @@ async def test_bad_input_changes_nothing(group: Brokers) -> None:
         (update_user("shop", password="p", user_status="off"), 16, "userStatus 'off'"),
         (put_rules("nobody", good), 16, "User:nobody is not exist"),
         (put_rules("shop", good, bad), 16, "source IP '10.0.0' is invalid"),
+        (put_rules("shop", Rule("Namespace:prod", ["All"], "Deny")), 16, "write Topic:prod%*"),
+        (put_rules("shop", Rule("Topic:a;Topic:b", ["Pub"], "Deny")), 16, "can never match"),
+        (put_rules("shop", Rule("Topic:%RETRY%g", ["Sub"], "Deny")), 16, "as in Group:g"),
         (put_rules("shop"), 16, "has 0 rules"),
         (request(Code.AUTH_GET_ACL, {"subject": "shop"}), 16, "write User:NAME"),
         (create_user(Credentials(INNER.access_key, "other")), 16, "takes precedence"),
@@ -254,6 +257,39 @@ async def test_client_with_a_replaced_password_leaves_its_group(group: Brokers) 
     assert leader.clients.consumer_ids("rotated") == ["c2"]
     await do(group, update_user("rotating", password="new"))
     assert leader.clients.consumer_ids("rotated") == []
+
+
+@shared
+async def test_consumer_that_loses_its_rule_leaves_its_group(group: Brokers) -> None:
+    keys = Credentials("demoted", "p")
+    await do(group, create_user(keys), put_rules("demoted", Rule("Group:*", ["Sub"])))
+    leader = await group.leader()
+    groups = [ConsumerData(group_name=name) for name in ("kept", "lost")]
+    beat = HeartbeatData(client_id="c3", consumer_data_set=groups)
+    assert (await outcome(group, leader, keys, request(Code.HEART_BEAT, {}, beat.encode())))[0] == 0
+    await do(group, put_rules("demoted", Rule("Group:lost", ["Sub"], "Deny")))
+    assert [leader.clients.consumer_ids(name) for name in ("kept", "lost")] == [["c3"], []]
+
+
+@shared
+async def test_retry_topic_of_pops_counts_as_its_consumer_group(group: Brokers) -> None:
+    async def codes(keys: Credentials) -> list[int]:
+        retry = "%RETRY%billing_bills"
+        pulls = [pull_request(retry, 0, consumer_group=name) for name in ("tool", "billing_bills")]
+        return [(await outcome(group, leader, keys, pull))[0] for pull in pulls]
+
+    support, owner = Credentials("support", "p"), Credentials("owner", "p")
+    await do(
+        group,
+        request(Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=b'{"groupName":"billing"}'),
+        topic_request("%RETRY%billing_bills", 1),
+        create_user(support),
+        create_user(owner),
+        put_rules("support", Rule("*", ["Sub"]), Rule("Group:billing", ["All"], "Deny")),
+        put_rules("owner", Rule("Group:billing", ["Sub"]), Rule("Group:tool", ["Sub"])),
+    )
+    leader = await group.leader()
+    assert (await codes(support), await codes(owner)) == ([16, 16], [19, 16])
 
 
 @pytest.mark.thorough

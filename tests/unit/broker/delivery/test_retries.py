@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.broker.delivery.retries import own_copies
+from ledgermq.broker.filter.sql import filter_of
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.message import decode_records
+from ledgermq.remoting.message import PropertyName, decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.requests import pull_request
@@ -97,3 +99,11 @@ async def test_deletion_of_a_group_keeps_the_retries_of_the_other(tmp_path: Path
             "topic [%RETRY%CG_T] stays: it has the retries of group [CG] in topic [T]."
         )
         assert len(decode_records((await group.ask(app, pop_request())).body)) == 1
+
+
+def test_a_consumers_filter_does_not_open_the_copies_of_another_group() -> None:
+    sql = filter_of("a = 'x'", "SQL92", sql_enabled=True)
+    wanted = own_copies("%RETRY%G_T", "G_T", {"G", "G_T"}, sql)
+    own, popped = {"RETRY_TOPIC": "T"}, {"RETRY_TOPIC": "T", PropertyName.FIRST_POP_TIME: "1"}
+    cases = (own | {"a": "x"}, own | {"a": "y"}, popped | {"a": "x"})
+    assert [wanted.matches(properties) for properties in cases] == [True, False, False]
