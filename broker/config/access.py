@@ -2,7 +2,7 @@
 
 import logging
 
-from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.acl.access import Access, secret_warning
 from ledgermq.remoting.acl.users import User, user_of
 from ledgermq.remoting.errors import CallerError, PeerError
 
@@ -43,6 +43,8 @@ def initial_users(config: BrokerConfig, access: Access) -> list[User]:
     """Return the users that a new leader, a master or a slave creates if they are missing."""
     first = config.init_authentication_user
     users = [User(first.access_key, first.secret_key, is_super=True)] if first else []
+    if first and (warning := secret_warning(first)):
+        log.warning("initAuthenticationUser: %s", warning)
     if config.migrate_auth_from_v1_enabled:
         for name, account in access.rules.accounts.items():
             try:

@@ -119,6 +119,8 @@ class Instance:
         self._heartbeat_due: set[str] = set()
         self._heartbeat_wake = asyncio.Event()
         self._heartbeat_sent: set[str] = set()
+        # The brokers that deny this client's heartbeats, with their last remark.
+        self._denials: dict[str, str] = {}
         self._heartbeat_retries: dict[str, asyncio.TimerHandle] = {}
         # The brokers that may know this client, even if they have not responded to its heartbeat.
         self._known_at: set[str] = set()
@@ -399,10 +401,14 @@ class Instance:
             self._heartbeat_sent.discard(address)
             if isinstance(e, BrokerRefused):
                 self.routes.answered(address)
+                if e.code == ResponseCode.NO_PERMISSION and self._denials.get(address) != e.remark:
+                    self._denials[address] = e.remark
+                    log.warning("%s cannot register, and keeps trying: %s", self.transport.name, e)
             else:
                 self._look_for_successor(address)
             self._retry_heartbeat(address)
         else:
+            self._denials.pop(address, None)
             self.routes.answered(address)
             if self.transport.peek(address) is None:  # lost right after the response
                 self._retry_heartbeat(address)

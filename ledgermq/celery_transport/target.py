@@ -103,7 +103,7 @@ class Target:
         cluster = (connection.transport_options or {}).get("cluster")
         return cls(
             name_servers=";".join(sorted(_name_servers(connection))),
-            virtual_host=(connection.virtual_host or "").strip("/"),
+            virtual_host=_virtual_host(connection),
             access_key=connection.userid or None,
             secret_key=connection.password or None,
             tls=_tls(connection.transport_cls, connection.ssl),
@@ -129,12 +129,32 @@ class Target:
         return context
 
 
+def _urls(connection: Any) -> list[Mapping[str, Any]]:
+    """Return the parts of each URL, if the connection has several."""
+    urls = connection.alt or ()
+    return [parse_url(url if "://" in url else f"{SCHEMES[0]}://{url}") for url in urls]
+
+
+def _virtual_host(connection: Any) -> str:
+    """Return that of the first URL, also after Kombu has switched to another one.
+
+    Raises:
+        InvalidArgument: a later URL has another one, as in "ledgermq://a;b/shop".
+    """
+    named = [(parts["virtual_host"] or "").strip("/") for parts in _urls(connection)]
+    first: str = named[0] if named else ""
+    if other := next((name for name in named if name and name != first), None):
+        raise InvalidArgument(
+            f"the virtual host {other!r} is not that of the first name server in the broker URL",
+            f"Write ledgermq://a:9876/{other};ledgermq://b:9876/{other}",
+        )
+    return (connection.virtual_host or "").strip("/") or first
+
+
 def _name_servers(connection: Any) -> set[str]:
     """Return all addresses of "ledgermq://a;ledgermq://b"; Kombu would use one at a time."""
     found = {(connection.hostname, connection.port)}
-    for url in connection.alt or ():
-        parts = parse_url(url if "://" in url else f"{SCHEMES[0]}://{url}")
-        found.add((parts["hostname"], parts["port"]))
+    found |= {(parts["hostname"], parts["port"]) for parts in _urls(connection)}
     return {f"{host or 'localhost'}:{port or DEFAULT_PORT}" for host, port in found}
 
 

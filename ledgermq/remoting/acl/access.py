@@ -2,6 +2,7 @@
 
 import logging
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -26,6 +27,16 @@ log = logging.getLogger(__name__)
 _FILE_OPTION = "rocketmq.acl.plain.file"
 _NO_RULES = Rules()
 _CONFIGURING = frozenset({RequestCode.UPDATE_BROKER_CONFIG, RequestCode.UPDATE_NAMESRV_CONFIG})
+
+
+def secret_warning(keys: Credentials) -> str:
+    """Return a warning about a secret that others know or can guess; else ""."""
+    account = f"the account {keys.access_key}"
+    if keys.secret_key in SAMPLE_SECRETS:
+        return f"{account} has the secretKey of RocketMQ's sample file, which everybody knows"
+    if re.fullmatch(r"\$\{\w+\}", keys.secret_key):
+        return f"{account} has a placeholder ${{…}} as its secret; it is not expanded. Replace it"
+    return ""
 
 
 class Access:
@@ -116,11 +127,8 @@ class Access:
 
     def warnings(self, host: str, port: int) -> list[str]:
         """Return the startup warnings about unprotected access to a server's address."""
-        found = [
-            f"the account {name} has the secretKey of RocketMQ's sample file, which everybody knows"
-            for name, account in {**self.rules.accounts, **self.users.inner_accounts}.items()
-            if account.credentials.secret_key in SAMPLE_SECRETS
-        ]
+        accounts = {**self.rules.accounts, **self.users.inner_accounts}.values()
+        found = [text for account in accounts if (text := secret_warning(account.credentials))]
         if not self.enabled and not is_loopback(host):
             found = [
                 f"everybody who reaches port {port} can read and change everything: set"

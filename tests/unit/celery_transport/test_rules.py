@@ -112,6 +112,14 @@ def test_what_a_connection_means(url, options, expected):
     assert Target.of(Connection(url, **options)) == expected
 
 
+def test_all_name_servers_of_a_url_have_one_virtual_host():
+    with pytest.raises(InvalidArgument, match="Write ledgermq://a:9876/shop;"):
+        Target.of(Connection("ledgermq://a;b/shop"))
+    connection = Connection("ledgermq://a/shop;ledgermq://b")
+    connection.switch("ledgermq://b")
+    assert Target.of(connection).virtual_host == "shop"
+
+
 @pytest.mark.parametrize(
     ("name", "value", "advice"),
     [

@@ -16,6 +16,7 @@ from ledgermq import (
 )
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
 from ledgermq.remoting.errors import LedgerMQError
+from tests.support import until
 from tests.support.access import ADMIN, APP
 from tests.support.brokers import with_accounts
 
@@ -73,3 +74,9 @@ async def test_refusals_name_the_account_and_what_it_lacks(where: str) -> None:
     async with Admin(where, **KEYS) as admin:
         with pytest.raises(LedgerMQError, match="Need admin permission"):
             await admin.create_topic("New")
+
+
+async def test_a_refused_consumer_warns(where: str, caplog: pytest.LogCaptureFixture) -> None:
+    async with Consumer("foreign", "Orders", where, **KEYS):
+        await until(lambda: "cannot register" in caplog.text, what="the warning")
+    assert "it needs SUB of group foreign" in caplog.text

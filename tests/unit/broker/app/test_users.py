@@ -19,8 +19,10 @@ from ledgermq.broker.operation.export_store import write_java_store
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
+from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
@@ -456,3 +458,10 @@ async def test_running_group_starts_to_check_users_node_by_node(tmp_path: Path) 
             for node in [await group.leader(), *await group.followers()]:
                 assert await outcome(group, node, SHOP, send_request("shop-eu")) == (0, "")
             assert (await outcome(group, app, SHOP, send_request("bills")))[0] == 16
+
+
+def test_placeholder_as_a_secret_gets_a_warning() -> None:
+    access = Access(users=UserTable(True, inner=Credentials("servers", "${ADMIN_PASSWORD}")))
+    (warning,) = access.warnings("127.0.0.1", 1)
+    assert "servers has a placeholder" in warning
+    assert "ADMIN" not in warning
