@@ -63,7 +63,10 @@ async def change_layout(
     last = max(map(TopicLayout.decode, known), key=lambda layout: layout.number)
     present = await _write_queues(session, topic, queues)
     if present == queues and not other_ends and not always_cut:
-        return last
+        # Without a layout, the groups accept the keys of one that is down.
+        if last.number or sum(map(bool, queues.values())) == 1:
+            return last
+        is_strict = False  # no route changes
     change = LayoutChange(
         topic=topic,
         number=last.number + 1,

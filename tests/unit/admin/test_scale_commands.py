@@ -427,3 +427,12 @@ async def test_a_producer_with_an_old_route_leaves_a_retired_group(shop):
     await shop.producer.send("T", "caches the route")
     await shop.run(f"retireGroup -b {GROUP} --abandonTopic T")
     assert (await shop.producer.send("T", "without a key")).queue.broker_name == SECOND
+
+
+@pytest.mark.thorough
+async def test_a_spread_without_a_change_gives_the_groups_the_layout(shop):
+    await shop.run(f"updateTopic -c {CLUSTER} -t Wide -r 2 -w 2")
+    for _ in range(2):
+        await shop.run(f"spreadTopic -t Wide -c {CLUSTER} --ordered")
+    layout = (await shop.metadata(SECOND)).topics["Wide"].layout
+    assert (layout.number, layout.queues, layout.is_strict) == (1, {GROUP: 2, SECOND: 2}, False)
