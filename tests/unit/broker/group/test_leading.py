@@ -186,6 +186,7 @@ async def commit(group: Brokers, app: BrokerApp, offset: int) -> None:
 
 async def with_group(group: Brokers) -> BrokerApp:
     await group.create_topic("T")
+    await asyncio.gather(*(group.send("T") for _ in range(40)))  # offsets end with the queue
     app = await group.leader()
     body = b'{"groupName":"CG"}'
     create = request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)

@@ -169,6 +169,7 @@ def commit(offset: int) -> RemotingCommand:
 async def test_an_offset_that_comes_while_leadership_is_handed_over(tmp_path: Path) -> None:
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T")
+        await asyncio.gather(*(group.send("T") for _ in range(5)))
         leader = await group.leader()
         await group.followers()
         leader.node.service.on(Event.HANDS_OVER)  # as `_hand_over` does
@@ -183,6 +184,7 @@ async def test_an_offset_that_comes_while_leadership_is_handed_over(tmp_path: Pa
 async def test_a_hand_over_that_fails_keeps_the_offset_here(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         await group.create_topic("T")
+        await asyncio.gather(*(group.send("T") for _ in range(5)))
         leader = await group.leader()
         leader.node.service.on(Event.HANDS_OVER)
         await group.ask(leader, commit(5))
@@ -194,6 +196,7 @@ async def test_a_hand_over_that_fails_keeps_the_offset_here(tmp_path: Path) -> N
 async def test_a_leader_without_a_successor_keeps_the_offset(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         await group.create_topic("T")
+        await asyncio.gather(*(group.send("T") for _ in range(5)))
         leader = await group.leader()
         leader.node.service.on(Event.HANDS_OVER)
         await group.ask(leader, commit(5))
