@@ -39,7 +39,7 @@ class MemberAdvice:
         return (
             "no leader: too many nodes of this group have an empty or damaged store. Bring their"
             " disks back, and start a node whose removal was interrupted. If that is not possible,"
-            f" give all nodes dLegerPeers={configured(places).text} and restart"
+            f" restart all nodes with dLegerPeers={configured(places).text}, and last"
             f" {core.self_id}, which has the longest log, once with mqbroker --bootstrap"
         )
 

@@ -177,7 +177,8 @@ class MemberChanges:
             raise _unfit(
                 f"dLegerPeers of {names} has too few nodes for a group of {voters}: after the loss"
                 f" of a disk, a second group could start. Write dLegerPeers={members.newest.text}"
-                f" into the file of {names}, restart one node at a time, and repeat this command"
+                f" into the file of {names}, restart one node at a time, and repeat this command."
+                " To give up, take the new node back with mqadmin removePeer"
             )
 
     def _require_lists(self, leaving: NodeId | None) -> None:

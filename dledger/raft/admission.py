@@ -40,17 +40,15 @@ def _is_known_to_lack(p: Progress) -> bool:
 
 
 def _too_many_forgot(s: RaftState) -> bool:
-    forgot = sum(standing.may_lack_everything for standing in _voter_standings(s))
+    standings = [s.standing, *(p.standing for p in s.counted.values())]
+    forgot = sum(standing is not None and standing.may_lack_everything for standing in standings)
     return forgot > len(s.config.voters) - s.config.quorum and not s.bootstraps
 
 
-def has_majority(s: RaftState) -> bool:
-    """Leader: return whether a majority of the voters are MEMBERs."""
-    return _voter_standings(s).count(Standing.MEMBER) >= s.config.quorum
-
-
-def _voter_standings(s: RaftState) -> list[Standing]:
-    return [s.standing, *(p.standing for p in s.counted.values() if p.standing is not None)]
+def _has_majority(s: RaftState) -> bool:
+    """Return whether a majority of the voters are MEMBERs that have accepted its log."""
+    followers = [p.standing for p in s.counted.values() if p.match >= s.term_first_index]
+    return [s.standing, *followers].count(Standing.MEMBER) >= s.config.quorum
 
 
 def request_barrier(s: RaftState) -> None:
@@ -67,7 +65,11 @@ def request_barrier(s: RaftState) -> None:
 
 
 def admit(s: RaftState, *, again: bool) -> None:
-    """Leader: admit followers that have their barrier entry; `again` repeats earlier messages."""
+    """Leader: admit followers that have their barrier entry; `again` repeats earlier messages.
+
+    A bootstrap ends when a majority is admitted.
+    """
+    s.bootstraps = s.bootstraps and not _has_majority(s)
     for peer, p in s.progress.items():
         if _is_due(s, p) and (again or not p.admit_sent):
             p.admit_sent = True

@@ -12,6 +12,10 @@ from .messages import VoteReply, VoteRequest
 from .quorum import Grant, elects
 from .state import RaftState
 
+# A node that is away during a bootstrap may have later terms than all others know. Its entries must
+# not pass for those of the new leader.
+_BOOTSTRAP_TERMS = 1000
+
 
 def start_pre_vote(s: RaftState) -> None:
     """Ask the others whether they would vote for this member in the next term."""
@@ -42,7 +46,7 @@ def ask_again_soon(s: RaftState) -> None:
 
 def start_election(s: RaftState, *, forced: bool) -> None:
     """Enter the next term, vote for this member and request the others' votes."""
-    s.set_term(s.term + 1, s.config.self_id)
+    s.set_term(s.term + (_BOOTSTRAP_TERMS if s.bootstraps else 1), s.config.self_id)
     s.change_role(Role.CANDIDATE, None)
     s.pre_voting = False
     s.granted = {s.config.self_id: s.grant}

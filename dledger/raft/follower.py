@@ -13,6 +13,11 @@ from .log_view import LogView
 from .messages import Admit, Heartbeat, HeartbeatReply, InstallSnapshot, Push, PushReply, TimeoutNow
 from .state import RaftState
 
+_GIVEN_UP = (
+    ". If the group has continued without this log, after --bootstrap or a restore, move this store"
+    " away and start the node again"
+)
+
 
 def _hear_leader(s: RaftState, sender: NodeId) -> None:
     """Follow the sender, which leads in the current term, and restart the election timeout."""
@@ -113,7 +118,7 @@ def _accept(s: RaftState, m: Push, first: int) -> None:
         if first <= s.commit:
             raise InvariantError(
                 f"leader {m.sender} of term {m.term} would cut index {first},"
-                f" which is committed here (commit {s.commit})"
+                f" which is committed here (commit {s.commit}){_GIVEN_UP}"
             )
         truncate_from = first
         s.log.truncate(first)
@@ -199,7 +204,7 @@ def wants_snapshot(s: RaftState, m: InstallSnapshot) -> bool:
     if m.base_index <= s.commit:
         raise InvariantError(
             f"leader {m.sender} of term {m.term} says that entry {m.base_index} is of term"
-            f" {m.base_term}; it is committed here with another (commit {s.commit})"
+            f" {m.base_term}; it is committed here with another (commit {s.commit}){_GIVEN_UP}"
         )
     return True
 

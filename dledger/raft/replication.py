@@ -213,8 +213,6 @@ def evaluate_commit(s: RaftState) -> None:
         admission.become_member(s, s.config.self_id)
         _commit(s)
     admission.admit(s, again=False)
-    if s.bootstraps and admission.has_majority(s):
-        s.bootstraps = False
 
 
 def held_by_quorum(s: RaftState) -> int:

@@ -4,7 +4,7 @@ import logging
 from contextlib import ExitStack
 from pathlib import Path
 
-from ledgermq.dledger.errors import DamagedError, StorageError
+from ledgermq.dledger.errors import CallerError, DamagedError, StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.membership import MemberList
@@ -109,6 +109,8 @@ class MemberStore:
                 snapshot_index=self.snapshots.index,
             )
             opened.callback(self.ledger.abandon)
+            if bootstrap:
+                self._drop_later_snapshots()
             self.standing, self.standing_reason = self._find_standing(
                 alone=alone, bootstrap=bootstrap
             )
@@ -130,6 +132,17 @@ class MemberStore:
             DiskFullError: no room.
         """
         self._identity.save(lists)
+
+    def _drop_later_snapshots(self) -> None:
+        """Let the group continue where a damaged log ends: later snapshots have lost entries."""
+        ledger, newest = self.ledger, self.snapshots.index
+        if newest > ledger.end_index and not self.snapshots.go_back(
+            ledger.end_index, ledger.begin.index
+        ):
+            raise CallerError(
+                f"--bootstrap is refused: the log in {self._folder} ends at entry"
+                f" {ledger.end_index}, and no snapshot is that old. Use another node, or a backup"
+            )
 
     # --- standing -----------------------------------------------------------------------------
 

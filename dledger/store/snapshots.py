@@ -98,6 +98,19 @@ class SnapshotStore:
         """Index of the newest snapshot; NONE if there is none."""
         return self.newest.index if self.newest else NONE
 
+    def go_back(self, last: int, begin: int) -> bool:
+        """Remove the snapshots behind entry `last`; False if the log from `begin` on needs them."""
+        kept = [index for index in self._intact if index <= last]
+        if max(kept, default=NONE) < begin - 1:
+            return False
+        paths = {index: self.folder / f"{index:0{_NAME_DIGITS}d}" for index in self._intact}
+        with translated_errors(self.folder, "write"):
+            for index in paths.keys() - {*kept}:
+                self._disk.remove(paths[index])
+            self._disk.sync_folder(self.folder)
+        self._intact, self.newest = kept, self._read(paths[kept[-1]]) if kept else None
+        return True
+
     def save(self, snapshot: Snapshot) -> None:
         """Store a snapshot; it is on disk when this returns. One at a time; may run in a thread.
 

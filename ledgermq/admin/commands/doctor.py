@@ -247,7 +247,8 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
                 f"the group {name} has no leader",
                 "A new group starts when all its nodes are up; later it needs a majority",
                 f"waits for {waits}" if waits else missing or known,
-                repair,
+                f"{repair}. If they run or are no members, give all nodes the same dLegerPeers. If"
+                " they are lost for good, see --bootstrap in mqbroker -h",
             )
         elif has_leader and missing and not is_reported:
             moved = _MOVED.search(missing)

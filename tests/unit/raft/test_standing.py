@@ -360,7 +360,7 @@ def bootstrapped():
     m.step(Bootstrap())
     m.deadline()
     m.receive(VoteReply(N1, 1, 2, True, True, EMPTY))
-    m.receive(VoteReply(N1, 2, 2, True, False, EMPTY))
+    m.receive(VoteReply(N1, 1001, 1001, True, False, EMPTY))
     return m, m.session(N1)
 
 

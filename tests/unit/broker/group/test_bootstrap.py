@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.ids import Standing
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, broker_config, pull_all, reserve_port
@@ -53,7 +53,7 @@ async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
         await until(lambda: group.apps[best].config.address in str(table.cluster_info()))
         findings = (await mqadmin("doctor", "-n", where, "--json")).json
     repairs = {finding["problem"]: finding["repair"] for finding in findings}
-    assert f"restart {best}, which" in repairs["the group RaftNode00 waits for an operator"]
+    assert f"last {best}, which" in repairs["the group RaftNode00 waits for an operator"]
     assert "the group RaftNode00 has no leader" not in repairs
 
 
@@ -85,6 +85,38 @@ async def test_force_continues_with_a_shorter_log(tmp_path: Path) -> None:
         shutil.rmtree(tmp_path / best)
         await group.start(best)
         await group.same_metadata()
+
+
+@pytest.mark.thorough
+async def test_better_node_that_was_away_stops_and_says_what_to_do(tmp_path: Path) -> None:
+    """Its entries have the terms that the others would use again."""
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        ledger = (await group.leader()).log.ledger
+        await until(lambda: ledger.marks.mark.commit > 0)
+        best, empty, other = await lose_other_disks(group)
+        await group.start(other)
+        await group.start(empty, bootstrap=True, force=True)
+        await group.create_topic("New")
+        late = await group.start(best)
+        assert "move this store away" in str(await late.failed)
+        await group.send("New")
+
+
+@pytest.mark.thorough
+async def test_damaged_group_of_one_continues_before_its_snapshot(tmp_path: Path) -> None:
+    async with Brokers(tmp_path) as group:
+        await group.create_topic("T")
+        for body in (b"first", b"second", b"third"):
+            await group.send("T", body)
+        app = group.apps["n0"]
+        app.log.note_damage(DamagedError(app.config.dledger_data_dir / f"{0:020}", 0, "by a read"))
+        await group.stop()
+        (file,) = (path for path in app.config.dledger_data_dir.iterdir() if path.name.isdigit())
+        file.write_bytes(file.read_bytes().replace(b"second", b"rotten"))
+        await group.start(bootstrap=True)
+        await group.send("T", b"new")
+        assert [message.body for message in await pull_all(group, "T")] == [b"first", b"new"]
 
 
 @pytest.mark.thorough
