@@ -297,7 +297,7 @@ model() {
 rest() {
     thorough
     part "Group simulation" sim --first "$QUICK_SEEDS" --seeds "$((ALL_SEEDS - QUICK_SEEDS))"
-    small_cases
+    small_cases --nodes 4
     model
     if has_compiler; then
         pure

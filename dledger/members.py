@@ -247,7 +247,8 @@ class GroupMembers:
     @property
     def waiting_for(self) -> str:
         """The members without which a new group cannot elect its first leader; "" for none."""
-        return ", ".join(map(self._place_of, self._core.missing_voters))
+        away = (voter for voter in self._core.missing_voters if voter in self._peers.unlinked)
+        return ", ".join(map(self._place_of, away))
 
     @property
     def unreachable(self) -> list[str]:
