@@ -48,7 +48,7 @@ def test_pops_in_rocksdb_are_not_lost(jdk: None, tmp_path: Path) -> None:
             admin.create_topic("T", queues=1)
             admin.create_topic("Urgent", attributes={"message.type": "PRIORITY"})
         code, shown = move(java, "look")
-        assert code == 1
+        assert code == 0, "state in RocksDB needs care, and does not prevent a migration"
         assert all(key in shown for key in STATE_KEYS), shown
         assert "topics: 2," in shown, "system topics are not counted"
         drain = ("drain", "-b", "broker-a", "--anyway")
