@@ -106,6 +106,8 @@ class Operator:
             core = member.replica.log.core if member.running and member.replica else None
             if core is None or not core.needs_operator or core.bootstraps:
                 continue
+            if _log_end(member) < max(map(_log_end, group.all)):
+                continue  # it would refuse the flag once the operator has started the others
             harmed = sum(not other.whole for other in group.all)
             is_due = harmed >= len(core.group[0]) / 2
             require(is_due, "operator_is_needed", f"{member.name} asks, with {harmed} harmed")
@@ -116,3 +118,9 @@ class Operator:
             member.end()
             member.start(bootstrap=True)
             return
+
+
+def _log_end(member: "Member") -> tuple[int, int]:
+    held = member.witness.held
+    last = held.at(held.end)
+    return (last.term if last is not None else -1, held.end)
