@@ -10,6 +10,8 @@ from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import NONE
 
+from .segments import translated_errors
+
 RESTORING = "restoring"
 _RESTORED = "restored-"
 
@@ -32,7 +34,8 @@ def restored_term(folder: Path, disk: Disk) -> int:
     Raises:
         CallerError: the restore is not complete.
     """
-    names = disk.names(folder)
+    with translated_errors(folder, "read"):
+        names = disk.names(folder)
     if RESTORING in names:
         raise CallerError(
             f"the restore of {folder} is not complete. Repeat mqadmin restoreStore --from-archive"

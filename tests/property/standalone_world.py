@@ -7,16 +7,18 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.engine import EngineEvents
+from ledgermq.broker.standalone import checkpoint
 from ledgermq.broker.standalone.engine import Master
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records, pack_host
-from tests.sim.world import Loss, Process, ProcessGone, S, World
+from tests.sim.world import Loss, Machine, Process, ProcessGone, S, World
 
 from .standalone_truth import QUEUES, Broken, Sent, Topic
 
@@ -25,6 +27,21 @@ ROOT = Path("/m/store")
 PARTS = ("consumequeue", "snapshot", "checkpoint", "index", "life", "abort", "deleted queue")
 _CALLS = (None, None, "pwrite", "fdatasync", "fdatasync", "rename", "sync_folder", "remove")
 _BORN = pack_host("1.2.3.4:5")
+
+
+class _Lock:
+    """A lock between simulated threads; a real one would block the only real thread for ever."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine, self._is_held = machine, False
+
+    def __enter__(self) -> None:
+        while self._is_held:
+            self._machine.process.job.wait(10)
+        self._is_held = True
+
+    def __exit__(self, *_: object) -> None:
+        self._is_held = False
 
 
 class StandaloneWorld:
@@ -76,7 +93,7 @@ class StandaloneWorld:
 
     def run(self, lives: int) -> None:
         """Run the broker `lives` times, then start it once more to check its data."""
-        with self.world:
+        with self.world, patch.object(checkpoint, "Lock", lambda: _Lock(self.machine)):
             for _ in range(lives):
                 self._live()
                 self._harm()

@@ -64,7 +64,10 @@ class Log:
         """Query every key and check the answers; returns whether all were complete."""
         reader = SimpleNamespace(read_record=self.read)
         broker: Any = SimpleNamespace(
-            config=BROKER, engine=SimpleNamespace(index=index), reader=reader
+            config=BROKER,
+            engine=SimpleNamespace(index=index),
+            reader=reader,
+            has_expired=lambda _: False,
         )
         is_whole = True
         for (topic, key), offsets in RIGHT.items():

@@ -32,6 +32,8 @@ class Cuts:
         self._next_cuts: dict[bytes, _CutKey] = {}
         # The queue ids and offsets of the acknowledged ones.
         self._before: defaultdict[_CutKey, list[tuple[int, int]]] = defaultdict(list)
+        # A majority without power may lose cuts, too.
+        group.truth.on_cut += [self._cuts.clear, self._next_cuts.clear, self._before.clear]
 
     def accepts(self, replica: "Replica", record: OutgoingRecord) -> None:
         """Record that a leader accepts a send under the layout that it has now."""

@@ -58,6 +58,8 @@ class Truth:
         """`on_topic` is called when a topic is created or deleted."""
         self.entries: list[Written] = []
         self.terms: list[int] = []
+        # Called after `cut`.
+        self.on_cut: list[Callable[[], None]] = []
         self.by_offset: dict[int, Place] = {}
         self.by_body: dict[bytes, list[Place]] = {}
         self.sent: set[bytes] = set()
@@ -141,6 +143,8 @@ class Truth:
         self.entries, self.terms = [], []
         for written, term in zip(kept, terms, strict=True):
             self.commit(written, term)
+        for forget in self.on_cut:
+            forget()
 
     # --- asking -------------------------------------------------------------------------------
 
