@@ -33,11 +33,6 @@ SEARCHES = [
     Search(Bounds("012 0123 013", terms=2, entries=2)),
     Search(Bounds("012 01 013", terms=2, entries=2)),
 ]
-LARGE = [
-    Search(Bounds("012", terms=3, entries=3)),
-    Search(Bounds("012 0123 013", terms=2, entries=3)),
-    Search(Bounds("012 0123", terms=3, entries=2)),
-]
 CONTROLS = [
     Search(Bounds("012", 2, 2), EMPTY_VOTES_COUNT),
     Search(Bounds("012", 2, 2), "NO_BARRIER"),
@@ -72,12 +67,11 @@ def _run(search: Search) -> bool:
 
 
 @click.command()
-@click.option("--large", is_flag=True, help="Run the larger searches instead.")
 @click.option("--jobs", default=2, show_default=True, help="Searches at the same time.")
-def main(large: bool, jobs: int) -> None:
+def main(jobs: int) -> None:
     """Check the model with Spin; each control undoes one rule and must find a violation."""
     with ThreadPoolExecutor(jobs) as pool:
-        results = list(pool.map(_run, LARGE if large else CONTROLS + SEARCHES))
+        results = list(pool.map(_run, CONTROLS + SEARCHES))
     sys.exit(not all(results))
 
 

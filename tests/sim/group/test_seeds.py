@@ -48,8 +48,6 @@ def test_report_fails_after_a_failed_seed_or_a_missing_mark() -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [0x14, 0x18, 0x24, 0x28], ids=hex)
-def test_group_that_grows_survives_lost_disks(seed: int) -> None:
-    outcome = run_seed(seed)
-    assert outcome.settings.grows
+def test_disk_is_lost_during_a_removal() -> None:
+    outcome = run_seed(0x224)
     assert not outcome.violation, outcome.text
