@@ -187,7 +187,8 @@ class _Run:
         """Return whether the documented limits allow a loss that no node reports."""
         empty = {name for name, kind in self._kinds.items() if kind == "empty"}
         files = [{*self._cluster.nodes[name].config.voters} for name in empty]
-        if any(file <= empty for file in files) and _is_majority(empty, self._lists[-1]):
+        # Removed nodes count too, but a dLegerPeers must be longer than half of the voters.
+        if any(file <= empty and 2 * len(file) > len(self._lists[-1]) for file in files):
             return True
         lost = {name for name, kind in self._kinds.items() if kind == "lost"}
         return any(_is_majority(lost, voters) for voters in self._lists)
