@@ -59,11 +59,11 @@ def _may_be_unanimous(grants: Collection[Grant], voters: int, quorum: int) -> bo
     """
     standings = [grant.standing for grant in grants]
     empty, damaged = standings.count(Standing.EMPTY), standings.count(Standing.DAMAGED)
+    lost = standings.count(Standing.LOST)
     if empty == voters:
         return True  # a new group
-    if not damaged and Grant(Standing.EMPTY, False) not in grants:
+    if not damaged + lost and Grant(Standing.EMPTY, False) not in grants:
         # A leader has filled all empty stores since, and this leader, which had all entries, is one
         # of the voters. So a new group can lose its first leader before the others are admitted.
         empty = 0
-    lost = standings.count(Standing.LOST)
     return empty + damaged == 0 or empty + damaged + lost <= voters - quorum

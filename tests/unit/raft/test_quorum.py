@@ -93,6 +93,7 @@ def test_elects(voters, standings, elected):
     [
         pytest.param([MEMBER, EMPTY, EMPTY], True, id="all were filled since"),
         pytest.param([DAMAGED, EMPTY, EMPTY], False, id="the damaged one may have filled them"),
+        pytest.param([LOST, EMPTY, MEMBER], False, id="the lost one may have filled it in part"),
         pytest.param([DAMAGED, DAMAGED, EMPTY], False, id="two damaged"),
     ],
 )
