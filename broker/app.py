@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Container, Mapping
 from datetime import datetime
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from ledgermq.dledger.host import Host
@@ -17,7 +17,7 @@ from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
 from ledgermq.remoting.tls.contexts import client_tls, server_tls
 
-from .config.access import initial_users, read_access
+from .config.access import initial_users, protect_passwords, read_access
 from .config.fields import BrokerConfig
 from .config.machine import replace_marker_folders
 from .delivery.retries import retry_owners
@@ -32,6 +32,7 @@ from .log.closing import close_all
 from .modes import GroupMode, MasterMode, Mode
 from .operation.metrics import BrokerMetrics
 from .registration import Registrar
+from .requests import user_sync
 from .requests.broker import Broker, Operations
 from .requests.broker_info import read_store_info
 from .requests.handlers import make_registry
@@ -89,6 +90,7 @@ class BrokerApp:
         self._tls = client_tls(config.tls)
         self.failed: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         self.access = read_access(config)
+        self._protect_passwords = cache(partial(protect_passwords, config))
         events = ReplicaEvents(
             on_role=self._on_role,
             on_ready=self._on_ready,
@@ -237,6 +239,8 @@ class BrokerApp:
         self.config.abort_path.parent.mkdir(parents=True, exist_ok=True)
         self.config.abort_path.touch()
         await self.engine.open()
+        if self.access.own_keys or self.metadata.users:
+            self._protect_passwords()
         await self.mode.prepare(self.registrar)
         port = self.config.listen_port
         await self._listener.start([port, port - 2])
@@ -246,7 +250,7 @@ class BrokerApp:
         self.registrar.start()
         await self.mode.start(self.registrar)
         if self.config.is_slave:  # it never becomes ready
-            self._create_initial_users()
+            self._update_users()
         if self.config.metrics_exporter_type == "PROM":
             port = self.config.metrics_prom_exporter_port
             host = self.config.metrics_prom_exporter_host or self.config.bind_address
@@ -254,6 +258,7 @@ class BrokerApp:
         self._every("expire", _EXPIRE_CLIENTS_S, self.requests.manager.expire)
         self._every("stats", _SAMPLE_STATS_S, self._sample_stats)
         self._every("access", _READ_RULES_S, self.access.reload)
+        self._every("users", user_sync.INTERVAL_S, self.requests.user_sync.run)
         self._every("group", _LOOK_FOR_GROUP_S, lambda: self.mode.check(self.registrar))
         self._every("name servers", _ASK_NAME_SERVERS_S, self.mode.ask_name_servers)
         self.config.store_host.on_change = self._on_address
@@ -304,6 +309,7 @@ class BrokerApp:
     async def _stop_services(self) -> None:
         """Answer the held pops, and append nothing more on this node's own account."""
         self.requests.user_changes.stop_creating()
+        await self.requests.user_sync.close()
         self.requests.waiting_pops.close()
         self.requests.waiting_notifications.close()
         await self.requests.layouts.close()
@@ -369,10 +375,11 @@ class BrokerApp:
         if ready:
             self.requests.recent.take_over(self.mode.unanswered())
             self.gate.release()
-            self._create_initial_users()
+            self._update_users()
         self.registrar.changed()
 
-    def _create_initial_users(self) -> None:
+    def _update_users(self) -> None:
+        self.requests.user_sync.run()
         self.requests.user_changes.create_missing(initial_users(self.config, self.access))
 
     def _on_applied(self, _index: int, arrivals: Arrivals | None) -> None:
@@ -391,6 +398,7 @@ class BrokerApp:
 
     def _on_change(self, change: Change) -> None:
         if change.kind is ChangeKind.USER:
+            self._protect_passwords()
             self.requests.user_changed(change.name)
         if change.kind in (
             ChangeKind.TOPIC_CREATED,

@@ -1,7 +1,7 @@
 """Errors of producers and consumers; each message names the cause and the next step."""
 
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import CallerError, LedgerMQError
+from ledgermq.remoting.errors import CallerError, LedgerMQError, PeerError
 
 
 class ClientError(LedgerMQError):
@@ -288,3 +288,9 @@ class BackgroundFailure(ClientError):
             f"background job '{job}' failed: {type(cause).__name__}: {cause}",
             "Close this client and start a new one; the log holds the traceback",
         )
+
+
+def response_code(error: ClientError) -> int | None:
+    """Return the response code with which a server has caused an error, if one has."""
+    refusal = error if isinstance(error, BrokerRefused) else error.__cause__
+    return refusal.code if isinstance(refusal, BrokerRefused | PeerError) else None

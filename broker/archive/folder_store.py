@@ -11,6 +11,7 @@ import heapq
 import mmap
 import os
 import secrets
+import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -37,8 +38,6 @@ _DIRECT_BYTES = 1 << 20
 _INCOMING = ".incoming"
 # An incoming file of this age is what a killed process has left.
 _ABANDONED_S = 24 * 3600
-# The log contains the passwords of users.
-_FILE_MODE = 0o640
 
 
 class UnmarkedError(UnavailableError):
@@ -155,8 +154,10 @@ class FolderStore(ObjectStore):
         _remove_abandoned(incoming)
         self._make_folder(path.parent)
         temporary = incoming / secrets.token_hex(8)
+        # The log has passwords. A group that may write the folder is that of the other nodes.
+        mode = 0o640 if self._root.stat().st_mode & stat.S_IWGRP else 0o600
         try:
-            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT, _FILE_MODE), "wb") as file:
+            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT, mode), "wb") as file:
                 _write_through(file, memoryview(data)[_write_direct(file.fileno(), data) :])
             temporary.replace(path)
         finally:

@@ -11,6 +11,7 @@ from .fields import BrokerConfig
 log = logging.getLogger(__name__)
 
 _INNER_KEY = "innerClientAuthenticationCredentials"
+_FOR_OTHERS = 0o077
 
 
 def read_access(config: BrokerConfig) -> Access:
@@ -52,3 +53,13 @@ def initial_users(config: BrokerConfig, access: Access) -> list[User]:
             except PeerError as e:
                 log.warning("account %s of plain_acl.yml cannot become a user: %s", name, e.remark)
     return users
+
+
+def protect_passwords(config: BrokerConfig) -> None:
+    """Let only the owner open the log and the snapshots of a group's node: they have passwords."""
+    for folder in (config.dledger_dir, config.dledger_data_dir) if config.in_group else ():
+        try:
+            if folder.exists() and (mode := folder.stat().st_mode) & _FOR_OTHERS:
+                folder.chmod(mode & ~_FOR_OTHERS)
+        except OSError as e:
+            log.warning("others may read the passwords in %s: %s. Run chmod 700 on it", folder, e)

@@ -33,11 +33,9 @@ from ledgermq.broker.state.metadata import (
     TopicCreate,
     TopicDelete,
     TopicPut,
-    UserDelete,
-    UserPut,
 )
 from ledgermq.broker.state.metadata_dump import slices
-from ledgermq.broker.state.metadata_ops import ArchiveTrim, TimedTopicPut, TopicExpire
+from ledgermq.broker.state.metadata_ops import ArchiveTrim, TimedTopicPut, TopicExpire, UserOp
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
@@ -45,7 +43,6 @@ from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.membership import Members
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -323,10 +320,8 @@ class Node(BrokerNode):
         self._offsets.drop_topic(name)
 
     @override
-    async def put_user(self, name: str, user: User | None) -> None:
-        # Without its lease this node cannot know that the user is unchanged.
-        if self.metadata.users.get(name) != user or not self.leads_surely:
-            await self._change(UserDelete(name) if user is None else UserPut(user))
+    async def change_user(self, op: UserOp) -> None:
+        await self._change(op)
 
     @override
     async def put_group(self, config: SubscriptionGroupConfig) -> None:

@@ -45,6 +45,21 @@ class OtherGroups:
         self._leaders.pop(broker_name, None)
         raise PeerError(code, f"request {command.code} to {broker_name} failed: {problem}")
 
+    async def request(
+        self, address: str, command: RemotingCommand, timeout_ms: int
+    ) -> RemotingCommand:
+        """Return the response of the broker at an address."""
+        return await self._client.request(address, command, timeout_ms)
+
+    async def brokers_of(self, cluster: str) -> dict[str, dict[int, str]] | None:
+        """Return a cluster's addresses by broker name and id; None if no name server has any."""
+        async with aclosing(self._ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)) as bodies:
+            async for body in bodies:
+                groups = ClusterInfo.decode(body).broker_addr_table.items()
+                if found := {name: g.broker_addrs for name, g in groups if g.cluster == cluster}:
+                    return found
+        return None
+
     async def _find(self, broker_name: str) -> str:
         """Return the leader's address from the first name server that has one."""
         async with aclosing(self._ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)) as bodies:

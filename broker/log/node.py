@@ -13,11 +13,11 @@ from ledgermq.broker.interfaces import (
 )
 from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_ops import UserOp
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.service import Service, ServiceState
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -265,8 +265,8 @@ class BrokerNode(ABC):
         """Delete the topic and every group's offsets in it; sends to it are rejected meanwhile."""
 
     @abstractmethod
-    async def put_user(self, name: str, user: User | None) -> None:
-        """Create or replace a user; None deletes it. Works even if a full disk rejects sends."""
+    async def change_user(self, op: UserOp) -> None:
+        """Store a change of a user, even if a full disk rejects sends."""
 
     @abstractmethod
     async def put_group(self, config: SubscriptionGroupConfig) -> None:

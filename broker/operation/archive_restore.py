@@ -25,6 +25,7 @@ from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import Name
 from ledgermq.broker.archive.restore_points import Plan, RestorePoints, possible_times, time_text
 from ledgermq.broker.archive.store import MissingError
+from ledgermq.broker.config.access import protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.record_head import store_time_ms
 from ledgermq.dledger.disk import Disk, OsDisk, ensure_folder
@@ -97,6 +98,7 @@ async def restore_from_archive(
     folder = config.dledger_dir
     with translated_errors(folder, "write"), _claimed(config, disk):
         ledger = open_ledger(folder, manifest.file_bytes, config.dledger_data_dir, disk=disk)
+        protect_passwords(config)
         try:
             last_ms = await _fill(ledger, source, plan, head, on_progress)
             last = ledger.end_index

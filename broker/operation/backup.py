@@ -8,11 +8,13 @@ until all nodes of the group agree (docs/adr/0002).
 
 import os
 import shutil
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from ledgermq.broker.config.access import protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
 from ledgermq.broker.standalone.recovery import open_commit_log
@@ -58,7 +60,8 @@ def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
     try:
         with translated_errors(part, "write"):
             ensure_folder(_DISK, part)
-            if config.authentication_enabled or config.inner_client_authentication_credentials:
+            is_private = not log.stat().st_mode & stat.S_IXOTH
+            if is_private or config.inner_client_authentication_credentials:
                 part.chmod(0o700)  # the log and the snapshots contain passwords
             # The newest log file comes last, so that the log reaches as far as the small files say.
             _copy_log(_log_files(log)[:-1], part / log_name, report)
@@ -106,6 +109,8 @@ def restore(config: BrokerConfig, backup: Path, report: Report) -> None:
         for name, path in places.items():
             ensure_folder(_DISK, path.parent)
             _copy(backup / name, path)
+        ensure_folder(_DISK, log)
+        protect_passwords(config)
         _copy_log(_log_files(backup / log_name), log, report)
         report("checking every message")
         _check({**places, log_name: log}, config.mapped_file_size_commit_log)

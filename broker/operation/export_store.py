@@ -21,7 +21,7 @@ from ledgermq.broker.queues.consume_queue import unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state import config_json, topics
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.metadata_ops import UserPut, decode_op
+from ledgermq.broker.state.metadata_ops import UserMerge, UserPut, decode_op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.dledger.disk import OsDisk, ensure_folder, replace_file
 from ledgermq.dledger.errors import CallerError
@@ -171,7 +171,7 @@ def _erase_password(ledger: Ledger, pos: int, size: int) -> None:
     """Zero the body of a record that stores a user: Java serves any record by its offset."""
     record = ledger.data.read(pos, size)
     body = decode_record(record).body
-    if isinstance(decode_op(NONE, body), UserPut):
+    if isinstance(decode_op(NONE, body), UserPut | UserMerge):
         zeros = bytes(len(body))
         ledger.data.write(pos + record.index(body), zeros)
         ledger.data.write(pos + _BODY_CRC_AT, (crc32(zeros) & 0x7FFFFFFF).to_bytes(4))

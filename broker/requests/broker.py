@@ -32,6 +32,7 @@ from .send_appender import SendAppender
 from .send_responses import SendResponses
 from .topic_creation import TopicCreation
 from .user_changes import UserChanges
+from .user_sync import UserSync
 from .waiting_pops import WaitingPops
 
 # Takes the members to add, at most one, and the id of the one to remove.
@@ -125,6 +126,7 @@ class Broker:
         self.appender = SendAppender(engine.node, self.answers, self.recent, self.layouts)
         self.new_topics = TopicCreation(engine.node, config)
         self.user_changes = UserChanges(engine.node, access)
+        self.user_sync = UserSync(config, engine.node, access, self.user_changes, other_groups)
         self.leader_hint = LeaderHint(config.dleger_self_id)
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()

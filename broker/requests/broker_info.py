@@ -11,7 +11,12 @@ from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.retention_rules import disk_size, disk_used_ratio
 from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
-from ledgermq.remoting.bodies.route import ARCHIVE_ACCESS_PROBLEM, UNDELIVERED, KVTable
+from ledgermq.remoting.bodies.route import (
+    ARCHIVE_ACCESS_PROBLEM,
+    UNDELIVERED,
+    USERS_PROBLEM,
+    KVTable,
+)
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
@@ -108,6 +113,8 @@ async def runtime_info(
     stored = _store_items(broker, await broker.operations.store_info())
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.operations.node_state()
+    if problem := broker.user_sync.problem:
+        table[USERS_PROBLEM] = problem
     if RuntimeInfoRequest.of(command).check_archive:
         table[ARCHIVE_ACCESS_PROBLEM] = await broker.operations.check_archive()
     return response(ResponseCode.SUCCESS, body=KVTable(table=dict(sorted(table.items()))).encode())

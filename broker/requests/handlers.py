@@ -157,7 +157,7 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.QUERY_TOPIC_CONSUME_BY_WHO, groups.consumed_by, SLAVE),
     Row(Code.GET_CONSUMER_RUNNING_INFO, ask_consumer.running_info, ANY),
     Row(Code.CONSUME_MESSAGE_DIRECTLY, ask_consumer.consume_directly, ANY),
-    # Users. Every node has a copy; a slave has its own.
+    # Users. Every node has a copy, and the brokers of a cluster exchange their changes.
     Row(Code.AUTH_CREATE_USER, users.create_user, SLAVE, Feature.USERS),
     Row(Code.AUTH_UPDATE_USER, users.update_user, SLAVE, Feature.USERS),
     Row(Code.AUTH_DELETE_USER, users.delete_user, SLAVE, Feature.USERS),
@@ -168,6 +168,8 @@ REQUESTS: Final[tuple[Row, ...]] = (
     Row(Code.AUTH_LIST_USER, users.list_users, ANY),
     Row(Code.AUTH_GET_ACL, users.get_rules, ANY),
     Row(Code.AUTH_LIST_ACL, users.list_rules, ANY),
+    Row(Code.GET_USER_CHANGES, users.changes, ANY),
+    Row(Code.CHECK_ACCESS, users.check_access, ANY),
     # The broker itself. The leader decides which log files its group removes.
     Row(Code.GET_BROKER_CONFIG, broker_info.broker_config, ANY),
     Row(Code.UPDATE_BROKER_CONFIG, change_config.update_config, ANY),

@@ -1,4 +1,4 @@
-"""Users and their rules: 3001 to 3010.
+"""Users and their rules: 3001 to 3010, 77040, 77041.
 
 Java's tools send each change to every address of a broker name, and followers forward it. So every
 change succeeds when it is repeated.
@@ -10,6 +10,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from ledgermq.broker.state import user_records as records
+from ledgermq.broker.state.user_records import Writes
 from ledgermq.remoting.acl import users
 from ledgermq.remoting.acl.users import User, invalid
 from ledgermq.remoting.bodies.acl import AclInfo, UserInfo
@@ -20,13 +22,17 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.acl import (
     AclRequest,
+    CheckAccessRequest,
+    CheckAccessResponse,
     ListAclRequest,
     ListUsersRequest,
+    UserChangeRequest,
+    UserChangeResponse,
     UserRequest,
 )
 
 from .broker import Broker
-from .user_changes import Edit
+from .user_changes import Edit, by_clock
 
 log = logging.getLogger(__name__)
 
@@ -41,10 +47,10 @@ async def create_user(
     """3001: create a user; one that exists with the same values is not an error."""
     new = users.new_user(_username(command), _body(UserInfo, command))
 
-    def create(known: User | None) -> User:
+    def create(known: User | None) -> Writes:
         if known is not None and replace(known, rules=[]) != new:
             raise invalid("The user is existed with other values. Change it with updateUser")
-        return known or new
+        return records.creation(new)
 
     return await _change(broker, connection, command, new.name, create)
 
@@ -55,10 +61,16 @@ async def update_user(
     """3002: change the fields that the body has."""
     name, info = _username(command), _body(UserInfo, command)
 
-    def update(known: User | None) -> User:
+    def update(known: User | None) -> Writes:
         if known is None:
             raise invalid("The user is not exist. Create it with createUser")
-        return users.changed_user(known, info)
+        values = records.creation(users.changed_user(known, info))
+        given = {
+            records.PASSWORD: (info.password or "").strip(),
+            records.IS_SUPER: info.user_type,
+            records.ENABLED: info.user_status,
+        }
+        return {key: values[key] for key, text in given.items() if text}
 
     return await _change(broker, connection, command, name, update)
 
@@ -67,7 +79,10 @@ async def delete_user(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """3003: delete a user and its rules; an unknown one is not an error."""
-    return await _change(broker, connection, command, _username(command), lambda _known: None)
+    name = _username(command)
+    if len(name) > users.MAX_NAME_CHARS:
+        raise invalid(f"a username has at most {users.MAX_NAME_CHARS} characters")
+    return await _change(broker, connection, command, name, lambda _: {records.DELETED: None})
 
 
 def get_user(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
@@ -99,8 +114,9 @@ async def put_rules(
         raise invalid(f"the request has {len(given)} rules: give 1 to {users.MAX_RULES_PER_USER}")
     rules = [users.new_rule(rule) for rule in given]
 
-    def merge(known: User | None) -> User:
-        return users.with_rules(_existing(name, known), rules)
+    def merge(known: User | None) -> Writes:
+        _existing(name, known)
+        return records.rule_writes(rules)
 
     return await _change(broker, connection, command, name, merge)
 
@@ -112,8 +128,9 @@ async def delete_rules(
     header = AclRequest.of(command)
     name = users.name_in(header.subject)
 
-    def delete(known: User | None) -> User:
-        return users.without_rules(_existing(name, known), header.resource, header.policy_type)
+    def delete(known: User | None) -> Writes:
+        _existing(name, known)
+        return records.rule_deletion(*users.rule_selection(header.resource, header.policy_type))
 
     return await _change(broker, connection, command, name, delete)
 
@@ -140,17 +157,38 @@ async def list_rules(
     return await connection.answer_parts(_json_array(found))
 
 
+def changes(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
+    """77040: the next changes of users, for another broker."""
+    return broker.user_sync.serve(command)
+
+
+def check_access(
+    broker: Broker, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """77041: whether a user has a permission, and why."""
+    asked, guard = CheckAccessRequest.of(command), broker.access.guard
+    need = users.asked_need(asked.resource, asked.action)
+    allowed, reason = (
+        guard.explain(asked.username, asked.host, need)
+        if guard
+        else (True, "this broker checks no accounts")
+    )
+    ext = CheckAccessResponse(allowed=allowed, reason=reason).to_ext()
+    return response(ResponseCode.SUCCESS, ext=ext)
+
+
 async def _change(
     broker: Broker, connection: Connection, command: RemotingCommand, name: str, edit: Edit
 ) -> RemotingCommand:
-    def check_super(user: User | None) -> User | None:
-        if user is not None and user.is_super and not broker.access.is_super(connection, command):
-            raise invalid("only a Super user may create, change or delete a Super user")
-        return user
-
-    await broker.user_changes.change(name, lambda known: check_super(edit(check_super(known))))
+    await broker.user_changes.change(
+        name,
+        edit,
+        by_super=broker.access.is_super(connection, command),
+        version=(lambda _: records.COPIED) if UserChangeRequest.of(command).lmq_copy else by_clock,
+    )
     log.info("user %r: request %d is stored", name, command.code)
-    return response(ResponseCode.SUCCESS)
+    absent = UserChangeResponse(lmq_absent=" ".join(broker.user_sync.absent) or None)
+    return response(ResponseCode.SUCCESS, ext=absent.to_ext())
 
 
 def _username(command: RemotingCommand) -> str:

@@ -24,17 +24,15 @@ from ledgermq.broker.state.metadata import (
     TopicCreate,
     TopicDelete,
     TopicPut,
-    UserDelete,
-    UserPut,
     encode_op,
 )
+from ledgermq.broker.state.metadata_ops import UserOp
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
 from ledgermq.broker.state.service import Event
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import check_new_topic
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
@@ -288,11 +286,11 @@ class StandaloneNode(BrokerNode):
             await self._saved(self._tables.save_offsets())
 
     @override
-    async def put_user(self, name: str, user: User | None) -> None:
+    async def change_user(self, op: UserOp) -> None:
         if self.service.refuses:  # not `ready`: slaves store users too
             raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this broker stops")
         # On a full disk the change applies, and is saved later.
-        self._apply(UserDelete(name) if user is None else UserPut(user))
+        self._apply(op)
         await self._saved(self._tables.users.save())
 
     def _require_ready(self) -> None:

@@ -6,12 +6,14 @@ that operators pass around. It has no backup file: an older version could enable
 
 import asyncio
 from concurrent.futures import Executor
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.user_records import UserRecord
 from ledgermq.dledger.disk import PRIVATE_SUFFIX, Disk, ensure_folder, read_file, replace_file
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store.segments import translated_errors
@@ -19,19 +21,21 @@ from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.single_flight import SingleFlight
 
-_VERSION: Final = 1
+_VERSION: Final = 2
+_WITHOUT_RECORDS: Final = 1
 _CRC_BYTES: Final = 4
+_Content = tuple[list[User], list[UserRecord]]
 
 
 class UserFile:
-    """The file: a version byte, the users in MessagePack, and the CRC-32 of both."""
+    """The file: a version byte, [users without versions, records] in MessagePack, a CRC-32."""
 
     def __init__(self, folder: Path, metadata: Metadata, disk: Disk, threads: Executor) -> None:
         self._path = folder / f"users{PRIVATE_SUFFIX}"
-        self._metadata = metadata
+        self._store = metadata.user_store
         self._disk = disk
         self._threads = threads
-        self._saved: list[User] = []
+        self._saved_changes = 0
         self._saves = SingleFlight(self._save)
 
     def load(self) -> None:
@@ -48,16 +52,20 @@ class UserFile:
         content = data[:-_CRC_BYTES]
         if not content or data != _with_crc(content):
             raise CallerError(
-                f"{self._path} is damaged. Restore a copy, or remove it and create the users again"
-                " (mqadmin copyUser and copyAcl take them from another broker)"
+                f"{self._path} is damaged. Restore a copy, or remove it: the broker then takes the"
+                " users from the other brokers of its cluster"
             )
-        if content[0] != _VERSION:
+        if content[0] not in (_WITHOUT_RECORDS, _VERSION):
             raise CallerError(
                 f"{self._path} has version {content[0]}; this program knows version {_VERSION}."
                 " Install the newer ledgermq that wrote it"
             )
-        self._saved = msgspec.msgpack.decode(content[1:], type=list[User])
-        self._metadata.users.update((user.name, user) for user in self._saved)
+        decode = partial(msgspec.msgpack.decode, content[1:])
+        if content[0] == _WITHOUT_RECORDS:
+            self._store.restore(decode(type=list[User]), [])
+        else:
+            self._store.restore(*decode(type=_Content))
+        self._saved_changes = self._store.changes
 
     async def save(self) -> None:
         """Write the users if they have changed.
@@ -69,12 +77,13 @@ class UserFile:
         await self._saves.run()
 
     async def _save(self) -> None:
-        users = list(self._metadata.users.values())
-        if users != self._saved:
+        changes = self._store.changes
+        if changes != self._saved_changes:
+            users = self._store.unversioned(), list(self._store.records.values())
             await asyncio.get_running_loop().run_in_executor(self._threads, self._write, users)
-            self._saved = users
+            self._saved_changes = changes
 
-    def _write(self, users: list[User]) -> None:
+    def _write(self, users: _Content) -> None:
         with translated_errors(self._path, "write"):
             ensure_folder(self._disk, self._path.parent)
             content = bytes((_VERSION,)) + msgspec.msgpack.encode(users)

@@ -47,7 +47,8 @@ class Feature(Enum):
 
     MEMBER_LISTS = "lists", "changes of members", lambda m: m.members is not None
     RETRY_QUEUES = "rq", "several queues in a retry topic", _has_retry_queues
-    USERS = "users", "users and rules", lambda m: bool(m.users)
+    USERS = "users", "users and rules", lambda m: bool(m.users or m.user_store.records)
+    USER_VERSIONS = "uv", "users that a cluster shares", lambda m: bool(m.user_store.records)
     PRIORITIES = "prio", "priorities", _has_priorities
     LAYOUTS = "cuts", "layout changes", _has_layouts
     ARCHIVE = "archive", "an archive", lambda m: m.archive is not None

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from enum import Enum
 
 from ledgermq.dledger.membership import MemberList
-from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
     SubscriptionGroupConfig,
@@ -49,11 +48,13 @@ from .metadata_ops import (
     TopicExpire,
     TopicPut,
     UserDelete,
+    UserMerge,
     UserPut,
     decode_op,
     encode_op,
 )
 from .topics import LOG_POSITION_ID, SCHEDULE_GROUP, SCHEDULE_TOPIC
+from .user_store import UserStore
 
 __all__ = [
     "PAYLOAD_VERSION",
@@ -115,7 +116,8 @@ class Metadata:
     Attributes:
         topics: settings by name. Only `apply` may change them.
         groups: settings by name, without the predefined groups. Only `apply` may change them.
-        users: by name. The dict is never replaced, because the access guard reads it.
+        user_store: the users with their versions.
+        users: its users by name.
         expiry: retention times of topics, and what has expired. The object is never replaced.
         topic_version: number of changes of topics.
         group_version: number of changes of groups.
@@ -134,7 +136,8 @@ class Metadata:
     def __init__(self) -> None:
         self.topics: dict[str, TopicConfig] = {}
         self.groups: dict[str, SubscriptionGroupConfig] = {}
-        self.users: dict[str, User] = {}
+        self.user_store = UserStore()
+        self.users = self.user_store.users
         self.expiry = Expiry()
         self.topic_version = 0
         self.group_version = 0
@@ -246,11 +249,15 @@ class Metadata:
             case MembersPut():
                 self.members = MemberList(index, term, op.members)
                 return Change(ChangeKind.MEMBERS)
+            case UserMerge():
+                self.user_store.merge(op.change)
+                return Change(ChangeKind.USER, op.change.name)
             case UserPut():
-                self.users[op.user.name] = op.user
+                self.user_store.put(op.user.name, op.user)
                 return Change(ChangeKind.USER, op.user.name)
             case UserDelete():
-                return Change(ChangeKind.USER, op.name) if self.users.pop(op.name, None) else None
+                self.user_store.put(op.name, None)
+                return Change(ChangeKind.USER, op.name)
             case _:
                 return self._change_archive(op)
 
@@ -356,7 +363,8 @@ class Metadata:
             leader=self.leader,
             log_begin=self.log_begin,
             members=self.members,
-            users=list(self.users.values()),
+            users=self.user_store.unversioned(),
+            user_records=list(self.user_store.records.values()),
             expiry=self.expiry.copy() if self.expiry != Expiry() else None,
             archive=self.archive,
         )
@@ -378,8 +386,7 @@ class Metadata:
         self.archive = state.archive
         expiry = state.expiry or Expiry()
         self.expiry.topics, self.expiry.begin_pos = expiry.topics, expiry.begin_pos
-        self.users.clear()
-        self.users.update((user.name, user) for user in state.users)
+        self.user_store.restore(state.users, state.user_records)
         self._created_at = {config.topic_name: created for created, config in state.topics}
         self._offsets = state.offsets
 

@@ -19,6 +19,7 @@ from ledgermq.remoting.errors import StorageError
 
 from .archive_state import ArchiveState
 from .expiry import Expiry
+from .user_records import UserRecord
 
 DUMP_VERSION: Final = 1
 # Most topics, groups, users, or topics with offsets in one part.
@@ -48,6 +49,7 @@ class State(NamedTuple):
     users: Sequence[User] = ()
     archive: ArchiveState | None = None
     expiry: Expiry | None = None
+    user_records: Sequence[UserRecord] = ()
 
 
 class _Part(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -79,9 +81,15 @@ class _Members(_Part, frozen=True, tag="members"):
 
 
 class _Users(_Part, frozen=True, tag="users"):
-    """Only present if there are users: older releases cannot read it."""
+    """Only present if there are users without versions: older releases cannot read it."""
 
     rows: list[User]
+
+
+class _UserRecords(_Part, frozen=True, tag="user.records"):
+    """Only present if there are users with versions."""
+
+    rows: list[UserRecord]
 
 
 class _Archive(_Part, frozen=True, tag="archive"):
@@ -97,9 +105,8 @@ class _Expiry(_Part, frozen=True, tag="expiry"):
 
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(
-    list[_Head | _Topics | _Groups | _Offsets | _Members | _Users | _Archive | _Expiry]
-)
+_Optional = _Members | _Users | _UserRecords | _Archive | _Expiry
+_decoder = msgspec.msgpack.Decoder(list[_Head | _Topics | _Groups | _Offsets | _Optional])
 
 
 def encode_state(state: State) -> Iterator[bytes]:
@@ -108,6 +115,7 @@ def encode_state(state: State) -> Iterator[bytes]:
         len(state.topics),
         len(state.groups),
         len(state.users),
+        len(state.user_records),
         *map(len, state.offsets.values()),
     ]
     parts = 1 + sum(-(-count // _SLICE) for count in counts) + (state.members is not None)
@@ -126,6 +134,8 @@ def encode_state(state: State) -> Iterator[bytes]:
         yield _encoder.encode(_Groups(groups))
     for users in slices(list(state.users)):
         yield _encoder.encode(_Users(users))
+    for records in slices(list(state.user_records)):
+        yield _encoder.encode(_UserRecords(records))
     for group, offsets in state.offsets.items():
         rest = iter(offsets.items())
         while some := dict(islice(rest, _SLICE)):
@@ -164,6 +174,7 @@ def decode_state(data: bytes) -> State:
         users,
         archive,
         next((part.expiry for part in parts if isinstance(part, _Expiry)), None),
+        [record for part in parts if isinstance(part, _UserRecords) for record in part.rows],
     )
     for part in parts:
         if isinstance(part, _Topics):
@@ -187,6 +198,7 @@ def state_hash(state: State) -> str:
         (*state.applied, state.leader, state.log_begin),
         state.members,
         *sorted(state.users, key=lambda user: user.name),
+        *sorted(state.user_records, key=lambda record: record.name),
         *filter(None, (state.archive, state.expiry)),
     )
     return hashlib.sha256(_encoder.encode(content)).hexdigest()

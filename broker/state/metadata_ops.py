@@ -14,6 +14,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 
 from .archive_state import ArchiveOp
 from .metadata_dump import MetadataError, Offsets
+from .user_records import UserRecord
 
 # First byte of every payload. A node stops at an unknown version; its replica would differ.
 PAYLOAD_VERSION: Final = 1
@@ -117,6 +118,13 @@ class UserDelete(_Op, frozen=True, tag="user.delete"):
     name: str
 
 
+class UserMerge(_Op, frozen=True, tag="user.merge"):
+    """Merge a change into a user's record; see `Feature.USER_VERSIONS`."""
+
+    change: UserRecord
+
+
+UserOp = UserPut | UserDelete | UserMerge
 Op = (
     Noop
     | TopicPut
@@ -131,8 +139,7 @@ Op = (
     | OffsetsPut
     | LogBegin
     | MembersPut
-    | UserPut
-    | UserDelete
+    | UserOp
     | ArchiveOp
 )
 

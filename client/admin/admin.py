@@ -372,15 +372,9 @@ class Admin:
         check_group(group)
         if max_retries is not None and not 0 <= max_retries < 1 << 31:
             raise InvalidArgument(f"max_retries={max_retries}", "Give 0 or more")
-        known = {
-            name: SubscriptionGroupTable.decode(answer.body).subscription_group_table.get(group)
-            for name, answer in (
-                await self._session.ask_leaders(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-            ).items()
-        }
-        leaders = await self._session.leaders(await self._cluster(cluster))
-        for name, address in leaders.items():
-            settings = known.get(name) or SubscriptionGroupConfig(group_name=group)
+        for address in (await self._session.leaders(await self._cluster(cluster))).values():
+            known = await self._session.group_config(address, group)
+            settings = known or SubscriptionGroupConfig(group_name=group)
             settings.attributes = {}  # no change
             if max_retries is not None:
                 settings.retry_max_times = max_retries
@@ -594,7 +588,10 @@ class Admin:
         return next(iter((await self._session.leaders(await self._cluster(cluster))).values()))
 
     async def _change_users(self, change: Change, cluster: str | None) -> None:
-        await users.change_cluster(self._session, await self._cluster(cluster), change)
+        if absent := await users.change_cluster(
+            self._session, await self._cluster(cluster), change
+        ):
+            log.warning("%s", users.absent_warning(absent))
 
     async def _cluster(self, name: str | None) -> str:
         """Return the name, or that of the only cluster."""

@@ -11,7 +11,8 @@ from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.routing.no_group import why_no_leader
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
+from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import (
     BrokerData,
     ClusterInfo,
@@ -31,6 +32,7 @@ from ledgermq.remoting.errors import (
     RequestTimeoutError,
 )
 from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterRequest
 from ledgermq.remoting.headers.offset import (
     OffsetResponse,
@@ -288,10 +290,30 @@ class Session:
             ) from e
 
     async def topic_config(self, address: str, topic: str) -> TopicConfig | None:
-        """Return a topic's settings at one broker (351); None if it does not have the topic."""
+        """Return a topic's settings at one broker; None if it does not have the topic.
+
+        RocketMQ 4 only lists all topics (21), which needs more rights than reading one (351).
+        """
         code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-        found = await self.call_broker(address, code, header, accept={ResponseCode.TOPIC_NOT_EXIST})
+        accept = {ResponseCode.TOPIC_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
+        found = await self.call_broker(address, code, header, accept=accept)
+        if found.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
+            found = await self.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
+            return TopicConfigSerializeWrapper.decode(found.body).topic_config_table.get(topic)
         return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None
+
+    async def group_config(self, address: str, group: str) -> SubscriptionGroupConfig | None:
+        """Like `topic_config`, for a consumer group (352, 201); a new one may get defaults."""
+        code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=group)
+        # Java reports an unknown group as SYSTEM_ERROR.
+        unsure = {ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR}
+        accept = {ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST, *unsure}
+        found = await self.call_broker(address, code, header, accept=accept)
+        if found.code in unsure:
+            found = await self.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+            return SubscriptionGroupTable.decode(found.body).subscription_group_table.get(group)
+        is_known = found.code == ResponseCode.SUCCESS
+        return SubscriptionGroupConfig.decode(found.body) if is_known else None
 
     async def topic_offsets(
         self, topic: str, on_silent: Callable[[AdminError], None] | None = None

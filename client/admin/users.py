@@ -1,6 +1,6 @@
-"""Reads and changes users and their rules: the requests 3001 to 3010."""
+"""Reads and changes users and their rules: the requests 3001 to 3010 and 77041."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
@@ -22,7 +22,15 @@ from ledgermq.remoting.bodies.acl import AclInfo, UserInfo
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.route import NODE
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.acl import AclRequest, ListAclRequest, ListUsersRequest, UserRequest
+from ledgermq.remoting.headers.acl import (
+    AclRequest,
+    CheckAccessRequest,
+    CheckAccessResponse,
+    ListAclRequest,
+    ListUsersRequest,
+    UserChangeResponse,
+    UserRequest,
+)
 from ledgermq.remoting.headers.base import Header
 
 from .session import Session
@@ -97,6 +105,14 @@ async def get_rules(session: Session, address: str, name: str) -> list[Rule]:
     return rules_in(AclInfo.decode(answer.body))
 
 
+async def check_access(
+    session: Session, address: str, question: CheckAccessRequest
+) -> CheckAccessResponse:
+    """Return whether a broker allows a user an action, and why."""
+    answer = await session.call_broker(address, RequestCode.CHECK_ACCESS, question)
+    return CheckAccessResponse.from_ext(answer.ext)
+
+
 def same_rules(one: Sequence[Rule], other: Sequence[Rule]) -> bool:
     """Whether two lists have the same rules, in any order."""
     return set(map(msgspec.json.encode, one)) == set(map(msgspec.json.encode, other))
@@ -121,11 +137,13 @@ class Change(NamedTuple):
     body: bytes = b""
 
     @classmethod
-    def put_user(cls, name: str, info: UserInfo, *, is_new: bool) -> "Change":
-        """Create a user, or change the values that `info` sets."""
+    def put_user(
+        cls, name: str, info: UserInfo, *, is_new: bool, is_copy: bool = False
+    ) -> "Change":
+        """Create a user, or change the values that `info` sets; for `is_copy` see the header."""
         code = RequestCode.AUTH_CREATE_USER if is_new else RequestCode.AUTH_UPDATE_USER
         body = msgspec.structs.replace(info, username=name).encode()
-        return cls(code, UserRequest(username=name), body)
+        return cls(code, UserRequest(username=name, lmq_copy=is_copy or None), body)
 
     @classmethod
     def delete_user(cls, name: str) -> "Change":
@@ -133,10 +151,11 @@ class Change(NamedTuple):
         return cls(RequestCode.AUTH_DELETE_USER, UserRequest(username=name))
 
     @classmethod
-    def put_rules(cls, name: str, rules: Sequence[Rule]) -> "Change":
+    def put_rules(cls, name: str, rules: Sequence[Rule], *, is_copy: bool = False) -> "Change":
         """Add rules; each replaces those of the same resource and policy type."""
         acl = acl_of(name, rules)
-        return cls(RequestCode.AUTH_CREATE_ACL, AclRequest(subject=acl.subject), acl.encode())
+        header = AclRequest(subject=acl.subject, lmq_copy=is_copy or None)
+        return cls(RequestCode.AUTH_CREATE_ACL, header, acl.encode())
 
     @classmethod
     def delete_rules(cls, name: str, resource: str | None, policy_type: str | None) -> "Change":
@@ -148,11 +167,16 @@ class Change(NamedTuple):
         return f"Change({self.code.name})"  # the body may have a password
 
 
-async def user_stores(session: Session, cluster: str) -> dict[str, list[str]]:
-    """Return each broker of a cluster that stores users -> the addresses that it stores them for.
+class _Store(NamedTuple):
+    """A broker that stores users, and the addresses for which it stores them."""
 
-    The leader of a ledgermq group stores them for all its nodes. Slaves and Java brokers have their
-    own. A broker name without a leader is included, so that a change there fails visibly.
+    broker_name: str
+    address: str
+    addresses: list[str]
+
+
+async def _stores(session: Session, cluster: str) -> list[_Store]:
+    """Return a cluster's groups, masters and slaves; one without a leader then fails visibly.
 
     Raises:
         AdminError: there is no such cluster.
@@ -160,11 +184,13 @@ async def user_stores(session: Session, cluster: str) -> dict[str, list[str]]:
     info = await session.cluster_info()
     if not info.cluster_addr_table.get(cluster):
         await session.leaders(cluster)  # raises the error that lists the clusters
-    stores: dict[str, list[str]] = {}
+    stores: list[_Store] = []
     for name in sorted(info.cluster_addr_table.get(cluster, ())):
         addresses = [a for _, a in sorted(info.broker_addr_table[name].broker_addrs.items())]
         node = await _group_node(session, addresses)
-        stores |= {node: addresses} if node else {address: [address] for address in addresses}
+        stores += (
+            [_Store(name, node, addresses)] if node else [_Store(name, a, [a]) for a in addresses]
+        )
     return stores
 
 
@@ -177,33 +203,54 @@ async def _group_node(session: Session, addresses: list[str]) -> str | None:
     return None
 
 
+async def change_broker(session: Session, address: str, change: Change) -> set[str]:
+    """Apply a change at a broker; return the names of its cluster that have left the routes."""
+    answer = await session.call_broker(address, *change)
+    return set((UserChangeResponse.from_ext(answer.ext).lmq_absent or "").split())
+
+
 async def change_cluster(
     session: Session, cluster: str, change: Change, done: Callable[[str], None] = lambda _: None
-) -> None:
+) -> set[str]:
     """Apply a change at all brokers of a cluster; call `done` with each address that has it.
 
     A broker that fails does not keep the change from the others: it may disable a user.
 
+    Returns:
+        The broker names that have left the routes, and so do not have the change yet.
+
     Raises:
-        AdminError: some brokers do not have the change.
+        AdminError: some registered brokers do not have the change.
     """
-    stores = await user_stores(session, cluster)
-    errors: list[AdminError] = []
-    for store, addresses in stores.items():
+    stores = await _stores(session, cluster)
+    errors: list[tuple[str, AdminError]] = []
+    absent: set[str] = set()
+    for store in stores:
         try:
-            await session.call_broker(store, *change)
+            absent |= await change_broker(session, store.address, change)
         except AdminError as e:
-            errors.append(e)
+            errors.append((store.broker_name, e))
             continue
-        for address in addresses:
+        for address in store.addresses:
             done(address)
+    absent -= {store.broker_name for store in stores}
     if len(errors) == len(stores) and errors:
-        raise errors[0]
+        raise errors[0][1]
     if errors:
+        problems = [f"{name}: {error.problem}" for name, error in errors]
         raise AdminError(
-            "; ".join(error.problem for error in errors),
-            "The other brokers have the change. Repeat it when the cause is gone",
+            "; ".join(problems + [f"{name} is not registered" for name in sorted(absent)]),
+            "The other brokers have the change. mqadmin doctor shows whether it has arrived since",
         )
+    return absent
+
+
+def absent_warning(names: Collection[str]) -> str:
+    """Return the text for broker names that `change_cluster` has returned."""
+    return (
+        f"not reached, because no name server lists it: {', '.join(sorted(names))}. It takes the"
+        " change from the other brokers when it is back"
+    )
 
 
 async def user_to_copy(session: Session, address: str, name: str) -> UserInfo:

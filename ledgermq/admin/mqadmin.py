@@ -100,6 +100,7 @@ _SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "deleteAcl": ("users", "Delete rules of a user"),
         "getAcl": ("users", "Show the rules of a user"),
         "listAcl": ("users", "List the rules of all users"),
+        "checkAcl": ("users", "Show whether a user may do something, and why"),
         "copyAcl": ("users", "Copy rules to another broker"),
     },
     "Accounts of plain_acl.yml": {

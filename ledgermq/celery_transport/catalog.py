@@ -16,13 +16,12 @@ from typing import Final, TypeVar
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import LEADER_ID, Session
 from ledgermq.client.consumer.reader import Reader
-from ledgermq.client.errors import AdminError, ClientError, InvalidArgument
+from ledgermq.client.errors import AdminError, ClientError, InvalidArgument, response_code
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.routes import DEFAULT_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 
@@ -41,11 +40,6 @@ _UNKNOWN_ATTRIBUTE: Final = frozenset({ResponseCode.INVALID_PARAMETER, ResponseC
 T = TypeVar("T")
 
 
-def _code_of(error: ClientError) -> int | None:
-    """Return the response code with which a server has caused an error, if one has."""
-    return error.__cause__.code if isinstance(error.__cause__, PeerError) else None
-
-
 async def until_done(work: Callable[[], Awaitable[T]]) -> T:
     """Retry what a failover may interrupt, for up to `SEND_S`."""
     end_s = time.monotonic() + SEND_S
@@ -55,7 +49,7 @@ async def until_done(work: Callable[[], Awaitable[T]]) -> T:
         except InvalidArgument:
             raise
         except ClientError as e:
-            if _code_of(e) in _FINAL or time.monotonic() > end_s:
+            if response_code(e) in _FINAL or time.monotonic() > end_s:
                 raise
         await asyncio.sleep(_PAUSE_S)
 
@@ -68,7 +62,7 @@ async def _rejection(request: Awaitable[None]) -> AdminError | None:
     try:
         await request
     except AdminError as e:
-        if _code_of(e) in _UNKNOWN_ATTRIBUTE:
+        if response_code(e) in _UNKNOWN_ATTRIBUTE:
             return e
         raise
     return None
@@ -201,7 +195,7 @@ class Catalog:
         try:
             found = {leader: await session.topic_config(leader, topic) for leader in leaders}
         except AdminError as e:
-            if _code_of(e) != ResponseCode.NO_PERMISSION or any(
+            if response_code(e) != ResponseCode.NO_PERMISSION or any(
                 q.write_queue_nums != levels for q in (await session.route(topic)).queue_datas
             ):
                 raise

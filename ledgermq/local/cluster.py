@@ -172,6 +172,8 @@ class Cluster:
         try:
             for node in nodes:
                 if not node.conf.exists() or self.settings.extra_conf or node.name not in known:
+                    node.conf.touch()
+                    node.conf.chmod(0o600)  # EXTRA_CONF may have passwords
                     node.conf.write_text(conf_text(self.settings, node))
                 self._launch(node)
             yield

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.acl.users import MAX_USERS, User, checked_rule, new_user, with_rules
+from ledgermq.remoting.acl.users import MAX_USERS, User, checked_rule, new_user
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.logger import get_logger
@@ -190,4 +190,4 @@ class UserCache:
         user, known = new_user(name, info), self.users.get(name)
         if known is not None and known.rules == rules:
             return replace(user, rules=known.rules)  # validating them takes longer than reading
-        return with_rules(user, [checked_rule(rule) for rule in rules])
+        return replace(user, rules=[checked_rule(rule) for rule in rules])

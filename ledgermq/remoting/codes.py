@@ -126,6 +126,9 @@ class RequestCode(IntEnum):
     CHANGE_LAYOUT = 77_021
     FORGET_BROKER = 77_022
     GET_HOLDS = 77_023
+    # Not in upstream: a broker pulls another one's changes of users; an operator tests a rule.
+    GET_USER_CHANGES = 77_040
+    CHECK_ACCESS = 77_041
     POP_MESSAGE = 200_050
     NOTIFICATION = 200_054
     POLLING_INFO = 200_055

@@ -29,6 +29,7 @@ from ledgermq.remoting.bodies.route import (
     ROLE,
     TOO_FEW_PEERS,
     UNREACHABLE,
+    USERS_PROBLEM,
     WAITING_FOR,
     BrokerData,
     ClusterInfo,
@@ -393,7 +394,16 @@ def machines(facts: Facts) -> Iterator[Finding]:
 
 
 def users(facts: Facts) -> Iterator[Finding]:
-    """Brokers whose users or rules differ from those of the broker with the most users."""
+    """Brokers that do not get changes of users, or whose users differ from the fullest one's."""
+    for address, figures in facts.figures.items():
+        if isinstance(figures, Mapping) and (problem := figures.get(USERS_PROBLEM)):
+            yield Finding(
+                f"the broker {address} does not get another broker's changes of users",
+                "The brokers of a cluster exchange them, signed with their inner credentials",
+                problem,
+                "Give all the same innerClientAuthenticationCredentials, and open their ports to"
+                " each other",
+            )
     for stores in facts.users.values():
         fullest = max(stores, key=lambda address: len(stores[address]))
         for address, stored in stores.items():
@@ -402,8 +412,8 @@ def users(facts: Facts) -> Iterator[Finding]:
                 way = f"-f {fullest} -t {address}"
                 yield Finding(
                     f"the broker {address} has other users or rules than {fullest}",
-                    "Each broker group, master and slave stores its own. One of the two is new, or"
-                    " was down during a change",
+                    "Brokers exchange changes only if they have the same inner credentials, and"
+                    " not those that were made before an upgrade or at Java brokers",
                     "; ".join(found[:_SHOWN_USERS] + more),
                     f"Repeat the missed changes with -c. If {fullest} is right:"
                     f" {facts.command(f'copyUser {way}')}, then {facts.command(f'copyAcl {way}')}",

@@ -24,7 +24,7 @@ from ledgermq.admin.output import Cell, Columns
 from ledgermq.client.admin.session import Session, readable_address
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
-from ledgermq.client.errors import AdminError
+from ledgermq.client.errors import AdminError, response_code
 from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, GroupList
 from ledgermq.remoting.bodies.stats import ConsumeStats
@@ -269,6 +269,16 @@ async def _show_messages(
 
 
 async def _tracks(session: Session, message: MessageExt) -> list[tuple[str, str]]:
+    try:
+        return await _all_tracks(session, message)
+    except AdminError as e:
+        if response_code(e) != ResponseCode.NO_PERMISSION:
+            raise
+        output.warn(f"the consumer groups are not shown: {e.problem}")
+        return []
+
+
+async def _all_tracks(session: Session, message: MessageExt) -> list[tuple[str, str]]:
     """Return what each consumer group of the topic has done with the message (300, 203, 208)."""
     header = TopicRequest(topic=message.topic)
     code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
@@ -283,7 +293,9 @@ async def _tracks(session: Session, message: MessageExt) -> list[tuple[str, str]
 async def _track(session: Session, message: MessageExt, group: str) -> str:
     try:
         known = await consumers_of(session, group)
-    except AdminError:
+    except AdminError as e:
+        if response_code(e) == ResponseCode.NO_PERMISSION:
+            raise
         return "NOT_ONLINE"
     if known.consume_type == "CONSUME_ACTIVELY":
         return "PULL"

@@ -11,7 +11,7 @@ from ledgermq.admin.options import BROKER, CLUSTER, TOPIC, chosen_leaders
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.namesrv import (
     GetKVConfigResponse,
@@ -41,7 +41,7 @@ from .topic_change import ORDER_NAMESPACE, describe
 async def update_topic_perm(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, topic: str, perm: str
 ) -> None:
-    """Read the topics of each leader (21) and store this one with the new permission (17)."""
+    """Read the topic at each leader, and store it with the new permission (17)."""
     topic, changed = topic.strip(), []
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
@@ -75,8 +75,7 @@ async def update_topic_perm(
 
 
 async def _existing(session: Session, addr: str, topic: str) -> TopicConfig:
-    answer = await session.call_broker(addr, RequestCode.GET_ALL_TOPIC_CONFIG)
-    known = TopicConfigSerializeWrapper.decode(answer.body).topic_config_table.get(topic)
+    known = await session.topic_config(addr, topic)
     if known is None:
         raise AdminError(f"{addr} has no topic {topic}", "List topics: mqadmin topicList")
     return known

@@ -1,9 +1,10 @@
-"""`mqadmin createUser`, `createAcl` and ten more: the users and rules of RocketMQ 5.
+"""`mqadmin createUser`, `createAcl` and eleven more: the users and rules of RocketMQ 5.
 
 Flags and output are those of RocketMQ 5.5's subcommands of the same names.
 """
 
 from collections.abc import Mapping, Sequence
+from ipaddress import ip_address
 
 import click
 
@@ -13,10 +14,12 @@ from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders, read_secret
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.users import Change
-from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.acl.rules import ALLOW, DENY, Rule
 from ledgermq.remoting.acl.users import name_in, subject_of
+from ledgermq.remoting.addresses import join_address, without_brackets
 from ledgermq.remoting.bodies.acl import UserInfo
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.headers.acl import CheckAccessRequest
 
 _AT = "-n 127.0.0.1:9876 -c DefaultCluster"
 _USERS = output.Columns(
@@ -33,6 +36,9 @@ _RULES = output.Columns(
         "#SourceIp": "sourceIps",
         "#Decision": "decision",
     },
+)
+_DECISIONS = output.Columns(
+    "%-22s  %-9s  %s", {"#Broker": "broker", "#Decision": "decision", "#Reason": "reason"}
 )
 _NULL = output.Cell("null", None)
 
@@ -66,13 +72,15 @@ async def _change(
 
     async with common.session() as session:
         if cluster is not None:
-            await users.change_cluster(session, cluster.strip(), change, done)
+            absent = await users.change_cluster(session, cluster.strip(), change, done)
         else:
             (address,) = await chosen_leaders(session, broker_addr, None)
-            await session.call_broker(address, *change)
+            absent = await users.change_broker(session, address, change)
             done(address)
+    if absent:
+        output.warn(users.absent_warning(absent))
     if common.as_json:
-        output.show_json({"changed": changed})
+        output.show_json({"changed": changed} | ({"notReached": sorted(absent)} if absent else {}))
 
 
 async def _source(session: Session, broker_addr: str | None, cluster: str | None) -> str:
@@ -385,3 +393,45 @@ async def copy_acl(common: CommonOptions, source: str, target: str, subjects: st
             _report_copy(common, f"acl of {subject_of(name)}", source, target)
     if common.as_json:
         output.show_json({"copied": copied})
+
+
+def _host(_ctx: click.Context, _option: click.Parameter, text: str) -> str:
+    try:
+        address = ip_address(without_brackets(text.strip()))
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not one IP address, such as 10.0.0.7") from None
+    return join_address(str(address), 0).rpartition(":")[0]
+
+
+@subcommand(
+    "checkAcl",
+    help_text="Show whether a user may do an action on a resource, and which rule decides. The"
+    " exit code is 1 if a broker denies it.",
+    examples=f"mqadmin checkAcl {_AT} -s User:shop -r Topic:shop-eu -a Pub -i 10.0.0.7",
+)
+@BROKER
+@CLUSTER
+@_SUBJECT
+@click.option("-r", "--resource", required=True, help="Such as Topic:Orders or Group:stock.")
+@click.option("-a", "--action", required=True, help="One of Pub,Sub,Create,Update,Delete,Get,List.")
+@click.option(
+    "-i", "--sourceIp", "host", required=True, callback=_host, help="The client's address."
+)
+async def check_acl(
+    common: CommonOptions,
+    broker_addr: str | None,
+    cluster: str | None,
+    name: str,
+    resource: str,
+    action: str,
+    host: str,
+) -> None:
+    """Send 77041 to each leader."""
+    question = CheckAccessRequest(username=name, resource=resource, action=action, host=host)
+    async with common.session() as session:
+        addresses = await chosen_leaders(session, broker_addr, cluster)
+        found = {a: await users.check_access(session, a, question) for a in addresses}
+    rows = [(a, ALLOW if one.allowed else DENY, one.reason) for a, one in found.items()]
+    output.show(_DECISIONS.table(rows), as_json=common.as_json)
+    if not all(one.allowed for one in found.values()):
+        raise click.exceptions.Exit(1)

@@ -98,8 +98,10 @@ async def copy_accounts_and_groups(
     """
     groups = {name: group for source in sources for name, group in source.groups.items()}
     found = plan({}, groups, target)
-    await copy_users(session, sources, target, found)
+    await copy_users(session, sources, target, found, may_be_stale=True)
     await create_missing(session, target, found)
+    if found.users:
+        output.warn(f"{target.name} got the users {', '.join(sorted(found.users))}")
     if found.different:
         output.warn(f"{target.name} keeps its own settings of {', '.join(found.different)}")
     if found.rejected:

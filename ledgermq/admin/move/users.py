@@ -11,12 +11,18 @@ from .facts import Broker
 
 
 async def copy_users(
-    session: Session, sources: Sequence[Broker], target: Broker, plan: Plan
+    session: Session,
+    sources: Sequence[Broker],
+    target: Broker,
+    plan: Plan,
+    *,
+    may_be_stale: bool = False,
 ) -> None:
     """Create the missing users and rules at a new broker, and note the outcome in `plan`.
 
     A user that the new broker has with other values or other rules is kept: an operator may have
-    changed it there since an earlier copy.
+    changed it there since an earlier copy. If the sources `may_be_stale`, what it has deleted stays
+    deleted, too.
     """
     # Of brokers that have the same user, the first one counts.
     homes = {name: broker.address for broker in reversed(sources) for name in broker.users}
@@ -28,17 +34,21 @@ async def copy_users(
             for name, home in sorted(homes.items()):
                 wanted, existing = rules[home].get(name, []), known_rules.get(name, [])
                 with plan.recording_rejection(f"user {name}"):
+                    if await users.get_user(session, home, name) is None:
+                        continue  # deleted meanwhile
                     if name not in known:
                         user = await users.user_to_copy(session, home, name)
-                        await session.call_broker(
-                            address, *Change.put_user(name, user, is_new=True)
-                        )
+                        creation = Change.put_user(name, user, is_new=True, is_copy=may_be_stale)
+                        await session.call_broker(address, *creation)
+                        if await users.get_user(session, address, name) is None:
+                            continue
                         plan.users.add(name)
                     elif not await _is_same(session, name, home, address):
                         plan.different.append(f"user {name}")
                         continue
                     if wanted and not existing:
-                        await session.call_broker(address, *Change.put_rules(name, wanted))
+                        change = Change.put_rules(name, wanted, is_copy=may_be_stale)
+                        await session.call_broker(address, *change)
                     elif not users.same_rules(wanted, existing):
                         plan.different.append(f"the rules of user {name}")
 

@@ -40,6 +40,7 @@ _OF_NODES = frozenset(
         RequestCode.NOTIFY_CONSUMER_IDS_CHANGED,
         RequestCode.AUTH_GET_USER,
         RequestCode.AUTH_GET_ACL,
+        RequestCode.GET_USER_CHANGES,
     }
 )
 
@@ -137,6 +138,29 @@ class AccessGuard:
         if need is None:
             return account.enabled and account.may_everything
         return account.enabled and self._lacks(account, [need], host) is None
+
+    def explain(self, name: str, host: str, need: Need) -> tuple[bool, str]:
+        """Return the result of `allows`, and the rule or the setting that decides."""
+        allowed = self.allows(name, f"{host}:0", need)
+        try:
+            account = self._identify(name, host)
+        except PeerError as e:
+            return allowed, e.remark
+        if account is None:
+            return allowed, f"{host} is allow-listed in plain_acl.yml"
+        if not account.enabled:
+            return allowed, f"{name} is disabled"
+        if account.policy is None:
+            return allowed, f"{name} is a Super user"
+        if not self._has_rules(account):
+            return allowed, "authorizationEnabled is not set"
+        need = self._lacks(account, [need], host) or self._of_owners(need, [need])[0]
+        if (rule := account.policy.deciding_rule(need, host)) is None:
+            return allowed, f"no rule matches {need}"
+        sources = f" from {','.join(rule.source_ips)}" if rule.source_ips else ""
+        kind = "plain_acl.yml's" if account.is_from_file else f"the {rule.policy_type}"
+        actions = ",".join(rule.actions)
+        return allowed, f"{kind} rule {rule.decision} {actions} on {rule.resource}{sources}"
 
     def _lacks(self, account: Account, needs: Sequence[Need], host: str) -> Need | None:
         """Return the first permission that an account lacks, if its rules are enforced."""
@@ -274,7 +298,7 @@ def _no_permission(account: Account, need: Need, host: str) -> PeerError:
     return PeerError(
         ResponseCode.NO_PERMISSION,
         f"User:{name} has no permission to access {need.kind}:{need.name} from"
-        f" {without_brackets(host)}, {reason}.",
+        f" {without_brackets(host)}, {reason}. It needs {need}.",
     )
 
 

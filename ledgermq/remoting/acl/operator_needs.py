@@ -34,10 +34,11 @@ _BY_FIELDS: Final[dict[int, _Fields]] = {
     Code.GET_MAX_OFFSET: _Fields(_SUB_OR_GET, "topic"),
     Code.GET_MIN_OFFSET: _Fields(_SUB_OR_GET, "topic"),
     Code.GET_EARLIEST_MSG_STORETIME: _Fields(_SUB_OR_GET, "topic"),
-    Code.GET_SUBSCRIPTIONGROUP_CONFIG: _Fields(_SUB_OR_GET, groups=("group",)),
+    # Tools read the settings that they change.
+    Code.GET_SUBSCRIPTIONGROUP_CONFIG: _Fields(_SUB_OR_GET | Perm.CREATE, groups=("group",)),
     Code.GET_CONSUMER_CONNECTION_LIST: _Fields(_SUB_OR_GET, groups=("consumerGroup",)),
-    Code.GET_TOPIC_CONFIG: _Fields(Perm.GET, "topic"),
-    Code.GET_TOPIC_STATS_INFO: _Fields(Perm.GET, "topic"),
+    Code.GET_TOPIC_CONFIG: _Fields(Perm.GET | Perm.CREATE, "topic"),
+    Code.GET_TOPIC_STATS_INFO: _Fields(_SUB_OR_GET, "topic"),
     Code.QUERY_TOPIC_CONSUME_BY_WHO: _Fields(Perm.GET, "topic"),
     Code.GET_HOLDS: _Fields(Perm.GET, "topic"),
     Code.QUERY_CONSUME_QUEUE: _Fields(Perm.GET, "topic"),
@@ -65,7 +66,7 @@ _READ_CLUSTER: Final[frozenset[int]] = frozenset(
         Code.AUTH_GET_USER, Code.AUTH_LIST_USER, Code.AUTH_GET_ACL, Code.AUTH_LIST_ACL,
         Code.GET_BROKER_CONFIG, Code.GET_BROKER_RUNTIME_INFO, Code.VIEW_BROKER_STATS_DATA,
         Code.GET_BROKER_CONSUME_STATS, Code.GET_BROKER_HA_STATUS, Code.GET_ALL_DELAY_OFFSET,
-        Code.GET_PRODUCER_CONNECTION_LIST, Code.GET_ALL_PRODUCER_INFO,
+        Code.GET_PRODUCER_CONNECTION_LIST, Code.GET_ALL_PRODUCER_INFO, Code.CHECK_ACCESS,
     }
 )  # fmt: skip
 _UPDATE_CLUSTER: Final[frozenset[int]] = frozenset(

@@ -86,6 +86,10 @@ class Need(NamedTuple):
         """For a consumer group; by default, to consume as its member."""
         return cls(name, perm, GROUP)
 
+    def __str__(self) -> str:
+        actions = [name for name, bit in ACTIONS.items() if bit > 0 and self.perm & bit]
+        return f"{' or '.join(actions)} on {self.kind}:{self.name}"
+
     @property
     def is_group(self) -> bool:
         """Whether the resource is a consumer group."""
@@ -125,7 +129,7 @@ class _Entry(NamedTuple):
 
     perm: int
     networks: list[IPv4Network | IPv6Network]
-    decision: str
+    rule: Rule
 
     def applies(self, perm: int, host: str) -> bool:
         if not self.perm & perm:
@@ -149,12 +153,17 @@ class Policy:
                 perm |= ACTIONS[action]
             networks = [ip_network(text, strict=False) for text in rule.source_ips]
             entries = self._entries.setdefault((rule.policy_type, rule.resource), [])
-            entries.append(_Entry(perm, networks, rule.decision))
+            entries.append(_Entry(perm, networks, rule))
         names = (rule.resource.partition(":")[2] for rule in rules)
         self._prefix_lengths = sorted({len(n) - 1 for n in names if n.endswith("*")}, reverse=True)
 
     def decide(self, need: Need, host: str) -> str | None:
-        """Return the decision of the most specific rule that matches; None if no rule does.
+        """Return the decision of `deciding_rule`; None if no rule matches."""
+        rule = self.deciding_rule(need, host)
+        return rule.decision if rule else None
+
+    def deciding_rule(self, need: Need, host: str) -> Rule | None:
+        """Return the most specific rule that matches.
 
         Custom rules come before Default ones, and among equally specific rules Deny wins.
         """
@@ -162,7 +171,7 @@ class Policy:
             for resource in self._resources(need):
                 for entry in self._entries.get((policy_type, resource), ()):
                     if entry.applies(need.perm, host):
-                        return entry.decision
+                        return entry.rule
         return None
 
     def _resources(self, need: Need) -> Iterator[str]:

@@ -28,6 +28,7 @@ from .rules import (
     RETRY_PREFIX,
     TOPIC,
     Account,
+    Need,
     Policy,
     Rule,
 )
@@ -98,7 +99,9 @@ def new_user(name: str, info: UserInfo) -> User:
             " characters, without a space at either end"
         )
     if not (info.password or "").strip():
-        raise invalid("password can not be blank")
+        raise invalid(
+            "password can not be blank. RocketMQ's mqadmin copyUser reads passwords only with -u"
+        )
     return changed_user(User(name, ""), info)
 
 
@@ -122,7 +125,7 @@ def user_of(account: Account) -> User:
     user = new_user(keys.access_key, UserInfo(password=keys.secret_key))
     if account.admin or account.policy is None:
         return replace(user, is_super=True)
-    return with_rules(user, [checked_rule(rule) for rule in account.policy.rules])
+    return replace(user, rules=[checked_rule(rule) for rule in account.policy.rules])
 
 
 def check_totals(user: User, known: User | None, users: Collection[User]) -> None:
@@ -130,6 +133,11 @@ def check_totals(user: User, known: User | None, users: Collection[User]) -> Non
     if known is None and len(users) >= MAX_USERS:
         raise invalid(f"this broker has {MAX_USERS} users, which is the maximum. Delete some first")
     added = len(user.rules) - (len(known.rules) if known else 0)
+    if added > 0 and len(user.rules) > MAX_RULES_PER_USER:
+        raise invalid(
+            f"{subject_of(user.name)} would have {len(user.rules)} rules; the maximum is"
+            f" {MAX_RULES_PER_USER}. Replace some by a prefix rule, such as Topic:shop*"
+        )
     if added > 0 and sum(len(other.rules) for other in users) + added > MAX_RULES:
         raise invalid(
             f"all users together would have more than {MAX_RULES} rules, which is the maximum."
@@ -140,27 +148,18 @@ def check_totals(user: User, known: User | None, users: Collection[User]) -> Non
 # --- rules ----------------------------------------------------------------------------------------
 
 
-def with_rules(user: User, rules: Sequence[Rule]) -> User:
-    """Return the user with these rules in the place of those of the same resource and type."""
-    replaced = {(rule.policy_type, rule.resource) for rule in rules}
-    merged = [r for r in user.rules if (r.policy_type, r.resource) not in replaced]
-    merged += {msgspec.json.encode(rule): rule for rule in rules}.values()
-    if len(merged) > MAX_RULES_PER_USER:
-        raise invalid(
-            f"{subject_of(user.name)} would have {len(merged)} rules; the maximum is"
-            f" {MAX_RULES_PER_USER}. Replace some by a prefix rule, such as Topic:shop*"
-        )
-    return replace(user, rules=merged)
+def rule_selection(resource: str | None, policy_type: str | None) -> tuple[str | None, str | None]:
+    """Validate the resource and policy type of a deletion; None selects all."""
+    return _resource(resource) if resource else None, policy_type and _policy_type(policy_type)
 
 
-def without_rules(user: User, resource: str | None, policy_type: str | None) -> User:
-    """Return the user without the rules of a resource, of a policy type, or without any rule."""
-    kind = _policy_type(policy_type)
-    if not resource:
-        kept = [r for r in user.rules if r.policy_type != kind] if policy_type else []
-        return replace(user, rules=kept)
-    removed = kind, _resource(resource)
-    return replace(user, rules=[r for r in user.rules if (r.policy_type, r.resource) != removed])
+def asked_need(resource: str, action: str) -> Need:
+    """Return the permission for one action on one resource."""
+    kind, _, name = _resource(resource).partition(":")
+    perm = ACTIONS[_word("action", action, [word for word in ACTIONS if word != "All"])]
+    if kind not in (TOPIC, GROUP, CLUSTER) or (name.endswith("*") and name != "*"):
+        raise invalid(f"{_quoted(resource)} is not one resource: write, for example, Topic:Orders")
+    return Need.topic(name, perm) if kind == TOPIC else Need(name, perm, kind)
 
 
 def checked_rule(rule: Rule) -> Rule:

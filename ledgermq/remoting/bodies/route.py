@@ -95,6 +95,8 @@ ARCHIVE_ACCESS_PROBLEM = "archiveAccessProblem"
 # At a broker of ledgermq: "delayed messages, open transactions", what it must deliver before it may
 # stop for good; "" if nothing waits.
 UNDELIVERED = "undelivered"
+# At a leader, master or slave: why the changes of users at another broker do not arrive.
+USERS_PROBLEM = "usersProblem"
 # At a master with a peerSecretFile: its peerAuthMode.
 PEER_SECRET = "peerSecret"
 # At a node with a groupAddress: that address; "load balancer", "command" or "shared socket"; why

@@ -54,10 +54,38 @@ class RulesVersionResponse(Header):
     cluster_name: str
 
 
-class UserRequest(Header):
+class UserChangeRequest(Header):
+    """A change of a user; `lmq_copy`: its values lose against every change that a broker has."""
+
+    lmq_copy: bool | None = None
+
+
+class UserRequest(UserChangeRequest):
     """Codes 3001 to 3004."""
 
     username: str = ""
+
+
+class UserChangeResponse(Header):
+    """Response of a change; `lmq_absent`: broker names that have left the name servers."""
+
+    lmq_absent: str | None = None
+
+
+class CheckAccessRequest(Header):
+    """Code 77041: may a user at the address `host` do an action on a resource?"""
+
+    username: str
+    resource: str
+    action: str
+    host: str
+
+
+class CheckAccessResponse(Header):
+    """Response of 77041; `reason` names the rule or the setting that decides."""
+
+    allowed: bool
+    reason: str
 
 
 class ListUsersRequest(Header):
@@ -66,7 +94,7 @@ class ListUsersRequest(Header):
     filter: str | None = None
 
 
-class AclRequest(Header):
+class AclRequest(UserChangeRequest):
     """Codes 3006 to 3009.
 
     Attributes:

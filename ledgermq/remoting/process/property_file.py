@@ -33,9 +33,9 @@ def _store(path: Path, changes: Mapping[str, str]) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         text = decode(path.read_bytes(), str(path))[0] if path.exists() else ""
         with temporary.open("w", encoding="utf-8") as file:
+            if path.exists():  # before the text, which may have passwords
+                shutil.copymode(path, temporary)
             file.write(rewrite(text, changes))
             file.flush()
             flush_to_disk(file.fileno())
-        if path.exists():
-            shutil.copymode(path, temporary)
         replace_durably(temporary, path)

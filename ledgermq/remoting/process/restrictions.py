@@ -44,7 +44,12 @@ RESTRICTIONS: Final[dict[str, Restriction]] = {
     "disableConsumeIfConsumerReadSlowly": Restriction(
         "false", "consumer groups that are far behind are stopped", _NO_SUBSTITUTE
     ),
-    "enableACL": Restriction("false", "only known accounts are served", _ACCOUNTS),
+    "enableACL": Restriction(
+        "false",
+        "only known accounts are served",
+        "Remove this line: authenticationEnabled=true does that with users, and aclEnable=true with"
+        " the accounts of a file (docs/security.md)",
+    ),
     "enableNetWorkFlowControl": Restriction(
         "false", "pulls are refused when the network is busy", _NO_SUBSTITUTE
     ),

@@ -117,6 +117,7 @@ def simulated_globals(group: "Group") -> Iterator[None]:
     replaced += [
         (app, "DeliveryServices", partial(DeliveryServices, steady_ms=mono_ms)),
         (app, "replace_marker_folders", lambda _config: []),
+        (app, "protect_passwords", lambda _config: None),
         (Access, "read", lambda _conf, enabled, users: Access(users=users)),
         (modes, "refuse_other_node", lambda _config: None),
         (modes, "disk_used_ratio", lambda *_folders: member().measure_disk()),

@@ -5,14 +5,13 @@ from random import Random
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from msgspec.structs import replace
-
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.requests.user_changes import UserChanges
-from ledgermq.broker.state.metadata import UserDelete, UserPut
+from ledgermq.broker.state.metadata_ops import UserDelete, UserMerge, UserPut
+from ledgermq.broker.state.user_records import DELETED, PASSWORD, Writes, creation
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Rule
-from ledgermq.remoting.acl.users import User, with_rules
+from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.errors import PeerError
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
@@ -29,6 +28,18 @@ _NAMES = ("ann", "bob")
 def has_users(seed: int) -> bool:
     """Whether the run of a seed has this administrator."""
     return seed % 4 == 2
+
+
+def _effect(op: object) -> tuple[str, object] | None:
+    """The name of a changed user, and its new password; None for that of a deleted one."""
+    match op:
+        case UserMerge(change) if change.name in _NAMES:
+            return change.name, change.cells[PASSWORD].value if PASSWORD in change.cells else None
+        case UserPut(user) if user.name in _NAMES:
+            return user.name, user.password
+        case UserDelete(name) if name in _NAMES:
+            return name, None
+    return None
 
 
 class UserAdmin:
@@ -65,37 +76,37 @@ class UserAdmin:
             )
 
     async def _change(self, changes: UserChanges, name: str, chance: float) -> None:
-        op: UserPut | UserDelete | None = None
+        writes: Writes = {}
 
-        def edit(known: User | None) -> User | None:
-            nonlocal op
+        def edit(known: User | None) -> Writes:
             if known is not None and chance < 0.1:
-                op = UserDelete(name)
-                return None
-            user = (
-                replace(known, password=str(int(known.password) + 1)) if known else User(name, "0")
+                writes[DELETED] = None
+                return writes
+            count = int(known.password) + 1 if known else 0
+            user = User(
+                name, str(count), False, chance < 0.7, [Rule(f"Topic:{count % 5}*", ["Pub"])]
             )
-            rule = Rule(f"Topic:{int(user.password) % 5}*", ["Pub"])
-            op = UserPut(with_rules(replace(user, enabled=chance < 0.7), [rule]))
-            return op.user
+            writes.update(creation(user))
+            return writes
 
         with suppress(PeerError):
             await changes.change(name, edit)
             self._group.operations["users changed"] += 1
-            if not any(op_in(written) == op for written in reversed(self._group.truth.entries)):
-                self._group.fail(ViolationError("acks_are_true", f"{op} is not committed"))
+            ops = map(op_in, reversed(self._group.truth.entries))
+            if not any(_effect(op) == (name, writes.get(PASSWORD)) for op in ops):
+                self._group.fail(ViolationError("acks_are_true", f"{writes} is not committed"))
 
     def check_end(self) -> None:
-        """Check that each change built on the previous one, and that all nodes have the result."""
+        """Check that each change built on the previous one, and that all nodes have the result.
+
+        So the versions must follow the order of the log, whatever the leaders' clocks show.
+        """
         truth, counts = self._group.truth, dict[str, int]()
-        for op in map(op_in, truth.entries if has_users(self._group.seed) else ()):
-            if isinstance(op, UserDelete):
-                counts.pop(op.name, None)
-            elif isinstance(op, UserPut):
-                name = op.user.name
-                counts[name] = counts.get(name, -1) + 1
-                is_next = op.user.password == str(counts[name])
-                require(is_next, "no_lost_user_change", f"{name}: change {counts[name]} was lost")
+        ops = map(op_in, truth.entries if has_users(self._group.seed) else ())
+        for name, password in filter(None, map(_effect, ops)):
+            counts[name] = -1 if password is None else counts.get(name, -1) + 1
+            is_next = password in (None, str(counts[name]))
+            require(is_next, "no_lost_user_change", f"{name}: change {counts[name]} was lost")
         for member in self._group.all:
             if member.replica is not None:
                 is_equal = member.replica.metadata.users == truth.metadata.users

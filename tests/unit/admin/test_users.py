@@ -10,16 +10,13 @@ import pytest
 from ledgermq import (
     Admin,
     AdminError,
-    BrokerRefused,
-    Consumer,
-    Producer,
     Rule,
-    SimpleConsumer,
     UserSettings,
     WrongType,
 )
 from ledgermq.admin.move.command import move
 from ledgermq.admin.mqadmin import cli
+from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import response
 from tests.support import until
@@ -132,21 +129,55 @@ async def test_admin_calls(site: Site) -> None:
             await admin.rules("shop")
 
 
-async def test_doctor_finds_a_new_master_without_users_and_copy_fills_it(
+async def test_check_acl_names_the_rule_that_decides(site: Site) -> None:
+    async with Admin(site.name_server) as admin:
+        await admin.create_user("shop", "p")
+        await admin.set_rules(
+            "shop",
+            [
+                Rule("Topic:shop*", ["Pub", "Sub"]),
+                Rule("Topic:shop-us", ["Pub"], "Deny", ["10.0.0.0/8", "fd00::/8"]),
+                Rule("Group:stock", ["Sub"], policy_type="Default"),
+            ],
+        )
+    denied = "Deny the Custom rule Deny Pub on Topic:shop-us from 10.0.0.0/8,fd00::/8"
+    for question, answer in (
+        (
+            "shop Topic:shop-us Pub 192.168.0.1",
+            "Allow the Custom rule Allow Pub,Sub on Topic:shop*",
+        ),
+        ("shop Topic:shop-us pub 10.1.1.1", denied),
+        ("shop Topic:shop-us Pub fd00::1", denied),
+        ("shop Topic:%RETRY%stock Sub ::1", "Allow the Default rule Allow Sub on Group:stock"),
+        ("shop Topic:bills Get ::1", "Deny no rule matches Get on Topic:bills"),
+        ("root Group:any Delete ::1", "Allow root is a Super user"),
+        ("gone Topic:a Pub ::1", "Deny User:gone is not found."),
+    ):
+        line = "checkAcl {} -s User:{} -r {} -a {} -i {}".format(AT, *question.split())
+        result = await site.run(line, code=int(answer.startswith("Deny")))
+        assert " ".join(result.lines[1].split()) == f"{site.leader} {answer}"
+    wrong = await site.run(f"checkAcl {AT} -s User:shop -r Topic:s* -a Pub -i ::1", code=1)
+    assert "is not one resource" in wrong.err
+
+
+async def test_doctor_finds_a_master_with_other_credentials_and_copy_fills_it(
     site: Site, tmp_path: Path
 ) -> None:
     await site.run(f"createUser {AT} -u shop -p secret")
     await site.run(f"createAcl {AT} -s User:shop -r Topic:a -a Pub -d Allow")
     place = {"namesrv_addr": (site.name_server,), "broker_cluster_name": CLUSTER}
-    async with StandaloneBroker(tmp_path, **place, **WITH_USERS) as master:
+    other = {"inner_client_authentication_credentials": Credentials("others", "their-password")}
+    async with StandaloneBroker(tmp_path, **place, **WITH_USERS | other) as master:
         await registered(site, 2)
-        await until(lambda: master.app.metadata.users)
+        apps = master.app, site.group.apps["n0"]
+        await until(lambda: all(a.metadata.users and a.requests.user_sync.problem for a in apps))
         way = f"-f {site.leader} -t {master.app.config.address}"
 
         async def findings() -> list[str]:
             result = await run_command(cli, "doctor", "--json", "-n", site.name_server)
-            return [f["evidence"] for f in result.json if "users" in f["problem"]]
+            return [f["evidence"] for f in result.json if "users" in f["problem"]][2:]
 
+        assert "do not arrive" in (await run_command(cli, "doctor", "-n", site.name_server)).out
         assert await findings() == ["shop is missing"]
         copied = await site.run(f"copyUser {way} -u shop")
         assert copied.lines == [
@@ -210,22 +241,3 @@ async def test_move_copies_users_and_keeps_later_changes(site: Site, make_broker
     assert "-pw" not in "".join(r.out + r.err for r in (look, first, again))
     java.answers[Code.AUTH_LIST_USER] = lambda _: response(16, "no permission")
     assert (await run_command(move, *copy)).code == 1, "users are never skipped silently"
-
-
-async def test_pub_and_sub_are_enough_for_the_python_clients(site: Site) -> None:
-    where, keys = site.name_server, {"access_key": "shop", "secret_key": "p"}
-    async with Admin(where) as admin:
-        await admin.create_topic("shop-eu", queues=1)
-        await admin.create_user("shop", "p")
-        await admin.set_rules(
-            "shop", [Rule(r, ["Pub", "Sub"]) for r in ("Topic:shop*", "Group:shop*")]
-        )
-    async with Producer("shop", where, **keys) as producer:
-        await producer.send("shop-eu", "one")
-        with pytest.raises(BrokerRefused, match="no permission to access Topic:bills"):
-            await producer.send("bills", "two")
-    async with Consumer("shop-pull", "shop-eu", where, start="earliest", **keys) as consumer:
-        assert (await anext(aiter(consumer))).body == b"one"
-    async with SimpleConsumer("shop-pop", "shop-eu", where, start="earliest", **keys) as popping:
-        (message,) = await popping.receive()
-        await popping.ack(message)

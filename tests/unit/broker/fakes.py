@@ -22,14 +22,12 @@ from ledgermq.broker.state.metadata import (
     TopicCreate,
     TopicDelete,
     TopicPut,
-    UserDelete,
-    UserPut,
     encode_op,
 )
+from ledgermq.broker.state.metadata_ops import UserOp
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request
@@ -130,8 +128,8 @@ class FakeNode(BrokerNode):
             self.messages.append(message)
             on_done(AppendResult(len(self.messages) - 1, 1000))
 
-    async def put_user(self, name: str, user: User | None) -> None:
-        self.write(UserDelete(name) if user is None else UserPut(user))
+    async def change_user(self, op: UserOp) -> None:
+        self.write(op)
 
     async def put_topic(self, config: TopicConfig) -> None:
         self.write(TopicPut(config))

@@ -87,7 +87,7 @@ async def group(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Broke
 @shared
 async def test_every_node_decides_with_upstreams_remarks(group: Brokers) -> None:
     await do(group, put_rules("shop", Rule("Topic:shop-us", ["Pub"], "Deny")))
-    no_access = "User:shop has no permission to access Topic:{} from 127.0.0.1, {}."
+    no_access = "User:shop has no permission to access Topic:{0} from 127.0.0.1, {1}. It needs Pub on Topic:{0}."
     for node in group.apps.values():
         assert (await outcome(group, node, SHOP, send_request("shop-eu")))[0] == 0
         for keys, topic, remark in (
@@ -345,6 +345,7 @@ async def test_snapshot_backup_and_export(tmp_path: Path) -> None:
         assert (restored.users, restored.fingerprint()) == (metadata.users, metadata.fingerprint())
         await group.stop()
         config = group.config("n0")
+        assert stat.S_IMODE(config.dledger_dir.stat().st_mode) == 0o700
         back_up(config, tmp_path / "backup", print)
         assert stat.S_IMODE((tmp_path / "backup").stat().st_mode) == 0o700
         lines: list[str] = []
@@ -355,6 +356,7 @@ async def test_snapshot_backup_and_export(tmp_path: Path) -> None:
         assert b"-password" not in path.read_bytes()
     again = Brokers(tmp_path / "again", **WITH_USERS)
     restore(again.config("n0"), tmp_path / "backup", print)
+    assert stat.S_IMODE(again.config("n0").dledger_dir.stat().st_mode) == 0o700
     app = BrokerApp(again.config("n0"), bootstrap=True)
     again.apps["n0"] = app
     await app.start()

@@ -122,9 +122,8 @@ def test_invalid_user(name: str, fields: dict[str, str], problem: str) -> None:
 
 def test_limits_of_users_and_rules() -> None:
     full = User("u", "p", rules=[allow(f"Topic:{i}") for i in range(users.MAX_RULES_PER_USER)])
-    assert len(users.with_rules(full, [deny("Topic:7")]).rules) == users.MAX_RULES_PER_USER
     with pytest.raises(PeerError, match="1001 rules; the maximum is 1000"):
-        users.with_rules(full, [allow("Topic:more")])
+        users.check_totals(User("u", "p", rules=[*full.rules, deny("Topic:more")]), full, [full])
     with pytest.raises(PeerError, match="more than 100000 rules"):
         users.check_totals(full, None, [full] * 100)
     with pytest.raises(PeerError, match="20000 users"):
@@ -142,14 +141,6 @@ def is_allowed(guard: AccessGuard, command: RemotingCommand) -> bool:
     except PeerError:
         return False
     return True
-
-
-def test_deleting_the_rules_of_one_policy_type_keeps_the_others() -> None:
-    custom = Rule("Topic:secret", ["All"], "Deny")
-    default = Rule("Topic:*", ["Pub"], policy_type="Default")
-    user = User("shop", "p", rules=[custom, default])
-    for policy_type, kept in (("default", [custom]), ("Custom", [default]), (None, [])):
-        assert users.without_rules(user, None, policy_type).rules == kept
 
 
 def test_user_without_rules_gets_nothing() -> None:

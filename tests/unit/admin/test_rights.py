@@ -1,0 +1,199 @@
+"""The table "Permissions" of docs/security.md: each task works with its rights, and needs each."""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from itertools import count
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from ledgermq import (
+    Admin,
+    AdminError,
+    BrokerRefused,
+    Consumer,
+    Producer,
+    Reader,
+    Rule,
+    SimpleConsumer,
+    TransactionProducer,
+)
+from ledgermq.admin.mqadmin import cli
+from tests.support import until
+from tests.support.brokers import CLUSTER, Brokers
+from tests.support.users import ROOT, WITH_USERS
+
+from .conftest import run_command
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+PAGE = Path(__file__).parents[3] / "docs" / "security.md"
+TABLE = PAGE.read_text().partition("| Task | A Normal user needs |\n|---|---|\n")[2]
+ROWS = {
+    re.split("[:;]", task.strip())[0]: re.findall(r"`(\w+) (\w+:\S+)`", rights)
+    for _, task, rights, _ in (line.split("|") for line in TABLE.partition("\n\n")[0].splitlines())
+}
+SUPER = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+NUMBERS = count()
+
+
+class Trial:
+    """A user with a topic and a consumer group of its own, one message and one dead letter."""
+
+    def __init__(self, name_server: str, root: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+        number = next(NUMBERS)
+        self.topic, self.group, self.user = f"T{number}", f"G{number}", f"u{number}"
+        self.keys = {"nameserver": name_server, "access_key": self.user, "secret_key": "p"}
+        self.name_server, self.root = name_server, root
+        self.admin = Admin(**self.keys)
+        monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", self.user)
+        monkeypatch.setenv("LEDGERMQ_SECRET_KEY", "p")
+
+    async def set_up(self, rights: list[tuple[str, str]], *, with_dead_letter: bool) -> None:
+        await self.root.create_user(self.user, "p")
+        names = {"T": self.topic, "G": self.group, "C": CLUSTER}
+        actions: dict[str, list[str]] = {}
+        for action, resource in rights:
+            named = re.sub(r"\b[TGC]$", lambda letter: names[letter[0]], resource)
+            actions.setdefault(named, []).append(action)
+        if actions:
+            await self.root.set_rules(self.user, [Rule(*row) for row in actions.items()])
+        await self.root.create_topic(self.topic, queues=1)
+        await self.root.create_group(self.group)
+        async with Producer("root", self.name_server, **SUPER) as producer:
+            self.sent = await producer.send(self.topic, "one", key="k")
+        if with_dead_letter:
+            place = self.group, self.topic, self.name_server
+            async with Consumer(*place, start="earliest", max_retries=0, **SUPER) as consumer:
+                async for message in consumer:
+                    message.retry()
+                    break
+            await until(lambda: self.root.dead_letters(self.group))
+
+    async def run(self, *lines: str) -> None:
+        for line in lines:
+            words = line.format(t=self.topic, g=self.group, c=CLUSTER).split()
+            result = await run_command(cli, *words, "-n", self.name_server)
+            if result.code:
+                raise AdminError(result.err + result.out, "")
+
+
+async def send(t: Trial) -> None:
+    async with Producer("shop", **t.keys) as producer:
+        await producer.send(t.topic, "one", key="k")
+        await producer.send_batch(t.topic, ["two", "three"])
+        await producer.recall(await producer.send(t.topic, "later", delay=3600))
+    async with (
+        TransactionProducer("shop", check=lambda _: None, **t.keys) as producer,
+        producer.transaction(t.topic, "half"),
+    ):
+        pass
+
+
+async def consume(t: Trial) -> None:
+    async with Consumer(t.group, t.topic, start="earliest", ordered=True, **t.keys) as consumer:
+        assert (await anext(aiter(consumer))).body == b"one"
+    async with SimpleConsumer(t.group, t.topic, start="earliest", **t.keys) as popping:
+        (message,) = await until(popping.receive)
+        await popping.ack(message)
+
+
+async def read(t: Trial) -> None:
+    async with Reader(**t.keys) as reader:
+        assert (await reader.read(t.sent.queue, 0)).messages
+    await t.run("consumeMessage -t {t}", "printMsg -t {t}")
+
+
+async def find(t: Trial) -> None:
+    assert sum((await t.admin.offsets(t.topic)).values()) == 1
+    by_id = f"queryMsgById -i {t.sent.offset_msg_id}"
+    await t.run("queryMsgByKey -t {t} -k k", by_id, "topicStatus -t {t}")
+
+
+async def redeliver(t: Trial) -> None:
+    await t.admin.redeliver(await t.root.dead_letters(t.group))
+
+
+async def change_topic(t: Trial) -> None:
+    await t.root.delete_topic(t.topic)
+    await t.admin.create_topic(t.topic, priorities=3)
+    await t.root.delete_topic(t.topic)
+    await t.run("updateTopic -c {c} -t {t}", "updateTopicPerm -c {c} -t {t} -p 4")
+
+
+async def watch_group(t: Trial) -> None:
+    await asyncio.gather(t.admin.members(t.group), t.admin.lag(t.group))
+    await t.run("consumerProgress -g {g}")
+
+
+async def change_group(t: Trial) -> None:
+    await t.admin.create_group(t.group, max_retries=3)
+    await t.run("updateSubGroup -c {c} -g {g}")
+
+
+async def read_cluster(t: Trial) -> None:
+    await t.admin.users()
+    check = "checkAcl -c {c} -s User:root -r Topic:a -a Pub -i ::1"
+    await t.run("listAcl -c {c}", "getBrokerConfig -c {c}", "brokerStatus -c {c}", check)
+
+
+async def change_cluster(t: Trial) -> None:
+    await t.admin.create_user(f"by-{t.user}", "p")
+    await t.run("deleteExpiredCommitLog -c {c}")
+
+
+TASKS = {
+    "send": send,
+    "consume": consume,
+    "read without a consumer group": read,
+    "find messages and offsets": find,
+    "list dead letters": lambda t: t.admin.dead_letters(t.group),
+    "redeliver dead letters": redeliver,
+    "read a topic's settings": lambda t: t.admin.settings(t.topic),
+    "create or change a topic": change_topic,
+    "delete a topic": lambda t: t.admin.delete_topic(t.topic),
+    "read a consumer group's members and lag": watch_group,
+    "create or change a consumer group": change_group,
+    "delete a consumer group": lambda t: t.admin.delete_group(t.group),
+    "reset offsets": lambda t: t.admin.reset(t.group, t.topic, "earliest"),
+    "list consumer groups": lambda t: t.admin.groups(),
+    "read users, rules, configuration and statistics": read_cluster,
+    "change users, rules or configuration": change_cluster,
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[tuple[str, Admin]]:
+    """Two broker groups, because topics of several need more requests."""
+    folder = tmp_path_factory.mktemp("rights")
+    async with AsyncExitStack() as stack:
+        a = await stack.enter_async_context(Brokers(folder / "a", name_servers=1, **WITH_USERS))
+        name_server = await a.name_server()
+        place = {"namesrv_addr": (name_server,), "broker_name": "B", "dleger_group": "B"}
+        b = await stack.enter_async_context(Brokers(folder / "b", **place, **WITH_USERS))
+        table = a.name_servers[0].server.table
+        await until(lambda: all(group.apps["n0"].metadata.users for group in (a, b)))
+        await until(lambda: len(table.cluster_info().broker_addr_table) == 2)
+        yield name_server, await stack.enter_async_context(Admin(name_server, **SUPER))
+
+
+async def attempt(site, monkeypatch, task: str, rights: list[tuple[str, str]]) -> None:
+    trial = Trial(*site, monkeypatch)
+    await trial.set_up(rights, with_dead_letter="dead" in task)
+    async with trial.admin:
+        await TASKS[task](trial)
+
+
+@pytest.mark.parametrize("task", sorted(ROWS.keys() | TASKS.keys()))
+async def test_documented_rights_are_enough(site, monkeypatch, task: str) -> None:
+    await attempt(site, monkeypatch, task, ROWS[task])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("task", "right"), [(t, r) for t, rights in ROWS.items() for r in rights])
+async def test_each_documented_right_is_needed(site, monkeypatch, task: str, right) -> None:
+    with pytest.raises((AdminError, BrokerRefused), match=f"It needs [a-zA-Z ]*{right[0]}"):
+        await attempt(site, monkeypatch, task, [other for other in ROWS[task] if other != right])
