@@ -72,6 +72,18 @@ class OtherGroups:
             ResponseCode.SERVICE_NOT_AVAILABLE, f"no name server knows a leader of {broker_name}"
         )
 
+    @property
+    def has_name_servers(self) -> bool:
+        """Whether other groups can be found at all."""
+        return bool(self._config.namesrv_addr)
+
+    async def names(self) -> set[str]:
+        """Return the broker names that the first responding name server has."""
+        async with aclosing(self._ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)) as bodies:
+            async for body in bodies:
+                return set(ClusterInfo.decode(body).broker_addr_table)
+        return set()
+
     async def route(self, topic: str) -> TopicRouteData:
         """Return a topic's route from the first name server that has one; else raise PeerError."""
         code, ext = RequestCode.GET_ROUTEINFO_BY_TOPIC, RouteRequest(topic=topic).to_ext()

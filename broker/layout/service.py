@@ -4,14 +4,17 @@ import asyncio
 from collections.abc import Mapping
 from functools import partial
 
+from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
+from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.bodies.layout import Hold, TopicLayout
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.connection import Connection
 
+from .discovery import Discovery
 from .other_groups import OtherGroups
 from .progress import Progress
 from .route_check import RouteCheck
@@ -35,15 +38,17 @@ class Layouts:
     def __init__(
         self,
         node: BrokerNode,
-        broker_name: str,
+        config: BrokerConfig,
         clients: ClientTable[Connection],
         others: OtherGroups,
     ) -> None:
-        self.stored = LayoutStore(node, broker_name)
+        self.stored = LayoutStore(node, config.broker_name)
         self.others = others
         self.routes = RouteCheck(others)
         self._node = node
+        self._config = config
         self._clients = clients
+        self._discovery = Discovery(self.stored, others, self._has_keys)
         self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
         # Since when this node leads, on the clock of `mono_ms`.
         self._leads_ms: int | None = None
@@ -53,12 +58,15 @@ class Layouts:
         for _, task in self._keepers.values():
             task.cancel()
         self._keepers.clear()
+        self._discovery.stop()
         self._leads_ms = mono_ms() if ready else None
         for topic in self._node.metadata.topics if ready else ():
             self.topic_changed(topic)
 
     def topic_changed(self, topic: str) -> None:
         """Start, wake or stop the work for a topic that was created, changed or deleted."""
+        if self._leads_ms is not None:
+            self._discovery.check(topic)
         running = self._keepers.get(topic)
         if self.stored.get(topic) is None:
             if running:
@@ -76,9 +84,13 @@ class Layouts:
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
 
+    def _has_keys(self, name: str) -> bool:
+        topic = self._node.metadata.topics.get(name)
+        return topic is not None and layouts.has_keys(topic) and not is_system(name, self._config)
+
     async def close(self) -> None:
         """Stop."""
-        tasks = [task for _, task in self._keepers.values()]
+        tasks = [task for _, task in self._keepers.values()] + self._discovery.stop()
         self.lead(ready=False)
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.routes.close()

@@ -1,7 +1,7 @@
 """Changes the stored layouts of a broker group, one at a time."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 
 from msgspec import UNSET
@@ -13,6 +13,7 @@ from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.errors import PeerError
 
 # Clients of RocketMQ request their routes every 30 s, with a timeout of 3 s.
 SETTLE_MS = 33_000
@@ -62,13 +63,31 @@ class LayoutStore:
             topic, lambda t: replace(t, stored_layout=edit(t.layout)) if t.layout else t
         )
 
-    async def put_settings(self, settings: TopicConfig, put: _Put) -> None:
-        """Create a topic or replace its settings with `put`; it keeps its layout."""
+    async def put_settings(
+        self, settings: TopicConfig, put: _Put, queues: Mapping[str, int]
+    ) -> None:
+        """Create a topic or replace its settings with `put`; it keeps its layout.
+
+        `queues` are the write queues of all groups that get these settings, if that is known.
+        """
         name = settings.topic_name
+        try:
+            if queues:
+                self._node.require(Feature.LAYOUTS)
+        except PeerError:  # `Discovery` records the layout later
+            queues = {}
         if self.get(name) is None:
-            await put(replace(settings, stored_layout=UNSET))
-        else:
-            await asyncio.shield(self._edit(name, partial(layouts.with_settings, settings), put))
+            await put(_with_groups(replace(settings, stored_layout=UNSET), queues))
+            return
+
+        def edit(topic: TopicConfig) -> TopicConfig:
+            return _with_groups(layouts.with_settings(settings, topic), queues)
+
+        await asyncio.shield(self._edit(name, edit, put))
+
+    async def add_groups(self, topic: str, queues: Mapping[str, int]) -> TopicLayout:
+        """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""
+        return await self.edit_topic(topic, partial(_with_groups, queues=queues))
 
     async def cut(
         self, change: LayoutChange, ordered: Collection[str], presumed: Collection[str]
@@ -120,3 +139,9 @@ class LayoutStore:
                 settles_ms=settles_ms,
             ),
         )
+
+
+def _with_groups(topic: TopicConfig, queues: Mapping[str, int]) -> TopicConfig:
+    known = layouts.layout_of(topic)
+    layout = layouts.with_groups(known, queues) if layouts.has_keys(topic) else known
+    return topic if layout is known else replace(topic, stored_layout=layout)

@@ -39,9 +39,11 @@ async def prepare(
 async def change(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77021: advance a change at this broker group. Change 0 only requests the layout."""
+    """77021: advance a change at this broker group. Change 0 makes no cut; see `LayoutChange`."""
     wanted = LayoutChange.decode(command.body)
     topic = _topic(broker, wanted.topic)
+    if not wanted.number and wanted.queues:
+        return _respond(await broker.layouts.stored.add_groups(wanted.topic, wanted.queues))
     if not wanted.number:
         return _respond(layouts.layout_of(topic))
     if wanted.phase is not Phase.CUT:

@@ -10,6 +10,7 @@ from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
 from ledgermq.broker.state.features import Feature
+from ledgermq.remoting.bodies.layout import parse_layout
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     MESSAGE_TYPE,
@@ -54,7 +55,13 @@ async def put_topic(
         topic_sys_flag=header.topic_sys_flag,
         order=header.order,
     )
-    await _put(broker, _checked(broker, topic, header.attributes or ""))
+    queues = parse_layout(header.layout or "")
+    if queues is None:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"topic {header.topic}: give the layout as name:queues;name:queues, or omit it",
+        )
+    await _put(broker, _checked(broker, topic, header.attributes or ""), queues)
     return response(ResponseCode.SUCCESS)
 
 
@@ -83,9 +90,9 @@ async def put_topics(
     )
 
 
-async def _put(broker: Broker, settings: _Settings) -> None:
+async def _put(broker: Broker, settings: _Settings, queues: dict[str, int] | None = None) -> None:
     put = broker.node.put_timed_topic if settings.is_timed else broker.node.put_topic
-    await broker.layouts.stored.put_settings(settings.topic, put)
+    await broker.layouts.stored.put_settings(settings.topic, put, queues or {})
 
 
 def _checked(broker: Broker, topic: TopicConfig, changes: str) -> _Settings:

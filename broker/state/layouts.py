@@ -69,7 +69,7 @@ def prepared(topic: TopicConfig, queues: Mapping[str, int], me: str) -> TopicCon
         PeerError: 29, the topic cannot get these queues.
     """
     layout, name = layout_of(topic), topic.topic_name
-    if topics.is_retry(name) or topics.is_dlq(name) or topic.has_priorities:
+    if not has_keys(topic):
         problem = "the broker chooses its queues, so its keys have no order; use updateTopic"
     elif me not in queues or len(queues) > MAX_BROKERS:
         problem = f"name up to {MAX_BROKERS} broker groups, among them {me}"
@@ -190,6 +190,26 @@ def with_settings(settings: TopicConfig, topic: TopicConfig) -> TopicConfig:
             " spreadTopic, or wait a minute",
         )
     return replace(settings, stored_layout=topic.stored_layout)
+
+
+def has_keys(topic: TopicConfig) -> bool:
+    """Whether producers choose a topic's queues, so that its keys can have an order."""
+    name = topic.topic_name
+    return not (topics.is_retry(name) or topics.is_dlq(name) or topic.has_priorities)
+
+
+def with_groups(layout: TopicLayout, queues: Mapping[str, int]) -> TopicLayout:
+    """Return the layout with the broker groups that an operator has added without a cut.
+
+    No group is removed, because `queues` may lack one that is down. The result is `layout` itself
+    if it has these groups, if a change is in progress, or if there is only one group.
+    """
+    added = {name: count for name, count in queues.items() if count > 0}
+    merged = layout.queues | added
+    is_known = all(layout.queues.get(name) for name in added)
+    if is_known or layout.phase < Phase.SETTLED or not 1 < len(merged) <= MAX_BROKERS:
+        return layout
+    return replace(layout, queues=merged, mark=layout_mark(merged))
 
 
 def without_broker(layout: TopicLayout, name: str) -> TopicLayout:

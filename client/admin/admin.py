@@ -35,6 +35,7 @@ from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from . import users
 from .dead_letters import DEAD, DeadLetter, redeliver
 from .group_queries import connections_of
+from .layouts import first_layout
 from .reordering import reorder_warning, would_reorder
 from .session import Session, TopicMissingError
 from .session_reads import newest
@@ -263,9 +264,10 @@ class Admin:
             topic_filter_type="SINGLE_TAG",
             attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
         )
-        leaders = (await self._session.leaders(await self._cluster(cluster))).values()
-        await self._warn_of_reordering(topic, leaders, queues if writable else 0)
-        for address in leaders:
+        leaders = await self._session.leaders(await self._cluster(cluster))
+        await self._warn_of_reordering(topic, leaders.values(), queues * writable)
+        header.layout = await first_layout(self._session, leaders, queues * writable)
+        for address in leaders.values():
             known = await self._session.topic_config(address, topic) if priorities else None
             header.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
             await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)

@@ -6,6 +6,7 @@ docs/internals/architecture.md, "Layouts and cuts".
 
 import asyncio
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 
 from ledgermq.client.errors import AdminError
 from ledgermq.client.routing.failure import Step, classify_outcome
@@ -16,15 +17,16 @@ from ledgermq.remoting.bodies.layout import (
     Phase,
     QueueEnds,
     TopicLayout,
+    layout_text,
 )
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
 
 from .group_queries import clustering_groups_of
-from .session import LEADER_ID, Session, Unreachable
+from .session import LEADER_ID, Session, TopicMissingError, Unreachable
 
 # Longest wait for a leader, and for the leaders to finish a change.
 _WAIT_MS = 30_000
@@ -60,11 +62,13 @@ async def change_layout(
     groups = await clustering_groups_of(session, topic)
     plan = LayoutPlan(topic=topic, queues=dict(queues), consumer_groups=groups)
     known = [await _call(session, n, RequestCode.PREPARE_LAYOUT, plan.encode()) for n in queues]
-    last = max(map(TopicLayout.decode, known), key=lambda layout: layout.number)
+    layouts = [TopicLayout.decode(body) for body in known]
+    last = max(layouts, key=lambda layout: layout.number)
     present = await _write_queues(session, topic, queues)
     if present == queues and not other_ends and not always_cut:
-        # Without a layout, the groups accept the keys of one that is down.
-        if last.number or sum(map(bool, queues.values())) == 1:
+        # A group whose layout lacks another one accepts its keys while that is down.
+        used = {name for name, count in queues.items() if count}
+        if len(used) == 1 or all(one.queues.get(name) for one in layouts for name in used):
             return last
         is_strict = False  # no route changes
     change = LayoutChange(
@@ -78,6 +82,21 @@ async def change_layout(
     first = min(queues, key=lambda name: (not present[name], name))
     await _call(session, first, RequestCode.CHANGE_LAYOUT, change.encode())
     return [await _published(session, topic, name) for name in sorted(queues)][-1]
+
+
+async def first_layout(session: Session, names: Collection[str], queues: int) -> str | None:
+    """Return the `CreateTopicRequest.layout` of a topic with so many writable queues in each group.
+
+    Retired groups are left out: they accept no sends, and may stop at any time.
+    """
+    if len(names) == 1 or not queues:
+        return None
+    used = dict.fromkeys(names, queues)
+    for name in names:
+        with suppress(TopicMissingError):
+            await session.route(retired_topic(name))
+            del used[name]
+    return layout_text(used)
 
 
 async def layout_at(session: Session, topic: str, broker_name: str) -> TopicLayout:

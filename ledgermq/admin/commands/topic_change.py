@@ -12,6 +12,7 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import LEADER_ID, Session
 from ledgermq.client.errors import AdminError, BrokerRefused
@@ -78,6 +79,7 @@ async def update_topic(
         leaders = await _target_leaders(session, broker_addr, cluster, by_name=header.order)
         queues = writable_queues(header.write_queue_nums, header.perm)
         await warn_of_reordering(session, header.topic, leaders.values(), queues)
+        header.layout = await first_layout(session, leaders, queues)
         for addr in leaders.values():
             await session.call_broker(addr, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
             if not common.as_json:

@@ -1,6 +1,7 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """The layout of a topic and its cuts; see docs/internals/architecture.md, "Layouts and cuts"."""
 
+import re
 import zlib
 from collections.abc import Mapping
 from enum import IntEnum
@@ -17,8 +18,18 @@ ANY_LAYOUT: Final = -1
 
 def layout_mark(queues: Mapping[str, int]) -> int:
     """Return the number, 1 to 2**31 - 1, that identifies the write queues of each broker name."""
-    text = ";".join(f"{name}:{count}" for name, count in sorted(queues.items()) if count)
-    return zlib.crc32(text.encode()) & 0x7FFFFFFF or 1
+    return zlib.crc32(layout_text(queues).encode()) & 0x7FFFFFFF or 1
+
+
+def layout_text(queues: Mapping[str, int]) -> str:
+    """Return the write queues of each broker name as in "a:8;b:8"."""
+    return ";".join(f"{name}:{count}" for name, count in sorted(queues.items()) if count)
+
+
+def parse_layout(text: str) -> dict[str, int] | None:
+    """Return the queues of a `layout_text`; None if it is not one."""
+    pairs = [re.fullmatch(r"(.+):([0-9]{1,9})", part) for part in text.split(";") if part]
+    return {pair[1]: int(pair[2]) for pair in pairs if pair} if all(pairs) else None
 
 
 class Phase(IntEnum):
@@ -50,7 +61,7 @@ class TopicLayout(Body):
         number: counts the changes; 0 before the first.
         phase: of the last change.
         queues: the write queues of each group that takes part in it; 0 at one that only drains.
-        mark: `layout_mark` of the queues; 0 before the first change.
+        mark: `layout_mark` of the queues; 0 while there are none.
         is_strict: until the change is settled, sends without a mark are rejected.
         settles_ms: when it is settled, ms since 1970; set when it is published.
         cuts: oldest first.
@@ -71,6 +82,8 @@ class TopicLayout(Body):
 
 class LayoutChange(Body):
     """Body of 77021: advance change `number` to `phase`, which is at least CUT.
+
+    Number 0 requests the layout, after adding the broker groups in `queues` without a cut.
 
     Attributes:
         queues, is_strict: see `TopicLayout`.

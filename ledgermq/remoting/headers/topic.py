@@ -9,6 +9,7 @@ class CreateTopicRequest(Header):
     Attributes:
         perm: bits 4 read, 2 write, 1 inherit.
         attributes: changes as "+key=value,-key".
+        layout: ledgermq's addition: the `layout_text` of all broker groups that get this request.
     """
 
     topic: str
@@ -21,6 +22,7 @@ class CreateTopicRequest(Header):
     order: bool = False
     attributes: str | None = None
     force: bool | None = None
+    layout: str | None = None
 
 
 class TopicRequest(Header):

@@ -7,7 +7,7 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reject, SimpleConsumer
 from ledgermq.admin.move import draining, moving, options
-from ledgermq.client.errors import AdminError, BrokerRefused, ClientError
+from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, NoLeader
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.producer.send_request import send_request as encoded_send
 from ledgermq.remoting import frame
@@ -39,7 +39,7 @@ class Shop:
 
     def __init__(self, groups, name_server, table, admin, producer):
         self.groups, self.name_server, self.admin = groups, name_server, admin
-        self.producer, self._table = producer, table
+        self.producer, self.table = producer, table
 
     async def run(self, line, code=0, env=None):
         result = await mqadmin(*line.split(), "-n", self.name_server, env=env)
@@ -48,7 +48,7 @@ class Shop:
 
     async def create(self, name, more="-r 2 -w 2"):
         await self.run(f"updateTopic -b {GROUP} -t {name} {more}")
-        await until(lambda: self._table.route(name), what="the route")
+        await until(lambda: self.table.route(name), what="the route")
 
     async def queues(self, name="T"):
         """Return the write queues by group."""
@@ -430,9 +430,28 @@ async def test_a_producer_with_an_old_route_leaves_a_retired_group(shop):
 
 
 @pytest.mark.thorough
-async def test_a_spread_without_a_change_gives_the_groups_the_layout(shop):
-    await shop.run(f"updateTopic -c {CLUSTER} -t Wide -r 2 -w 2")
-    for _ in range(2):
-        await shop.run(f"spreadTopic -t Wide -c {CLUSTER} --ordered")
-    layout = (await shop.metadata(SECOND)).topics["Wide"].layout
-    assert (layout.number, layout.queues, layout.is_strict) == (1, {GROUP: 2, SECOND: 2}, False)
+@pytest.mark.parametrize("tool", ["mqadmin", "Admin", "another"])
+async def test_keys_of_a_new_topic_stay_in_a_group_that_is_down(shop, tool):
+    if tool == "mqadmin":
+        await shop.run(f"updateTopic -c {CLUSTER} -t Wide -r 2 -w 2")
+    elif tool == "Admin":
+        await shop.admin.create_topic("Wide", queues=2)
+    else:
+        for group in shop.groups.values():
+            await group.create_topic("Wide", 2)
+        topics = (await shop.metadata(GROUP)).topics
+        await until(lambda: topics["Wide"].layout, what="the layout")
+    await shop.groups[SECOND].stop()
+    await until(lambda: len(shop.table.route("Wide").queue_datas) == 1, what="a partial route")
+    with pytest.raises(NoLeader, match="one of its groups is down"):
+        await shop.producer.send("Wide", "overtakes", key="k", timeout=1.5)
+    layout = (await shop.metadata(GROUP)).topics["Wide"].layout
+    assert (layout.queues, layout.cuts) == ({GROUP: 2, SECOND: 2}, [])
+
+
+@pytest.mark.thorough
+async def test_the_layout_of_a_new_topic_omits_a_retired_group(shop):
+    await shop.run(f"retireGroup -b {GROUP}")
+    await shop.admin.create_topic("New")
+    await shop.groups[GROUP].stop()
+    assert (await shop.producer.send("New", "x", key="k")).queue.broker_name == SECOND

@@ -214,7 +214,7 @@ class Bench:
         """Serve the requests of a module in `broker/requests/`, for a broker of these fakes."""
         others = OtherGroups(BROKER, None, None)
         defaults = {
-            "layouts": Layouts(self.node, BROKER.broker_name, ClientTable(), others),
+            "layouts": Layouts(self.node, BROKER, ClientTable(), others),
             "config": BROKER,
             "metadata": self.metadata,
             "node": self.node,
