@@ -30,7 +30,7 @@ usage: test.sh [PART]
   smoke      one case for each feature with real processes and Java clients, and a short chaos
              run; continuous integration runs it after the tests above
   all        everything: the tests above and the parts thorough, sim, small-cases, model, pure,
-             processes, chaos
+             processes, chaos, combined
 
   thorough   damage to any file, loss of power at any write, seeds that have found a fault, more
              examples of properties, further cases of features
@@ -44,6 +44,7 @@ usage: test.sh [PART]
   interop    of these the official clients against ledgermq; needs a JDK, Maven, Go and Node.js
   drill      of these the kill-the-leader drills
   chaos      real processes behind toxiproxy, with all faults; needs Go; SEED=0x5f1c: that run
+  combined   spread, retire, restore, member and user changes at random, under keyed load; --help
   chaos-long 500 faults, then 200 ends of the leader; an hour
 
   format     format the sources
@@ -306,6 +307,7 @@ rest() {
     fi
     processes --deselect "$DRILL"
     chaos
+    combined
 }
 
 # The tests import the checkout, so they need the compiled modules beside their sources. The
@@ -343,6 +345,11 @@ chaos() {
     ! need_go chaos || part "Chaos" ours tests.chaos run ${SEED:+--seed "$SEED"}
 }
 
+# combined [ARGUMENT...]
+combined() {
+    part "Features combined" ours tests.chaos.combined "$@"
+}
+
 # Whole groups of real replicas in a simulated world; docs/internals/testing.md, "Group simulation".
 sim() {
     if [ -n "${SEED:-}" ]; then
@@ -375,7 +382,7 @@ command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
 quick | check | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
-small-cases | model | format | lock | schema | mutants | mutation | bench) ;;
+small-cases | model | combined | format | lock | schema | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
     exit
@@ -413,6 +420,7 @@ processes) processes ;;
 interop) ! need_java "Java clients" || ! need_go "Go clients" || part "Interop tests" with_processes -m interop ;;
 drill) part "Drills" with_processes -s -m chaos ;;
 chaos) chaos ;;
+combined) combined "$@" ;;
 chaos-long) part "Long chaos run" ours tests.chaos long ;;
 format | lock | schema)
     "$command" "$@"

@@ -155,7 +155,7 @@ def test_a_group_starts_on_javas_log(java: Cluster, tmp_path: Path) -> None:
     java.stop(grace_s=60)
     cluster = Cluster(tmp_path / "ours")
     for node in cluster.nodes:
-        cluster._write_conf(node)
+        cluster.write_conf(node)
         folders = [word for old in java.nodes for word in ("-d", str(old.folder / "store"))]
         run("mqadmin", "importStore", "-c", str(node.conf), *folders)
     with cluster, java_client("4.9.5", cluster, tmp_path).session() as session:

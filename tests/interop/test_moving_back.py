@@ -112,7 +112,7 @@ def test_a_log_goes_to_java_and_back(jdk: None, tmp_path: Path, version: str) ->
         assert java.terminate(java.nodes[0], 120) != -9
 
     again = Cluster(tmp_path / "again", brokers=1)
-    again._write_conf(again.nodes[0])
+    again.write_conf(again.nodes[0])
     run("mqadmin", "importStore", "-c", str(again.nodes[0].conf), "-d", str(store))
     with again:
         assert holds(stored(again), delivered)

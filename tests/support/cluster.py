@@ -249,7 +249,7 @@ class Cluster:
         """Start one node; return at once."""
         assert not node.alive, f"{node.name} runs already as pid {node.pid}"
         if node.role != "proxy":
-            self._write_conf(node)
+            self.write_conf(node)
         node.told_to_end = False
         with (node.folder / "stdout.log").open("ab") as out:
             node.process = subprocess.Popen(
@@ -274,6 +274,12 @@ class Cluster:
         if start:
             self.spawn(node)
         return node, f"{name}-{node.host}:{self.raft_ports[-1]}"
+
+    def remove(self, node: Node) -> None:
+        """Kill a node that is no member any more; later configurations do not name it."""
+        self.kill9(node)
+        del self.raft_ports[self.nodes.index(node)]
+        self.nodes.remove(node)
 
     def add_proxy(self, name: str = "proxy0", **settings: str) -> Node:
         """Start an endpoint for gRPC clients, with these keys in its configuration."""
@@ -354,7 +360,8 @@ class Cluster:
         port = reserve_port(-2, 1) if role == "broker" else reserve_port()
         return Node(name, role, port, folder, folder / f"{role}.conf")
 
-    def _write_conf(self, node: Node) -> None:
+    def write_conf(self, node: Node) -> None:
+        """Write the configuration that the node's next start gets."""
         if node.role == "namesrv":
             values = {"listenPort": str(node.port)}
             values |= {k: v for k, v in self._extra_conf.items() if k == "aclEnable"}

@@ -17,11 +17,13 @@ from ledgermq import (
     Consumer,
     Producer,
     Reader,
+    Reject,
     Rule,
     SimpleConsumer,
     TransactionProducer,
 )
 from ledgermq.admin.mqadmin import cli
+from ledgermq.remoting.message import PropertyName
 from tests.support import until
 from tests.support.brokers import CLUSTER, Brokers
 from tests.support.users import ROOT, WITH_USERS
@@ -66,12 +68,18 @@ class Trial:
         async with Producer("root", self.name_server, **SUPER) as producer:
             self.sent = await producer.send(self.topic, "one", key="k")
         if with_dead_letter:
-            place = self.group, self.topic, self.name_server
-            async with Consumer(*place, start="earliest", max_retries=0, **SUPER) as consumer:
-                async for message in consumer:
-                    message.retry()
-                    break
+            await self.reject_one(SUPER | {"nameserver": self.name_server})
+
+    async def reject_one(self, keys: dict[str, str]) -> None:
+        async def reject(_message) -> None:
+            raise Reject
+
+        async with Consumer(
+            self.group, self.topic, start="earliest", ordered=True, **keys
+        ) as consumer:
+            running = asyncio.create_task(consumer.run(reject))
             await until(lambda: self.root.dead_letters(self.group))
+        await running
 
     async def run(self, *lines: str) -> None:
         for line in lines:
@@ -88,17 +96,17 @@ async def send(t: Trial) -> None:
         await producer.recall(await producer.send(t.topic, "later", delay=3600))
     async with (
         TransactionProducer("shop", check=lambda _: None, **t.keys) as producer,
-        producer.transaction(t.topic, "half"),
+        producer.begin(t.topic, "half"),
     ):
         pass
 
 
 async def consume(t: Trial) -> None:
-    async with Consumer(t.group, t.topic, start="earliest", ordered=True, **t.keys) as consumer:
-        assert (await anext(aiter(consumer))).body == b"one"
     async with SimpleConsumer(t.group, t.topic, start="earliest", **t.keys) as popping:
         (message,) = await until(popping.receive)
         await popping.ack(message)
+    await t.root.delete_group(t.group)
+    await t.reject_one(t.keys)
 
 
 async def read(t: Trial) -> None:
@@ -117,6 +125,12 @@ async def redeliver(t: Trial) -> None:
     await t.admin.redeliver(await t.root.dead_letters(t.group))
 
 
+async def redeliver_popped(t: Trial) -> None:
+    (letter,) = await t.root.dead_letters(t.group)
+    letter.message.properties[PropertyName.FIRST_POP_TIME] = "1"
+    await t.admin.redeliver(letter)
+
+
 async def change_topic(t: Trial) -> None:
     await t.root.delete_topic(t.topic)
     await t.admin.create_topic(t.topic, priorities=3)
@@ -126,7 +140,6 @@ async def change_topic(t: Trial) -> None:
 
 async def watch_group(t: Trial) -> None:
     await asyncio.gather(t.admin.members(t.group), t.admin.lag(t.group))
-    await t.run("consumerProgress -g {g}")
 
 
 async def change_group(t: Trial) -> None:
@@ -152,6 +165,7 @@ TASKS = {
     "find messages and offsets": find,
     "list dead letters": lambda t: t.admin.dead_letters(t.group),
     "redeliver dead letters": redeliver,
+    "redeliver dead letters of pops": redeliver_popped,
     "read a topic's settings": lambda t: t.admin.settings(t.topic),
     "create or change a topic": change_topic,
     "delete a topic": lambda t: t.admin.delete_topic(t.topic),

@@ -143,7 +143,7 @@ async def test_check_acl_names_the_rule_that_decides(site: Site) -> None:
     denied = "Deny the Custom rule Deny Pub on Topic:shop-us from 10.0.0.0/8,fd00::/8"
     for question, answer in (
         (
-            "shop Topic:shop-us Pub 192.168.0.1",
+            "shop Topic:shop-us Pub 11.0.0.1",
             "Allow the Custom rule Allow Pub,Sub on Topic:shop*",
         ),
         ("shop Topic:shop-us pub 10.1.1.1", denied),

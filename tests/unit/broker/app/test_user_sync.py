@@ -128,13 +128,14 @@ async def test_upgrade_revives_no_user_and_fills_a_new_group(cluster: Cluster, m
         a = await cluster.group("A", nodes=3)
         await do(a, create_user(SHOP), create_user(Credentials("stays", "p")))
         assert not (await a.leader()).metadata.user_store.records
-    await a.stop()
+    for name in a.peers:
+        await a.crash(name)
     for name in a.peers:
         await a.start(name)
     await a.followers()
     # A master of the earlier release, which has missed the deletion of "leaver".
     master = await cluster.standalone("m", broker_cluster_name="Apart")
-    await master.kill()
+    await master.crash()
     content = b"\1" + msgspec.msgpack.encode([User("stays", "p"), User("leaver", "p")])
     (master.folder / "config" / "users.secret").write_bytes(content + crc32(content).to_bytes(4))
     await master.start(broker_cluster_name=CLUSTER)

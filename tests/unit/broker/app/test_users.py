@@ -87,7 +87,10 @@ async def group(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Broke
 @shared
 async def test_every_node_decides_with_upstreams_remarks(group: Brokers) -> None:
     await do(group, put_rules("shop", Rule("Topic:shop-us", ["Pub"], "Deny")))
-    no_access = "User:shop has no permission to access Topic:{0} from 127.0.0.1, {1}. It needs Pub on Topic:{0}."
+    no_access = (
+        "User:shop has no permission to access Topic:{0} from 127.0.0.1, {1}."
+        " It needs Pub on Topic:{0}."
+    )
     for node in group.apps.values():
         assert (await outcome(group, node, SHOP, send_request("shop-eu")))[0] == 0
         for keys, topic, remark in (

@@ -1,0 +1,159 @@
+"""The processes of a run: two name servers, and broker groups with users and an archive."""
+
+import asyncio
+import os
+import shutil
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.command import RemotingCommand
+from tests.support.cluster import ROOT as CHECKOUT
+from tests.support.cluster import Cluster, Node, ask
+from tests.support.users import ROOT, USER_KEYS
+
+# Nothing in a correct run takes half as long, even on a busy machine.
+PATIENCE_S = 120
+
+
+class ViolationError(AssertionError):
+    """The cluster has broken a promise: loss, order, access or progress."""
+
+    def __init__(self, kind: str, text: str) -> None:
+        super().__init__(f"{kind}: {text}")
+
+
+async def eventually(
+    kind: str, problem: Callable[[], object], timeout_s: float = PATIENCE_S
+) -> None:
+    """Wait until a blocking function finds no problem."""
+    end_s = asyncio.get_running_loop().time() + timeout_s
+    while found := await asyncio.to_thread(problem):
+        if asyncio.get_running_loop().time() > end_s:
+            raise ViolationError(kind, str(found))
+        await asyncio.sleep(0.1)
+
+
+class Site:
+    """Starts and stops processes, and types the operator's commands.
+
+    Attributes:
+        groups: the broker groups that are not retired, by name.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.servers = Cluster(folder / "names", brokers=0, name_servers=2)
+        self.groups: dict[str, Cluster] = {}
+        self._added = 0
+        (folder / "archive").mkdir()
+
+    def stop(self) -> None:
+        """Kill all processes."""
+        for cluster in (*self.groups.values(), self.servers):
+            cluster.stop(grace_s=0)
+
+    async def add_group(self, nodes: int) -> str:
+        """Start a new broker group; return its name."""
+        name, self._added = f"G{self._added}", self._added + 1
+        conf = USER_KEYS | {
+            "brokerName": name,
+            "dLegerGroup": name,
+            "namesrvAddr": self.servers.name_server,
+            "bindAddress": "127.0.0.1",
+            "mappedFileSizeCommitLog": str(8 << 20),
+            "tieredStoreFilePath": str(self.folder / "archive"),
+            "tieredStoreGroupCommitTimeout": "1000",
+        }
+        self.groups[name] = Cluster(
+            self.folder / name, brokers=nodes, name_servers=0, extra_conf=conf
+        )
+        await self.start(name)
+        return name
+
+    async def start(self, name: str) -> None:
+        """Start the nodes of a group that do not run, and wait until all groups are registered."""
+        for node in self.groups[name].nodes:
+            if not node.alive:
+                self.groups[name].spawn(node)
+        await self.registered()
+
+    async def registered(self) -> None:
+        """Wait until each running name server lists exactly the running nodes, with leaders."""
+
+        def problem() -> str:
+            for server in (s for s in self.servers.name_servers if s.alive):
+                for name, group in self.groups.items():
+                    ids = self.servers.broker_ids(name, server)
+                    running = {node.address for node in group.nodes if node.alive}
+                    if set(ids.values()) != running or (running and 0 not in ids):
+                        return f"{server.name} lists {ids} for {name}, whose nodes are {running}"
+            return ""
+
+        await eventually("progress", problem)
+
+    def leader(self, name: str) -> Node:
+        """Return the leader of a group that is `registered`."""
+        address = self.servers.broker_ids(name)[0]
+        return next(node for node in self.groups[name].nodes if node.address == address)
+
+    def ask(self, name: str, keys: Credentials, command: RemotingCommand) -> RemotingCommand | None:
+        """Send a signed request to a group's leader; None if there is none, or no response."""
+        keys.sign(command)
+        with suppress(KeyError, StopIteration, OSError):
+            return ask(self.leader(name).address, command)
+        return None
+
+    async def mqadmin(self, line: str) -> str:
+        """Run a command as the Super user, which must succeed; return its output.
+
+        It may demand a name server that is down; it is then repeated with that one running.
+        """
+        code, output = await self._mqadmin(line)
+        if code and any(s.address in output and not s.alive for s in self.servers.name_servers):
+            await self.start_name_servers()
+            code, output = await self._mqadmin(line)
+        if code:
+            raise ViolationError("progress", f"mqadmin {line} has failed:\n{output}")
+        return output
+
+    async def start_name_servers(self) -> None:
+        """Start those that do not run."""
+        for server in self.servers.name_servers:
+            if not server.alive:
+                await asyncio.to_thread(self.servers.restart, server)
+        await self.registered()
+
+    async def _mqadmin(self, line: str) -> tuple[int, str]:
+        env = os.environ | {
+            "PYTHONPATH": str(CHECKOUT),
+            "NAMESRV_ADDR": self.servers.name_server,
+            "LEDGERMQ_ACCESS_KEY": ROOT.access_key,
+            "LEDGERMQ_SECRET_KEY": ROOT.secret_key,
+        }
+        path = self.folder / "mqadmin.log"
+        with path.open("ab") as out:
+            start = out.tell()
+            argv = (sys.executable, "-m", "ledgermq.admin.mqadmin", *line.split())
+            process = await asyncio.create_subprocess_exec(
+                *argv, env=env, stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=out
+            )
+        try:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), 2 * PATIENCE_S)
+        finally:
+            if process.returncode is None:
+                process.kill()
+        return await process.wait(), path.read_bytes()[start:].decode()
+
+    async def restore(self, name: str, until_ms: int) -> None:
+        """Replace the stores of a group's nodes by what the archive had at a time."""
+        group = self.groups[name]
+        await asyncio.to_thread(group.stop)
+        for node in group.nodes:
+            shutil.rmtree(node.folder / "store")
+            group.write_conf(node)
+            await self.mqadmin(f"restoreStore -c {node.conf} --from-archive --until {until_ms}")
+        await self.start(name)
