@@ -14,11 +14,13 @@ from kombu import Connection, Consumer, Exchange, Producer, Queue
 from kombu.pidbox import Mailbox
 
 import ledgermq.celery  # noqa: F401 (makes the URLs known)
-from ledgermq import InvalidArgument, sync
+from ledgermq import BrokerRefused, InvalidArgument, Rule, sync
+from ledgermq.celery_transport.catalog import until_done
 from ledgermq.celery_transport.link import links
 from tests.support import wait_until
 from tests.support.access import ADMIN
 from tests.support.brokers import Brokers, with_accounts
+from tests.support.users import INNER, WITH_USERS
 
 
 async def in_program(program: Callable[..., None], *args: Any) -> None:
@@ -364,3 +366,32 @@ accounts:
 
     async with with_accounts(tmp_path, rules) as address:
         await in_program(program, address)
+
+
+async def test_rights_to_purge_and_a_refusal_that_is_not_retried(tmp_path: Path) -> None:
+    own = ("Topic:jobs", "Topic:celery-bus", "Group:jobs", "Group:TOOLS_CONSUMER")
+    delayed = ("Topic:RMQ_SYS_LEDGERMQ_WHEEL", "Topic:RMQ_SYS_LEDGERMQ_RECALL")
+    rules = [Rule(r, ["All"]) for r in own] + [Rule(r, ["Sub"]) for r in delayed]
+    rules += [Rule("Group:*", ["List"]), Rule("Group:SCHEDULE_CONSUMER", ["Get"])]
+
+    def program(url: str) -> None:
+        server = url.removeprefix("ledgermq://")
+        with sync.Admin(server, access_key=INNER.access_key, secret_key=INNER.secret_key) as admin:
+            admin.create_user("boss", "p")
+            admin.set_rules("boss", rules)
+        with Connection(f"ledgermq://boss:p@{server}") as connection:
+            jobs = connection.SimpleQueue("jobs")
+            jobs.put(1)
+            assert jobs.clear() == 1
+            jobs.channel.queue_delete("jobs")
+
+    await in_programs(tmp_path, program, **WITH_USERS)
+    attempts = []
+
+    async def refused() -> None:
+        attempts.append(1)
+        raise BrokerRefused("h:1", 16, "check signature failed.")
+
+    with pytest.raises(BrokerRefused):
+        await until_done(refused)
+    assert attempts == [1]
