@@ -1,0 +1,92 @@
+"""Where each request is served, who may send it and whether it is logged: `requests.txt`.
+
+The file is a record of decisions, so that none changes by accident. After adding a request, run
+this test with LEDGERMQ_REWRITE=1, and read the new line.
+"""
+
+import json
+import logging
+import os
+from pathlib import Path
+
+import pytest
+
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.acl.guard import AccessGuard
+from ledgermq.remoting.acl.rules import Account, Policy, Rules
+from ledgermq.remoting.acl.user_table import UserTable
+from ledgermq.remoting.acl.users import User
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.errors import PeerError
+
+PINNED = Path(__file__).with_name("requests.txt")
+KEYS = Credentials("u", "p")
+# Each value names its field, so the pinned permissions show which fields count.
+FIELDS = (
+    "topic",
+    "b",
+    "originTopic",
+    "group",
+    "groupName",
+    "consumerGroup",
+    "srcGroup",
+    "destGroup",
+)
+BODY = {
+    "consumerDataSet": [{"groupName": "body", "subscriptionDataSet": [{"topic": "body"}]}],
+    "mqSet": [{"topic": "body"}],
+    "acks": [{"c": "body", "t": "body"}],
+    "topicConfigList": [{"topicName": "body"}],
+    "groupConfigList": [{"groupName": "body"}],
+    **dict.fromkeys(("topic", "groupName", "consumerGroup"), "body"),
+}
+
+
+def check(code: int, *, is_from_file: bool, is_admin: bool = False) -> str:
+    """Return what the guard asks of an account that has every permission."""
+    command = request(code, {name: name for name in FIELDS}, json.dumps(BODY).encode())
+    KEYS.sign(command)
+    asked = []
+    if is_from_file:
+        account = Account(KEYS, Policy([]), admin=is_admin, is_from_file=True)
+        guard = AccessGuard(lambda: Rules({"u": account}))
+    else:
+        guard = AccessGuard(Rules, UserTable(True, True, None, "C", {"u": User("u", "p")}))
+    guard._lacks = lambda _account, needs, _host: asked.extend(needs)
+    try:
+        guard.check("10.0.0.1:1", command)
+    except PeerError as e:
+        assert "Super user" in e.remark or "admin" in e.remark, e.remark
+        return "administrator"
+    return ", ".join(map(str, asked)) or "nothing"
+
+
+def served(code: RequestCode) -> str:
+    from ledgermq.broker.group.forward import _LEASE_CODES
+    from ledgermq.broker.requests.handlers import REQUESTS
+
+    for row in REQUESTS:
+        if row.code == code:
+            text = {"ANY": "any node", "LEADER": "leader", "SLAVE": "leader or slave"}[
+                row.where.name
+            ]
+            return text + ", with a lease" * (code in _LEASE_CODES)
+    return "any node" if 50 <= code <= 54 else "no broker"
+
+
+def test_requests_are_served_and_guarded_as_pinned(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    lines = []
+    for code in sorted(RequestCode):
+        caplog.clear()
+        check(code, is_from_file=True, is_admin=True)
+        logged = "; logged" * bool(caplog.records)
+        user, file = (check(code, is_from_file=kind) for kind in (False, True))
+        lines.append(
+            f"{code:d} {code.name}: {served(code)}{logged}; a user needs {user};"
+            f" an account of the file {'the same' if file == user else file}\n"
+        )
+    if os.environ.get("LEDGERMQ_REWRITE"):
+        PINNED.write_text("".join(lines))
+    assert lines == PINNED.read_text().splitlines(keepends=True)
