@@ -20,7 +20,7 @@ from ledgermq.remoting import frame
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode, Where
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 from ledgermq.remoting.errors import LedgerMQError
@@ -65,33 +65,7 @@ _SWEEP_S = 0.02
 # Maximum sends that are forwarded in one write; other connections are served in between.
 _MAX_RELAYED = 256
 
-# Requests that only a leader with a lease may serve: neither a replaced leader that does not know
-# it yet, nor one that has applied fewer entries than its followers. Changes are among them if they
-# depend on the present state: the settings may be so already, or the topic to delete be unknown.
-_LEASE_CODES = frozenset(
-    {
-        RequestCode.QUERY_CONSUMER_OFFSET,
-        RequestCode.GET_MAX_OFFSET,
-        RequestCode.UPDATE_AND_CREATE_TOPIC,
-        RequestCode.UPDATE_AND_CREATE_TOPIC_LIST,
-        RequestCode.DELETE_TOPIC_IN_BROKER,
-        RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP,
-        RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST,
-        RequestCode.INVOKE_BROKER_TO_RESET_OFFSET,
-        RequestCode.CLONE_GROUP_OFFSET,
-        RequestCode.CHANGE_MEMBERS,
-        RequestCode.LOCK_BATCH_MQ,
-        RequestCode.PREPARE_LAYOUT,
-        RequestCode.CHANGE_LAYOUT,
-        RequestCode.FORGET_BROKER,
-        RequestCode.AUTH_CREATE_USER,
-        RequestCode.AUTH_UPDATE_USER,
-        RequestCode.AUTH_DELETE_USER,
-        RequestCode.AUTH_CREATE_ACL,
-        RequestCode.AUTH_UPDATE_ACL,
-        RequestCode.AUTH_DELETE_ACL,
-    }
-)
+_LEASE_CODES = frozenset(code for code in RequestCode if Where.LEADER in code.row.where)
 _SEND_CODES = frozenset(
     {RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE}
 )

@@ -1,4 +1,4 @@
-"""Acknowledgements of popped messages: 200051, 200151, and changes of their invisible time: 200053.
+"""Acknowledgements of popped messages, and changes of their invisible time.
 
 Source: AckMessageProcessor and ChangeInvisibleTimeProcessor of RocketMQ.
 """
@@ -13,7 +13,7 @@ from typing import Final
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, check_invisible_time
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
@@ -24,13 +24,15 @@ from ledgermq.remoting.headers.pop import (
 )
 
 from .broker import Broker
+from .serving import serves
 
 # Maximum length of the base64 text of a batch acknowledgement, which has a bit for each offset.
 _MAX_BITS_CHARS: Final = 1 << 16
 
 
+@serves(RequestCode.ACK_MESSAGE)
 def acknowledge(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """200051: acknowledge one message."""
+    """Acknowledge one message."""
     if not broker.popped.is_ready:
         return _when_ready(broker, partial(_add_ack, broker, connection, command))
     _add_ack(broker, connection, command)
@@ -48,10 +50,11 @@ def _add_ack(broker: Broker, connection: Connection, command: RemotingCommand) -
     broker.acks.add(connection, command, ((handle, (header.offset,)),))
 
 
+@serves(RequestCode.BATCH_ACK_MESSAGE)
 def acknowledge_batch(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """200151: acknowledge several messages."""
+    """Acknowledge several messages."""
     acks = BatchAckRequest.decode(command.body).acks
     if not acks:
         raise PeerError(ResponseCode.NO_MESSAGE, "the request acknowledges no message")
@@ -67,10 +70,11 @@ async def _when_ready(broker: Broker, add: Callable[[], None]) -> None:
     add()
 
 
+@serves(RequestCode.CHANGE_MESSAGE_INVISIBLETIME)
 async def change_time(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """200053: restart the invisible time of a message, with a new duration."""
+    """Restart the invisible time of a message, with a new duration."""
     header = ChangeInvisibleTimeRequest.of(command)
     _check_offset(broker, header)
     check_invisible_time(header.invisible_time)

@@ -5,7 +5,7 @@ It leaves out the operator's signature, with which a consumer could send a reque
 """
 
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import ConnectionLostError, PeerError, RequestTimeoutError
@@ -16,6 +16,7 @@ from ledgermq.remoting.headers.client import (
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 
 from .broker import Broker
+from .serving import serves
 
 # Source: Broker2Client.callClient of RocketMQ.
 _TIMEOUT_MS = 10_000
@@ -24,10 +25,11 @@ _ANSWERING_VERSION = 62
 _QUOTED_QUEUES = b'"mqTable":{"{'
 
 
+@serves(RequestCode.GET_CONSUMER_RUNNING_INFO)
 async def running_info(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """307: a consumer's queues, buffered messages and rates."""
+    """A consumer's queues, buffered messages and rates."""
     header = ConsumerRunningInfoRequest.of(command)
     forwarded = request(command.code, header.to_ext())
     answer = await _ask(broker, header.consumer_group, header.client_id, forwarded)
@@ -37,10 +39,11 @@ async def running_info(
     return answer
 
 
+@serves(RequestCode.CONSUME_MESSAGE_DIRECTLY)
 async def consume_directly(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """309: a consumer processes one message now; its offsets do not change."""
+    """A consumer processes one message now; its offsets do not change."""
     header = ConsumeMessageDirectlyRequest.of(command)
     record = await broker.reader.find_record(parse_offset_msg_id(header.msg_id or "").offset)
     if record is None:

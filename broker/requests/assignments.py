@@ -1,4 +1,4 @@
-"""The queues that a consumer reads: 400, and whether it pulls or pops: 401.
+"""The queues that a consumer reads, and whether it pulls or pops.
 
 Clients of 5.x ask with `clientRebalance=false`. The mode is stored among the group's offsets in the
 topic. Source: QueryAssignmentProcessor of RocketMQ.
@@ -17,13 +17,14 @@ from ledgermq.remoting.bodies.pop import (
     RequestMode,
 )
 from ledgermq.remoting.bodies.stats import MessageQueue
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
 
 from .broker import Broker
 from .group_creation import find_or_create
+from .serving import serves
 
 _ANY_QUEUE: Final = -1
 # How a mode is stored: 0: pull; others: pop, and the number of shared queues + 1.
@@ -33,10 +34,11 @@ _MAX_SHARED: Final = 1 << 16
 Strategy = Callable[[Sequence[MessageQueue], Sequence[str], int], list[MessageQueue]]
 
 
+@serves(RequestCode.SET_MESSAGE_REQUEST_MODE)
 async def set_mode(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """401: let the consumers of a group pull a topic, or pop from it."""
+    """Let the consumers of a group pull a topic, or pop from it."""
     body = RequestMode.decode(command.body)
     if topics.is_retry(body.topic):
         raise PeerError(ResponseCode.NO_PERMISSION, "a retry topic is always pulled")
@@ -54,10 +56,11 @@ async def set_mode(
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.QUERY_ASSIGNMENT)
 async def query(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """400: the queues of one consumer."""
+    """The queues of one consumer."""
     body = AssignmentRequest.decode(command.body)
     topics.refuse_internal(body.topic)
     stored = broker.node.query_offset(body.consumer_group, body.topic, topics.REQUEST_MODE_ID)

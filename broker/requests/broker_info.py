@@ -19,7 +19,7 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
 from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import VERSION, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import LedgerMQError, PeerError
@@ -30,6 +30,7 @@ from ledgermq.remoting.headers.broker import (
 )
 
 from .broker import Broker
+from .serving import serves
 
 _SECOND_MS = 1000
 # Longest wait for the time of the oldest message.
@@ -95,10 +96,11 @@ async def read_store_info(config: BrokerConfig, engine: Engine) -> StoreInfo:
     )
 
 
+@serves(RequestCode.GET_BROKER_CONFIG)
 def broker_config(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """26: the configuration as properties text."""
+    """The configuration as properties text."""
     text = "".join(f"{name}={value}\n" for name, value in broker.config.items().items())
     data_version = DataVersion(timestamp=broker.stats.boot_ms, counter=broker.config.changes)
     version = data_version.encode().decode()
@@ -106,10 +108,11 @@ def broker_config(
     return response(ResponseCode.SUCCESS, ext=ext, body=text.encode())
 
 
+@serves(RequestCode.GET_BROKER_RUNTIME_INFO)
 async def runtime_info(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """28: the figures that clusterList and brokerStatus show."""
+    """The figures that clusterList and brokerStatus show."""
     stored = _store_items(broker, await broker.operations.store_info())
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.operations.node_state()
@@ -120,10 +123,11 @@ async def runtime_info(
     return response(ResponseCode.SUCCESS, body=KVTable(table=dict(sorted(table.items()))).encode())
 
 
+@serves(RequestCode.VIEW_BROKER_STATS_DATA)
 def stats_data(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """315: what a topic, a consumer group or the broker did in a minute, an hour and a day."""
+    """What a topic, a consumer group or the broker did in a minute, an hour and a day."""
     header = ViewBrokerStatsRequest.of(command)
     growth = broker.stats.growth(header.stats_name, header.stats_key)
     if growth is None:
@@ -136,8 +140,9 @@ def stats_data(
     return response(ResponseCode.SUCCESS, body=body.encode())
 
 
+@serves(RequestCode.GET_BROKER_HA_STATUS)
 def slaves(broker: Broker, _connection: Connection, _command: RemotingCommand) -> RemotingCommand:
-    """907: the slaves of a master, or the master of a slave."""
+    """The slaves of a master, or the master of a slave."""
     info = broker.operations.replication()
     if info is None:
         raise PeerError(

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import FIELD_OF, KEYS, inert_keys
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import CallerError, PeerError
@@ -15,16 +15,18 @@ from ledgermq.remoting.process.restrictions import why_refused
 from ledgermq.remoting.process.values import exceeded_limit
 
 from .broker import Broker
+from .serving import serves
 
 log = logging.getLogger(__name__)
 
 _SOURCE = "request"
 
 
+@serves(RequestCode.UPDATE_BROKER_CONFIG)
 async def update_config(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """25: change live keys, all or none; the reply follows when the file is written."""
+    """Change live keys, all or none; the reply follows when the file is written."""
     config = broker.config
     try:
         items = parse(decode(command.body, _SOURCE)[0], _SOURCE)

@@ -1,10 +1,10 @@
-"""Requests of clients about themselves and their groups: 34, 35, 38, 46."""
+"""Requests of clients about themselves and their groups."""
 
 from ledgermq.broker.filter.sql import filter_of
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
@@ -15,14 +15,16 @@ from ledgermq.remoting.headers.client import (
 )
 
 from .broker import Broker
+from .serving import serves
 
 # Ordinal of V5_0_0. Clients from then on notice a regular close at once. After a reset they may
 # open another connection first, and then wait in vain for the responses expected on the old one.
 _NOTICES_CLOSE_VERSION = 413
 
 
+@serves(RequestCode.HEART_BEAT)
 def heartbeat(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """34: a heartbeat with the client's id, groups and subscriptions.
+    """A heartbeat with the client's id, groups and subscriptions.
 
     The client joins at once, not in a task: its next request may be the one by which it leaves.
     """
@@ -55,8 +57,9 @@ async def _answer_heartbeat(
     return response(ResponseCode.SUCCESS, ext=HeartbeatResponse(is_sub_change=resend).to_ext())
 
 
+@serves(RequestCode.UNREGISTER_CLIENT)
 def unregister(broker: Broker, connection: Connection, command: RemotingCommand) -> RemotingCommand:
-    """35: remove a client from groups."""
+    """Remove a client from groups."""
     header = UnregisterClientRequest.of(command)
     change = broker.clients.unregister(connection, header.producer_group, header.consumer_group)
     if header.consumer_group and broker.clients.disinherit(
@@ -69,10 +72,11 @@ def unregister(broker: Broker, connection: Connection, command: RemotingCommand)
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.GET_CONSUMER_LIST_BY_GROUP)
 def consumer_list(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """38: the client ids of a group, from which each consumer computes its share of the queues."""
+    """The client ids of a group, from which each consumer computes its share of the queues."""
     header = ConsumerListRequest.of(command)
     ids = broker.clients.shown_ids(header.consumer_group)
     if not ids:
@@ -82,10 +86,11 @@ def consumer_list(
     return response(ResponseCode.SUCCESS, body=ConsumerIdList(consumer_id_list=ids).encode())
 
 
+@serves(RequestCode.CHECK_CLIENT_CONFIG)
 def check_client(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """46: whether a consumer's filter is valid; refuses it otherwise."""
+    """Whether a consumer's filter is valid; refuses it otherwise."""
     found = CheckClientBody.decode(command.body).subscription_data
     if found is not None:
         enabled = broker.config.enable_property_filter

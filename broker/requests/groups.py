@@ -36,7 +36,7 @@ from ledgermq.remoting.bodies.stats import (
     OffsetWrapper,
 )
 from ledgermq.remoting.clock import mono_ms, wall_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
@@ -51,30 +51,33 @@ from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.iteration_limit import IterationLimit
 
 from .broker import Broker
+from .serving import serves
 from .several import put_several
 
 # The settings of a group are one record of the log, and every node keeps them in memory.
 _MAX_SETTINGS_BYTES: Final = 1 << 20
 
 
+def features_of(command: RemotingCommand) -> list[Feature]:
+    """Return the features that the settings of a consumer group use."""
+    return [Feature.PRIORITIES] if f'"+{PRIORITY_FACTOR}"'.encode() in command.body else []
+
+
+@serves(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, uses=features_of)
 async def put_group(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """200: create a consumer group or replace its settings."""
+    """Create a consumer group or replace its settings."""
     settings = SubscriptionGroupConfig.decode(command.body)
     await broker.node.put_group(_checked(broker, settings, len(command.body)))
     return response(ResponseCode.SUCCESS)
 
 
-def features_of(command: RemotingCommand) -> list[Feature]:
-    """Return the features that a request 200 needs."""
-    return [Feature.PRIORITIES] if f'"+{PRIORITY_FACTOR}"'.encode() in command.body else []
-
-
+@serves(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST)
 async def put_groups(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """225: the same for several groups; one that is refused stops no other."""
+    """The same for several groups; one that is refused stops no other."""
     groups = SubscriptionGroupList.decode(command.body).group_config_list
 
     def checked(settings: SubscriptionGroupConfig) -> SubscriptionGroupConfig:
@@ -123,8 +126,9 @@ def _number_problem(settings: SubscriptionGroupConfig) -> str | None:
     return None
 
 
+@serves(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
 def all_groups(broker: Broker, connection: Connection, _command: RemotingCommand) -> HandlerResult:
-    """201: the settings of all groups, including predefined ones."""
+    """The settings of all groups, including predefined ones."""
 
     def table() -> SubscriptionGroupTable:
         body = broker.metadata.group_table()
@@ -135,10 +139,11 @@ def all_groups(broker: Broker, connection: Connection, _command: RemotingCommand
     return connection.answer(table)
 
 
+@serves(RequestCode.DELETE_SUBSCRIPTIONGROUP)
 async def delete_group(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """207: delete a group; its offsets only if the request says so."""
+    """Delete a group; its offsets only if the request says so."""
     header = DeleteSubscriptionGroupRequest.of(command)
     clean = header.clean_offset or header.remove_offset
     if clean:
@@ -148,20 +153,22 @@ async def delete_group(
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG)
 def group_config(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """352: the settings of one group, or those that it gets on its first request."""
+    """The settings of one group, or those that it gets on its first request."""
     name = GroupRequest.of(command).group
     known = rules.find_group(broker.metadata.groups, name)
     settings = known or rules.new_group(name, broker.config)
     return response(ResponseCode.SUCCESS, body=settings.encode())
 
 
+@serves(RequestCode.GET_CONSUMER_CONNECTION_LIST)
 def consumer_connections(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """203: the live consumers of a group and what they subscribe."""
+    """The live consumers of a group and what they subscribe."""
     name = ConsumerConnectionRequest.of(command).consumer_group
     group = broker.clients.consumer_group(name)
     if group is None:
@@ -179,10 +186,11 @@ def consumer_connections(
     )
 
 
+@serves(RequestCode.GET_PRODUCER_CONNECTION_LIST)
 def producer_connections(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """204: the connected producers of a group."""
+    """The connected producers of a group."""
     name = ProducerConnectionRequest.of(command).producer_group
     members = broker.clients.producers(name)
     if not members:
@@ -190,10 +198,11 @@ def producer_connections(
     return connection.answer(lambda: ProducerConnection(connection_set=_infos(members)))
 
 
+@serves(RequestCode.GET_ALL_PRODUCER_INFO)
 async def all_producers(
     broker: Broker, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """328: the connected producers of all groups."""
+    """The connected producers of all groups."""
     behind_ms = wall_ms() - mono_ms()
     body = ProducerTable()
     for group, members in sorted(broker.clients.all_producers().items()):
@@ -211,20 +220,22 @@ async def all_producers(
     return await connection.answer_parts(body.encode_parts())
 
 
+@serves(RequestCode.GET_CONSUME_STATS)
 async def consume_stats(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """208: how far a group has consumed each queue."""
+    """How far a group has consumed each queue."""
     header, iteration = ConsumeStatsRequest.of(command), connection.limits.iteration
     body = await _stats(broker, header.consumer_group, _topics_of(broker, header), iteration)
     standard = command.reads_quoted_queue_keys
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
 
+@serves(RequestCode.GET_BROKER_CONSUME_STATS)
 async def broker_consume_stats(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """317: how far every group has consumed each topic; with `is_order` only ordered topics."""
+    """How far every group has consumed each topic; with `is_order` only ordered topics."""
     only_ordered = BrokerConsumeStatsRequest.of(command).is_order
     topics, iteration = broker.metadata.topics, connection.limits.iteration
     standard = command.reads_quoted_queue_keys
@@ -277,8 +288,9 @@ async def _stats(
     return body
 
 
+@serves(RequestCode.QUERY_TOPIC_CONSUME_BY_WHO)
 def consumed_by(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """300: the groups that subscribe a topic or have offsets in it."""
+    """The groups that subscribe a topic or have offsets in it."""
     topic = TopicRequest.of(command).topic
     rules.refuse_internal(topic)
     clients, metadata = broker.clients, broker.metadata

@@ -1,6 +1,7 @@
 """Layout changes of topics: 77020 to 77023; see `broker/layout/`."""
 
 from ledgermq.broker.state import layouts, topics
+from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.layout import HoldList, LayoutChange, LayoutPlan, Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -10,12 +11,14 @@ from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
 
 from .broker import Broker
+from .serving import serves
 
 
+@serves(RequestCode.PREPARE_LAYOUT, uses=Feature.LAYOUTS)
 async def prepare(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77020: do all that can fail before senders wait, and show consumers the new queues."""
+    """Do all that can fail before senders wait, and show consumers the new queues."""
     plan, me = LayoutPlan.decode(command.body), broker.config.broker_name
     known = _topic(broker, plan.topic)
     waiting = _ordered_groups(broker, known) | _presumed_groups(broker, plan.topic)
@@ -36,10 +39,11 @@ async def prepare(
     return _respond(layout)
 
 
+@serves(RequestCode.CHANGE_LAYOUT)
 async def change(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77021: advance a change at this broker group. Change 0 makes no cut; see `LayoutChange`."""
+    """Advance a change at this broker group. Change 0 makes no cut; see `LayoutChange`."""
     wanted = LayoutChange.decode(command.body)
     topic = _topic(broker, wanted.topic)
     if not wanted.number and wanted.queues:
@@ -55,10 +59,11 @@ async def change(
     return _respond(await broker.layouts.stored.cut(wanted, ordered, presumed))
 
 
+@serves(RequestCode.FORGET_BROKER)
 async def forget_broker(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77022: stop waiting for a broker that is retired or lost."""
+    """Stop waiting for a broker that is retired or lost."""
     header = ForgetBrokerRequest.of(command)
     _topic(broker, header.topic)
     if header.broker_name == broker.config.broker_name:
@@ -72,10 +77,11 @@ async def forget_broker(
     return _respond(layout)
 
 
+@serves(RequestCode.GET_HOLDS)
 async def holds(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77023: the ordered consumer groups of a topic, and for which queues they wait."""
+    """The ordered consumer groups of a topic, and for which queues they wait."""
     topic = _topic(broker, TopicRequest.of(command).topic)
     groups = sorted(_ordered_groups(broker, topic))
     found = HoldList(

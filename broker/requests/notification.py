@@ -1,4 +1,4 @@
-"""Notification requests (200054: is there a message to pop?) and polling information (200055).
+"""Notification requests (200054: is there a message to pop?) and polling information.
 
 A proxy serves many clients with one such request. Source: NotificationProcessor and
 PollingInfoProcessor of RocketMQ.
@@ -10,7 +10,7 @@ from functools import partial
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import retry_queues
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import refuse_oversized
@@ -25,13 +25,15 @@ from .broker import Broker
 from .group_creation import find_or_create
 from .long_polling import HeldPull
 from .pop_rules import check_reader, deadline_of, waits_in_order
+from .serving import serves
 from .waiting_pops import ANY_QUEUE
 
 
+@serves(RequestCode.NOTIFICATION)
 async def notify(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand | None:
-    """200054: respond as soon as there is a message for the group, or at the deadline."""
+    """Respond as soon as there is a message for the group, or at the deadline."""
     header = NotificationRequest.of(command)
     await _ensure_group(broker, header.consumer_group)
     return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
@@ -95,10 +97,11 @@ def _response(*, has_message: bool, is_full: bool = False) -> RemotingCommand:
     return response(ResponseCode.SUCCESS, ext=ext)
 
 
+@serves(RequestCode.POLLING_INFO)
 async def polling_info(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """200055: how many pops of a group wait for a message of a queue."""
+    """How many pops of a group wait for a message of a queue."""
     header = PollingInfoRequest.of(command)
     await _ensure_group(broker, header.consumer_group)
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id

@@ -1,10 +1,10 @@
-"""Consumer offsets: 14, 15, 43, 45."""
+"""Consumer offsets."""
 
 import asyncio
 
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import DelayOffsetTable
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
@@ -17,14 +17,16 @@ from ledgermq.remoting.headers.offset import (
 from .broker import Broker
 from .group_creation import find_or_create
 from .pull_rules import may_commit
+from .serving import serves
 
 _GO_ANSWER_DELAY_S = 0.1
 
 
+@serves(RequestCode.QUERY_CONSUMER_OFFSET)
 def query_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """14: the queue offset that a group reads next.
+    """The queue offset that a group reads next.
 
     Without a stored offset the answer is 0 if the queue's first message is still recent, so that
     the group misses no message of a young queue. Otherwise it is code 22, and the client applies
@@ -46,10 +48,11 @@ def query_offset(
     return response(ResponseCode.SUCCESS, ext=QueryConsumerOffsetResponse(offset=offset).to_ext())
 
 
+@serves(RequestCode.UPDATE_CONSUMER_OFFSET)
 def update_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
-    """15: store a consumer offset. Java clients send it one-way, others wait for the response.
+    """Store a consumer offset. Java clients send it one-way, others wait for the response.
 
     Admin tools send it, too, for a group without members. They get the response once no failover
     can undo the change. Members lose little: they commit again soon.
@@ -98,15 +101,17 @@ async def _answer_to_go() -> RemotingCommand:
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.GET_ALL_CONSUMER_OFFSET)
 def all_offsets(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """43: the offsets of all groups."""
+    """The offsets of all groups."""
     return connection.answer(broker.node.offset_table, standard=command.reads_standard_json)
 
 
+@serves(RequestCode.GET_ALL_DELAY_OFFSET)
 def delay_offsets(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """45: the progress of delayed messages, for slaves."""
+    """The progress of delayed messages, for slaves."""
     table = DelayOffsetTable(offset_table=broker.metadata.delay_offsets())
     body = table.encode(standard=command.reads_standard_json)
     return response(ResponseCode.SUCCESS, body=body)

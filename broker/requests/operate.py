@@ -1,9 +1,9 @@
-"""Requests of operators about a whole broker: 306, 316, 329, 77002, 77003, 77004.
+"""Requests of operators about a whole broker.
 
 Upstream has none of the last three, which are about a group's leader and members.
 """
 
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -15,27 +15,31 @@ from ledgermq.remoting.headers.broker import (
 from ledgermq.remoting.process.values import peers
 
 from .broker import Broker
+from .serving import serves
 
 
+@serves(RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE, RequestCode.CLEAN_UNUSED_TOPIC)
 def nothing_left(
     _broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """306, 316: nothing is left to remove; queue files go together with their log and topic."""
+    """Nothing is left to remove; queue files go together with their log and topic."""
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.DELETE_EXPIRED_COMMITLOG)
 def delete_expired(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """329: the next checks remove expired log files, whatever `deleteWhen` says."""
+    """The next checks remove expired log files, whatever `deleteWhen` says."""
     broker.engine.remove_expired()
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.TRANSFER_LEADERSHIP)
 def transfer_leadership(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77002: start a leadership transfer; if the target cannot take over, the leader stays."""
+    """Start a leadership transfer; if the target cannot take over, the leader stays."""
     target = TransferLeadershipRequest.of(command).node
     nodes = sorted(broker.operations.nodes())
     if target not in nodes:
@@ -46,10 +50,11 @@ def transfer_leadership(
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.CHANGE_MEMBERS)
 def change_members(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77003: do the next step of a change; the operator's tool asks again until the end."""
+    """Do the next step of a change; the operator's tool asks again until the end."""
     advance = broker.operations.advance
     if advance is None:
         raise _invalid("this broker is a single master: it has no group")
@@ -65,10 +70,11 @@ def change_members(
     return response(ResponseCode.SUCCESS, ext=ext)
 
 
+@serves(RequestCode.REACHES_NAME_SERVER)
 async def reaches_name_server(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """77004: the leader, which reaches no name server, asks whether this node reaches one."""
+    """The leader, which reaches no name server, asks whether this node reaches one."""
     if await broker.operations.reaches_name_server():
         return response(ResponseCode.SUCCESS)
     raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds to this node")

@@ -1,4 +1,4 @@
-"""Locks on queues for orderly consumption: 41, 42. One client at a time holds a queue of a group.
+"""Locks on queues for orderly consumption. One client at a time holds a queue of a group.
 
 The locks are only in the leader's memory, as upstream keeps them: after a change of leader the
 consumers lock again within 20 s. Source: RebalanceLockManager of RocketMQ. Divergence: the lock of
@@ -8,16 +8,18 @@ a client that has left the group ends after 5 s instead of 60 s.
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
 
 from .broker import Broker
+from .serving import serves
 
 
+@serves(RequestCode.LOCK_BATCH_MQ)
 def lock(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """41: lock queues or renew their locks; the answer lists the queues that the client holds."""
+    """Lock queues or renew their locks; the answer lists the queues that the client holds."""
     body = _body(command)
     if new := _unrecorded(broker, body):
         return _record_and_lock(broker, connection, body, new)
@@ -57,8 +59,9 @@ def _lock(broker: Broker, body: LockBatchBody) -> list[MessageQueue]:
     )
 
 
+@serves(RequestCode.UNLOCK_BATCH_MQ)
 def unlock(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
-    """42: release locks; some clients send it one-way."""
+    """Release locks; some clients send it one-way."""
     body = _body(command)
     broker.locks.unlock(body.consumer_group, body.client_id, body.mq_set)
     return response(ResponseCode.SUCCESS)

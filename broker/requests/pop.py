@@ -1,4 +1,4 @@
-"""Pops: 200050. Source: PopMessageProcessor of RocketMQ."""
+"""Pops. Source: PopMessageProcessor of RocketMQ."""
 
 import asyncio
 from collections.abc import Collection, Iterator
@@ -20,7 +20,7 @@ from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import priority_factor
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -32,6 +32,7 @@ from .broker import Broker
 from .group_creation import find_or_create
 from .long_polling import HeldPull
 from .pop_rules import check_reader, deadline_of, waits_in_order
+from .serving import serves
 from .waiting_pops import ANY_QUEUE
 
 MAX_MESSAGES: Final = 32
@@ -78,10 +79,11 @@ class _Pop:
     problem: ArchiveReadError | None = None
 
 
+@serves(RequestCode.POP_MESSAGE)
 async def pop(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand | None:
-    """200050: messages of one queue or of all, at once or when they arrive."""
+    """Messages of one queue or of all, at once or when they arrive."""
     header = PopMessageRequest.of(command)
     if broker.node.ready:
         await find_or_create(broker.node, broker.config, header.consumer_group)

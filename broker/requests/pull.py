@@ -21,7 +21,7 @@ from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -34,6 +34,7 @@ from .broker import Broker
 from .long_polling import HeldPull
 from .pull_response import send_response
 from .pull_rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
+from .serving import serves
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
@@ -44,8 +45,9 @@ _AT_CUT_MS = 1000
 Rest = Awaitable[None] | None
 
 
+@serves(RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)
 def pull(broker: Broker, connection: Connection, command: RemotingCommand) -> Rest:
-    """11, 361: the next messages of a queue, at once or when they arrive."""
+    """The next messages of a queue, at once or when they arrive."""
     header = PullMessageRequest.of(command)
     if not topics.find_group(broker.metadata.groups, header.consumer_group) and broker.node.ready:
         group = topics.new_group(header.consumer_group, broker.config)

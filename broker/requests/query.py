@@ -1,15 +1,16 @@
-"""Queries of messages by key: 12."""
+"""Queries of messages by key."""
 
 from ledgermq.broker.key_index.key_index import Found
 from ledgermq.broker.key_index.record_keys import keys_of
 from ledgermq.broker.state import topics
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.query import QueryMessageRequest, QueryMessageResponse
 from ledgermq.remoting.message import peek_record
 
 from .broker import Broker
+from .serving import serves
 
 # Most messages in the answer to a query by message id. Source: defaultQueryMaxNum.
 _UNIQUE_KEY_COUNT = 32
@@ -19,10 +20,11 @@ _NOT_FOUND = "can not find message, maybe time range not correct"
 _ANSWERED_ELSEWHERE = "the leader answers this query, once"
 
 
+@serves(RequestCode.QUERY_MESSAGE)
 async def query_message(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """12: the records with a key, oldest first.
+    """The records with a key, oldest first.
 
     Java's client asks every broker name of a route and shows all results, and the write aliases
     name a group several times. So the leader serves the query for the group, and only one of the

@@ -1,9 +1,9 @@
-"""Offsets, units and single messages of queues: 29 to 33, 321."""
+"""Offsets, units and single messages of queues."""
 
 from ledgermq.broker.state import topics
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.bodies.consumer import ConsumeQueueBody, ConsumeQueueUnit
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -17,6 +17,7 @@ from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessag
 from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
 
 from .broker import Broker
+from .serving import serves
 
 # Assumed size of a record before it is read; from the default maxMessageSize.
 _LONG_RECORD_BYTES = 4 << 20
@@ -24,10 +25,11 @@ _INTERNAL_TOPIC_BYTES = topics.INTERNAL_TOPIC.encode()
 _MAX_UNITS = 10_000
 
 
+@serves(RequestCode.SEARCH_OFFSET_BY_TIMESTAMP)
 async def search_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """29: the queue offset at a store time."""
+    """The queue offset at a store time."""
     header = SearchOffsetRequest.of(command)
     topics.refuse_internal(header.topic)
     upper = (header.boundary_type or "").lower() == "upper"
@@ -37,26 +39,29 @@ async def search_offset(
     return _offset(offset)
 
 
+@serves(RequestCode.GET_MAX_OFFSET)
 def max_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """30: the offset of the next message; 0 for a queue without messages."""
+    """The offset of the next message; 0 for a queue without messages."""
     header = _queue(command)
     return _offset(broker.reader.max_offset(header.topic, header.queue_id))
 
 
+@serves(RequestCode.GET_MIN_OFFSET)
 async def min_offset(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """31: the offset of the oldest message kept."""
+    """The offset of the oldest message kept."""
     header = _queue(command)
     return _offset(await broker.reader.first_offset(header.topic, header.queue_id))
 
 
+@serves(RequestCode.GET_EARLIEST_MSG_STORETIME)
 async def earliest_store_time(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """32: the store time of the oldest message kept; -1 for a queue without messages."""
+    """The store time of the oldest message kept; -1 for a queue without messages."""
     header = _queue(command)
     oldest = await broker.reader.first_offset(header.topic, header.queue_id)
     stored_ms = await broker.reader.store_time_at(header.topic, header.queue_id, oldest)
@@ -64,10 +69,11 @@ async def earliest_store_time(
     return response(ResponseCode.SUCCESS, ext=answer.to_ext())
 
 
+@serves(RequestCode.VIEW_MESSAGE_BY_ID)
 async def view_message(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """33: the record at a commitlog offset, which is part of a message id."""
+    """The record at a commitlog offset, which is part of a message id."""
     header = ViewMessageRequest.of(command)
     await connection.limits.answers.wait(_LONG_RECORD_BYTES)
     record = await broker.reader.find_record(header.offset)
@@ -89,10 +95,11 @@ async def view_message(
     return response(ResponseCode.SUCCESS, body=record)
 
 
+@serves(RequestCode.QUERY_CONSUME_QUEUE)
 async def query_queue(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """321: up to `count` units, and the subscription of a group if the request names one."""
+    """Up to `count` units, and the subscription of a group if the request names one."""
     header = QueryConsumeQueueRequest.of(command)
     topic, queue_id = header.topic, header.queue_id
     topics.refuse_internal(topic)

@@ -1,4 +1,4 @@
-"""Recalls of timer messages: 370. The response to a send has the handle that names the message.
+"""Recalls of timer messages. The response to a send has the handle that names the message.
 
 A send that was repeated may be stored twice. With a relative delay, its copies are due at different
 times, and the handle has only one of them. The key index finds the others; each gets a recall.
@@ -11,7 +11,7 @@ from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.state.topics import PERM_WRITE, WHEEL_TOPIC
 from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import LANGUAGE, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -23,6 +23,7 @@ from ledgermq.remoting.message.recall_handle import RecallHandle
 
 from .broker import Broker
 from .recent_sends import client_properties
+from .serving import serves
 
 # Java clients repeat a send for this long. Source: sendMsgTimeout of DefaultMQProducer.
 _REPEAT_MS: Final = 3000
@@ -31,10 +32,11 @@ _MAX_RECORDS: Final = 64
 _END_OF_TIME_MS: Final = 1 << 62
 
 
+@serves(RequestCode.RECALL_MESSAGE)
 async def recall(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """370: do not deliver a timer message. Source: RecallMessageProcessor of RocketMQ."""
+    """Do not deliver a timer message. Source: RecallMessageProcessor of RocketMQ."""
     try:
         unique = await _recall(broker, connection, command)
         reply = response(ResponseCode.SUCCESS, ext={"msgId": unique})

@@ -1,4 +1,4 @@
-"""Replies to request messages: 324 and 325 bring a reply, which the requester gets as 326.
+"""Replies to request messages: 324 and 325 bring a reply, which the requester gets as.
 
 A request is an ordinary message that names its sender (REPLY_TO_CLIENT). Source:
 ReplyMessageProcessor of RocketMQ.
@@ -23,6 +23,7 @@ from ledgermq.remoting.message.properties import PropertyName, decode_properties
 
 from . import send
 from .broker import Broker
+from .serving import serves
 
 log = logging.getLogger(__name__)
 
@@ -30,10 +31,11 @@ log = logging.getLogger(__name__)
 _TIMEOUT_MS = 10_000
 
 
+@serves(RequestCode.SEND_REPLY_MESSAGE, RequestCode.SEND_REPLY_MESSAGE_V2)
 async def reply(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand | None:
-    """324, 325: send a reply to the requester, then store it if that is configured."""
+    """Send a reply to the requester, then store it if that is configured."""
     is_v2 = command.code == RequestCode.SEND_REPLY_MESSAGE_V2
     header = (SendMessageRequestV2 if is_v2 else SendMessageRequest).of(command)
     problem = await _push(broker, client_address(connection, command), header, command.body)

@@ -34,16 +34,18 @@ from ledgermq.remoting.headers.offset import (
 from .answered_reset import AnsweredReset
 from .broker import Broker
 from .group_creation import find_or_create
+from .serving import serves
 
 _STATUS_TIMEOUT_MS = 5000
 # Offsets that are written in one loop iteration.
 _STORED_AT_ONCE = 1000
 
 
+@serves(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET)
 async def reset(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """222: let the consumers of a group continue at another time or offset."""
+    """Let the consumers of a group continue at another time or offset."""
     header, iteration = InvokeResetOffsetRequest.of(command), connection.limits.iteration
     forwarded = command.field(HOP_FIELD) is not None
     last = broker.last_reset
@@ -120,10 +122,11 @@ async def _target(broker: Broker, header: InvokeResetOffsetRequest, queue_id: in
     return wanted if header.is_force or present is None else min(wanted, present)
 
 
+@serves(RequestCode.INVOKE_BROKER_TO_GET_CONSUMER_STATUS)
 async def status(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """223: the offsets that the members of a group have in memory, each asked with 221."""
+    """The offsets that the members of a group have in memory, each asked with 221."""
     header = ConsumerStatusRequest.of(command)
     members = [
         (connection, member)
@@ -156,10 +159,11 @@ async def _ask(connection: Connection, ext: dict[str, str]) -> dict[MessageQueue
         return None
 
 
+@serves(RequestCode.CLONE_GROUP_OFFSET)
 async def clone(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """314: give a group the offsets of another one, in one topic or in all."""
+    """Give a group the offsets of another one, in one topic or in all."""
     header = CloneOffsetsRequest.of(command)
     topics.refuse_internal(header.topic)
     await find_or_create(broker.node, broker.config, header.dest_group)

@@ -23,20 +23,23 @@ from ledgermq.remoting.message.types import SysFlag
 
 from .broker import Broker
 from .send_rules import check_batch, check_batched, check_send, choose_queue, max_deliveries
+from .serving import serves
 
 _Sender = Callable[[Broker, Connection, RemotingCommand, SendMessageRequest, TopicConfig], None]
 
 
+@serves(RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2)
 def send(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """10, 310: one message, or a batch if the header's flag says so, as from the C++ client."""
+    """One message, or a batch if the header's flag says so, as from the C++ client."""
     header = _header(command)
     if header.batch:
         return send_batch(broker, connection, command)
     return _with_topic(broker, connection, command, header, _send_one)
 
 
+@serves(RequestCode.SEND_BATCH_MESSAGE)
 def send_batch(broker: Broker, connection: Connection, command: RemotingCommand) -> HandlerResult:
-    """320: several messages for one queue; all are stored, or none."""
+    """Several messages for one queue; all are stored, or none."""
     header = _header(command)
     if topics.is_retry(header.topic) or len(header.topic) > topics.MAX_TOPIC_CHARS:
         raise PeerError(
@@ -47,8 +50,9 @@ def send_batch(broker: Broker, connection: Connection, command: RemotingCommand)
     return _with_topic(broker, connection, command, header, _send_many)
 
 
+@serves(RequestCode.CLIENT_LOST)
 def client_lost(broker: Broker, _connection: Connection, command: RemotingCommand) -> None:
-    """77001: another node has lost the connection of a client whose sends it forwards."""
+    """Another node has lost the connection of a client whose sends it forwards."""
     broker.appender.recent.client_lost(pack_host(command.ext.get("client", "")))
 
 

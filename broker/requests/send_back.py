@@ -14,7 +14,7 @@ from ledgermq.broker.log.stored_message import count_failure, offset_id, read_st
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import LANGUAGE, RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -29,15 +29,17 @@ from ledgermq.remoting.message import (
 from .broker import Broker
 from .group_creation import find_or_create
 from .send_rules import max_deliveries
+from .serving import serves
 
 # Delay level after the first failure, if the client names none.
 _FIRST_LEVEL: Final = 3
 
 
+@serves(RequestCode.CONSUMER_SEND_MSG_BACK)
 async def send_back(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """36: store a copy of the message for the group; the answer follows its commit."""
+    """Store a copy of the message for the group; the answer follows its commit."""
     header = SendBackRequest.of(command)
     group = await find_or_create(broker.node, broker.config, header.group)
     if not broker.config.broker_permission & topics.PERM_WRITE:

@@ -1,4 +1,4 @@
-"""Topics, for operators: 17, 18, 21, 202, 215, 305, 351."""
+"""Topics, for operators."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -22,13 +22,14 @@ from ledgermq.remoting.bodies.registration import (
 )
 from ledgermq.remoting.bodies.route import TopicList
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 
 from .broker import Broker
+from .serving import serves
 from .several import put_several
 
 _FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
@@ -41,10 +42,20 @@ class _Settings(NamedTuple):
     is_timed: bool
 
 
+def features_of(command: RemotingCommand) -> Iterator[Feature]:
+    """Yield the features that a request 17 needs."""
+    changes = command.field("attributes") or ""
+    if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
+        yield Feature.PRIORITIES
+    if attributes.sets_reserve_time(changes):
+        yield Feature.RESERVE_TIME
+
+
+@serves(RequestCode.UPDATE_AND_CREATE_TOPIC, uses=features_of)
 async def put_topic(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """17: create a topic or replace its settings; the answer follows the commit."""
+    """Create a topic or replace its settings; the answer follows the commit."""
     header = CreateTopicRequest.of(command)
     topic = TopicConfig(
         topic_name=header.topic,
@@ -65,19 +76,11 @@ async def put_topic(
     return response(ResponseCode.SUCCESS)
 
 
-def features_of(command: RemotingCommand) -> Iterator[Feature]:
-    """Yield the features that a request 17 needs."""
-    changes = command.field("attributes") or ""
-    if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
-        yield Feature.PRIORITIES
-    if attributes.sets_reserve_time(changes):
-        yield Feature.RESERVE_TIME
-
-
+@serves(RequestCode.UPDATE_AND_CREATE_TOPIC_LIST)
 async def put_topics(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """18: the same for several topics; one that is refused stops no other."""
+    """The same for several topics; one that is refused stops no other."""
     topics = TopicConfigList.decode(command.body).topic_config_list
 
     def checked(topic: TopicConfig) -> _Settings:
@@ -167,10 +170,11 @@ def _check_removed_levels(reader: MessageReader, known: TopicConfig, read_queues
             )
 
 
+@serves(RequestCode.DELETE_TOPIC_IN_BROKER)
 async def delete_topic(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """215: delete a topic and its retry topics of pops; an unknown one is no error.
+    """Delete a topic and its retry topics of pops; an unknown one is no error.
 
     A retry topic that another group shares stays, and the deleted topic's group skips its messages.
     """
@@ -194,8 +198,9 @@ async def delete_topic(
     return response(ResponseCode.SUCCESS)
 
 
+@serves(RequestCode.GET_ALL_TOPIC_CONFIG)
 def all_topics(broker: Broker, connection: Connection, _command: RemotingCommand) -> HandlerResult:
-    """21: the settings of all topics."""
+    """The settings of all topics."""
 
     def table() -> TopicConfigSerializeWrapper:
         body = broker.metadata.topic_table()
@@ -205,20 +210,22 @@ def all_topics(broker: Broker, connection: Connection, _command: RemotingCommand
     return connection.answer(table)
 
 
+@serves(RequestCode.GET_TOPIC_CONFIG)
 def topic_config(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """351: the settings of one topic."""
+    """The settings of one topic."""
     topic = _existing(broker, TopicRequest.of(command).topic)
     hours = broker.metadata.expiry.hours(topic.topic_name)
     ext = {RESERVE_TIME_IN_EFFECT: str(hours)} if hours else None
     return response(ResponseCode.SUCCESS, ext=ext, body=topic.encode())
 
 
+@serves(RequestCode.GET_TOPIC_STATS_INFO)
 async def topic_stats(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """202: first and next offset of each queue, and the store time of its last message."""
+    """First and next offset of each queue, and the store time of its last message."""
     topic = _existing(broker, TopicRequest.of(command).topic)
     table = TopicStatsTable(topic_put_tps=broker.stats.topic_puts.per_second(topic.topic_name))
     for queue_id in range(max(topic.read_queue_nums, topic.write_queue_nums)):
@@ -231,10 +238,11 @@ async def topic_stats(
     return await connection.answer_parts(table.encode_parts(standard=standard))
 
 
+@serves(RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
 def system_topics(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
-    """305: the system topics, see `is_system`."""
+    """The system topics, see `is_system`."""
     names = sorted(t for t in broker.metadata.topics if rules.is_system(t, broker.config))
     return response(ResponseCode.SUCCESS, body=TopicList(topic_list=names).encode())
 

@@ -10,7 +10,7 @@ from ledgermq.broker.delivery.transaction_ends import EndRequest
 from ledgermq.broker.log.stored_message import offset_id, readdressed
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
@@ -29,10 +29,12 @@ from ledgermq.remoting.message import (
 from ledgermq.remoting.request_tasks import error_reply
 
 from .broker import Broker
+from .serving import serves
 
 
+@serves(RequestCode.END_TRANSACTION)
 def end_transaction(broker: Broker, connection: Connection, command: RemotingCommand) -> None:
-    """37: commit or roll back. Without a decision, the producer gets a transaction check later."""
+    """Commit or roll back. Without a decision, the producer gets a transaction check later."""
     header = EndTransactionRequest.of(command)
     commit = header.commit_or_rollback == SysFlag.TRANSACTION_COMMIT
     if not commit and header.commit_or_rollback != SysFlag.TRANSACTION_ROLLBACK:

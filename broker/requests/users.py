@@ -1,4 +1,4 @@
-"""Users and their rules: 3001 to 3010, 77040, 77041.
+"""Users and their rules.
 
 Java's tools send each change to every address of a broker name, and followers forward it. So every
 change succeeds when it is repeated.
@@ -11,12 +11,13 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from ledgermq.broker.state import user_records as records
+from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.user_records import Writes
 from ledgermq.remoting.acl import users
 from ledgermq.remoting.acl.users import User, invalid
 from ledgermq.remoting.bodies.acl import AclInfo, UserInfo
 from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.errors import PeerError
@@ -32,6 +33,7 @@ from ledgermq.remoting.headers.acl import (
 )
 
 from .broker import Broker
+from .serving import serves
 from .user_changes import Edit, by_clock
 
 log = logging.getLogger(__name__)
@@ -41,10 +43,11 @@ B = TypeVar("B", bound=Body)
 _MAX_BODY_BYTES = 4 << 20
 
 
+@serves(RequestCode.AUTH_CREATE_USER, uses=Feature.USERS)
 async def create_user(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3001: create a user; one that exists with the same values is not an error."""
+    """Create a user; one that exists with the same values is not an error."""
     new = users.new_user(_username(command), _body(UserInfo, command))
 
     def create(known: User | None) -> Writes:
@@ -55,10 +58,11 @@ async def create_user(
     return await _change(broker, connection, command, new.name, create)
 
 
+@serves(RequestCode.AUTH_UPDATE_USER, uses=Feature.USERS)
 async def update_user(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3002: change the fields that the body has."""
+    """Change the fields that the body has."""
     name, info = _username(command), _body(UserInfo, command)
 
     def update(known: User | None) -> Writes:
@@ -75,18 +79,20 @@ async def update_user(
     return await _change(broker, connection, command, name, update)
 
 
+@serves(RequestCode.AUTH_DELETE_USER, uses=Feature.USERS)
 async def delete_user(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3003: delete a user and its rules; an unknown one is not an error."""
+    """Delete a user and its rules; an unknown one is not an error."""
     name = _username(command)
     if len(name) > users.MAX_NAME_CHARS:
         raise invalid(f"a username has at most {users.MAX_NAME_CHARS} characters")
     return await _change(broker, connection, command, name, lambda _: {records.DELETED: None})
 
 
+@serves(RequestCode.AUTH_GET_USER)
 def get_user(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
-    """3004: one user, with its password only if a Super user has signed the request."""
+    """One user, with its password only if a Super user has signed the request."""
     user = broker.metadata.users.get(_username(command))
     if user is None:
         return response(ResponseCode.SUCCESS)
@@ -94,19 +100,21 @@ def get_user(broker: Broker, _connection: Connection, command: RemotingCommand) 
     return response(ResponseCode.SUCCESS, body=info.encode())
 
 
+@serves(RequestCode.AUTH_LIST_USER)
 async def list_users(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3005: the users whose name contains the filter, without passwords."""
+    """The users whose name contains the filter, without passwords."""
     part = ListUsersRequest.of(command).filter or ""
     found = (user.info() for user in _sorted_users(broker) if part in user.name)
     return await connection.answer_parts(_json_array(found))
 
 
+@serves(RequestCode.AUTH_CREATE_ACL, RequestCode.AUTH_UPDATE_ACL, uses=Feature.USERS)
 async def put_rules(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3006, 3007: add rules; each replaces those of the same resource and policy type."""
+    """Add rules; each replaces those of the same resource and policy type."""
     acl = _body(AclInfo, command)
     name = users.name_in(acl.subject or AclRequest.of(command).subject)
     given = users.rules_in(acl)
@@ -121,10 +129,11 @@ async def put_rules(
     return await _change(broker, connection, command, name, merge)
 
 
+@serves(RequestCode.AUTH_DELETE_ACL, uses=Feature.USERS)
 async def delete_rules(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3008: delete a user's rules for one resource, or all of them."""
+    """Delete a user's rules for one resource, or all of them."""
     header = AclRequest.of(command)
     name = users.name_in(header.subject)
 
@@ -135,17 +144,19 @@ async def delete_rules(
     return await _change(broker, connection, command, name, delete)
 
 
+@serves(RequestCode.AUTH_GET_ACL)
 def get_rules(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
-    """3009: the rules of one user; no body if it has none."""
+    """The rules of one user; no body if it has none."""
     name = users.name_in(AclRequest.of(command).subject)
     rules = _existing(name, broker.metadata.users.get(name)).rules
     return response(ResponseCode.SUCCESS, body=users.acl_of(name, rules).encode() if rules else b"")
 
 
+@serves(RequestCode.AUTH_LIST_ACL)
 async def list_rules(
     broker: Broker, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """3010: the rules whose subject and resource contain the filters."""
+    """The rules whose subject and resource contain the filters."""
     header = ListAclRequest.of(command)
     subject, resource = header.subject_filter or "", header.resource_filter or ""
     found = (
@@ -157,15 +168,17 @@ async def list_rules(
     return await connection.answer_parts(_json_array(found))
 
 
+@serves(RequestCode.GET_USER_CHANGES)
 def changes(broker: Broker, _connection: Connection, command: RemotingCommand) -> RemotingCommand:
-    """77040: the next changes of users, for another broker."""
+    """The next changes of users, for another broker."""
     return broker.user_sync.serve(command)
 
 
+@serves(RequestCode.CHECK_ACCESS)
 def check_access(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """77041: whether a user has a permission, and why."""
+    """Whether a user has a permission, and why."""
     asked, guard = CheckAccessRequest.of(command), broker.access.guard
     need = users.asked_need(asked.resource, asked.action)
     allowed, reason = (

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, Where
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import OnLate
 from ledgermq.remoting.errors import LedgerMQError
@@ -16,16 +16,7 @@ from .failure import Step, classify_outcome
 from .instance import Instance
 from .route_table import MASTER_ID, TopicRoute
 
-# Requests that a slave also serves.
-_OFFSET_CODES = frozenset(
-    {
-        RequestCode.QUERY_CONSUMER_OFFSET,
-        RequestCode.UPDATE_CONSUMER_OFFSET,
-        RequestCode.GET_MIN_OFFSET,
-        RequestCode.GET_MAX_OFFSET,
-        RequestCode.SEARCH_OFFSET_BY_TIMESTAMP,
-    }
-)
+_AT_SLAVES = frozenset(code for code in RequestCode if Where.SLAVE in code.row.where)
 # Upper bound for an election.
 _ELECTION_MS = 2500
 
@@ -69,7 +60,7 @@ class LeaderCalls:
         while True:
             left_ms = max(deadline_ms - mono_ms(), 1)
             route = await routes.get(queue.topic, left_ms)
-            is_at_slaves = code in _OFFSET_CODES
+            is_at_slaves = code in _AT_SLAVES
             find = self.find_with_offsets if is_at_slaves else TopicRoute.master
             address = find(route, queue.broker_name)
             if address is not None:

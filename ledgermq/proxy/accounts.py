@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.acl.rules import Need
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.acl.users import MAX_NAME_CHARS
 
 from .http2.call import Call

@@ -1,172 +1,380 @@
-"""Request and response codes of RocketMQ's remoting protocol."""
+"""The table of all requests of the remoting protocol, one row each.
 
-from enum import IntEnum
+Brokers, the access guard and clients derive what they need from it. Codes from 77,000 to 77,999 are
+ledgermq's own. `response_codes.py` has the codes of responses.
+"""
+
+from collections.abc import Sequence
+from enum import Flag, IntEnum, auto
+from typing import Final, NamedTuple, Self
+
+from .acl import permissions as who
+from .acl.needs import Perm
+from .acl.permissions import (
+    ALL_GROUPS,
+    ALL_TOPICS,
+    NOTHING,
+    READ_CLUSTER,
+    SUPER,
+    UPDATE_CLUSTER,
+    Permission,
+    clients,
+    consuming,
+    on,
+    operators,
+    reading,
+    sending,
+    servers,
+)
+from .bodies import acl as acl_bodies
+from .bodies import (
+    consumer,
+    group,
+    heartbeat,
+    known_consumers,
+    layout,
+    registration,
+    replication,
+    route,
+    stats,
+)
+from .bodies import pop as pop_bodies
+from .bodies.base import Body
+from .headers import (
+    acl,
+    broker,
+    client,
+    namesrv,
+    offset,
+    pop,
+    pull,
+    query,
+    send,
+    topic,
+    transaction,
+)
+from .headers.base import Header
+from .response_codes import ResponseCode
+
+__all__ = ["RequestCode", "ResponseCode", "Where", "permission_of"]
+
+
+class Where(Flag):
+    """Who serves a request. Other nodes of a broker group forward it to their leader.
+
+    Attributes:
+        ANY_NODE: every broker, from its own copy.
+        LEADER: a master, or a leader with a lease: neither one that is replaced and does not know
+            it yet, nor one that has applied fewer entries than its followers.
+        LEADER_WITHOUT_LEASE: a master or leader. Only for requests whose response may be stale, or
+            waits for the commit of a record that they always append.
+        SLAVE: a slave too; it reads its copy, and takes commits of consumer offsets.
+    """
+
+    JAVA_ONLY = 0
+    ANY_NODE = auto()
+    LEADER = auto()
+    LEADER_WITHOUT_LEASE = auto()
+    SLAVE = auto()
+    NAME_SERVER = auto()
+    CLIENT = auto()
+
+
+ANY_NODE, LEADER, SLAVE = Where.ANY_NODE, Where.LEADER, Where.SLAVE
+LEADER_WITHOUT_LEASE = Where.LEADER_WITHOUT_LEASE
+NAME_SERVER, CLIENT, JAVA_ONLY = Where.NAME_SERVER, Where.CLIENT, Where.JAVA_ONLY
+
+
+class Row(NamedTuple):
+    """A request; `request` and `response` list the classes of its header and its JSON body."""
+
+    code: int
+    where: Where
+    permission: Permission
+    request: Sequence[type[Header | Body]] = ()
+    response: Sequence[type[Header | Body]] = ()
 
 
 class RequestCode(IntEnum):
-    """Codes of requests."""
+    """Codes of requests; each has its `row`."""
 
-    SEND_MESSAGE = 10
-    PULL_MESSAGE = 11
-    QUERY_MESSAGE = 12
-    QUERY_CONSUMER_OFFSET = 14
-    UPDATE_CONSUMER_OFFSET = 15
-    UPDATE_AND_CREATE_TOPIC = 17
-    UPDATE_AND_CREATE_TOPIC_LIST = 18
-    GET_ALL_TOPIC_CONFIG = 21
-    UPDATE_BROKER_CONFIG = 25
-    GET_BROKER_CONFIG = 26
-    GET_BROKER_RUNTIME_INFO = 28
-    SEARCH_OFFSET_BY_TIMESTAMP = 29
-    GET_MAX_OFFSET = 30
-    GET_MIN_OFFSET = 31
-    GET_EARLIEST_MSG_STORETIME = 32
-    VIEW_MESSAGE_BY_ID = 33
-    HEART_BEAT = 34
-    UNREGISTER_CLIENT = 35
-    CONSUMER_SEND_MSG_BACK = 36
-    END_TRANSACTION = 37
-    GET_CONSUMER_LIST_BY_GROUP = 38
-    CHECK_TRANSACTION_STATE = 39
-    NOTIFY_CONSUMER_IDS_CHANGED = 40
-    LOCK_BATCH_MQ = 41
-    UNLOCK_BATCH_MQ = 42
-    GET_ALL_CONSUMER_OFFSET = 43
-    GET_ALL_DELAY_OFFSET = 45
-    CHECK_CLIENT_CONFIG = 46
-    UPDATE_AND_CREATE_ACL_CONFIG = 50
-    DELETE_ACL_CONFIG = 51
-    GET_BROKER_CLUSTER_ACL_INFO = 52
-    UPDATE_GLOBAL_WHITE_ADDRS_CONFIG = 53
-    GET_BROKER_CLUSTER_ACL_CONFIG = 54
-    PUT_KV_CONFIG = 100
-    GET_KV_CONFIG = 101
-    DELETE_KV_CONFIG = 102
-    REGISTER_BROKER = 103
-    UNREGISTER_BROKER = 104
-    GET_ROUTEINFO_BY_TOPIC = 105
-    GET_BROKER_CLUSTER_INFO = 106
-    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP = 200
-    GET_ALL_SUBSCRIPTIONGROUP_CONFIG = 201
-    GET_TOPIC_STATS_INFO = 202
-    GET_CONSUMER_CONNECTION_LIST = 203
-    GET_PRODUCER_CONNECTION_LIST = 204
-    WIPE_WRITE_PERM_OF_BROKER = 205
-    GET_ALL_TOPIC_LIST_FROM_NAMESERVER = 206
-    DELETE_SUBSCRIPTIONGROUP = 207
-    GET_CONSUME_STATS = 208
-    DELETE_TOPIC_IN_BROKER = 215
-    DELETE_TOPIC_IN_NAMESRV = 216
-    REGISTER_TOPIC_IN_NAMESRV = 217
-    GET_KVLIST_BY_NAMESPACE = 219
-    RESET_CONSUMER_CLIENT_OFFSET = 220
-    GET_CONSUMER_STATUS_FROM_CLIENT = 221
-    INVOKE_BROKER_TO_RESET_OFFSET = 222
-    INVOKE_BROKER_TO_GET_CONSUMER_STATUS = 223
-    GET_TOPICS_BY_CLUSTER = 224
-    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST = 225
-    QUERY_TOPIC_CONSUME_BY_WHO = 300
-    GET_SYSTEM_TOPIC_LIST_FROM_NS = 304
-    GET_SYSTEM_TOPIC_LIST_FROM_BROKER = 305
-    CLEAN_EXPIRED_CONSUMEQUEUE = 306
-    GET_CONSUMER_RUNNING_INFO = 307
-    CONSUME_MESSAGE_DIRECTLY = 309
-    SEND_MESSAGE_V2 = 310
-    GET_UNIT_TOPIC_LIST = 311
-    GET_HAS_UNIT_SUB_TOPIC_LIST = 312
-    GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST = 313
-    CLONE_GROUP_OFFSET = 314
-    VIEW_BROKER_STATS_DATA = 315
-    CLEAN_UNUSED_TOPIC = 316
-    GET_BROKER_CONSUME_STATS = 317
-    UPDATE_NAMESRV_CONFIG = 318
-    GET_NAMESRV_CONFIG = 319
-    SEND_BATCH_MESSAGE = 320
-    QUERY_CONSUME_QUEUE = 321
-    QUERY_DATA_VERSION = 322
-    SEND_REPLY_MESSAGE = 324
-    SEND_REPLY_MESSAGE_V2 = 325
-    PUSH_REPLY_MESSAGE_TO_CLIENT = 326
-    ADD_WRITE_PERM_OF_BROKER = 327
-    GET_ALL_PRODUCER_INFO = 328
-    DELETE_EXPIRED_COMMITLOG = 329
-    QUERY_TOPICS_BY_CONSUMER = 343
-    GET_TOPIC_CONFIG = 351
-    GET_SUBSCRIPTIONGROUP_CONFIG = 352
-    LITE_PULL_MESSAGE = 361
-    RECALL_MESSAGE = 370
-    QUERY_ASSIGNMENT = 400
-    SET_MESSAGE_REQUEST_MODE = 401
-    GET_BROKER_MEMBER_GROUP = 901
-    BROKER_HEARTBEAT = 904
-    GET_BROKER_HA_STATUS = 907
-    AUTH_CREATE_USER = 3001
-    AUTH_UPDATE_USER = 3002
-    AUTH_DELETE_USER = 3003
-    AUTH_GET_USER = 3004
-    AUTH_LIST_USER = 3005
-    AUTH_CREATE_ACL = 3006
-    AUTH_UPDATE_ACL = 3007
-    AUTH_DELETE_ACL = 3008
-    AUTH_GET_ACL = 3009
-    AUTH_LIST_ACL = 3010
-    # Not in upstream: a follower tells the leader that a client whose sends it forwards is gone.
-    CLIENT_LOST = 77_001
-    # Not in upstream: an operator chooses the leader of a group.
-    TRANSFER_LEADERSHIP = 77_002
-    # Not in upstream: an operator changes the members of a group.
-    CHANGE_MEMBERS = 77_003
-    # Not in upstream: a leader that reaches no name server asks whether a follower reaches one.
-    REACHES_NAME_SERVER = 77_004
-    # Not in upstream: nodes with a group address ask each other for their consumers and held pulls.
-    GET_KNOWN_CONSUMERS = 77_005
-    GET_HELD_PULLS = 77_006
-    # Not in upstream: layout changes of a topic, and the consumer groups that wait at their cuts.
-    PREPARE_LAYOUT = 77_020
-    CHANGE_LAYOUT = 77_021
-    FORGET_BROKER = 77_022
-    GET_HOLDS = 77_023
-    # Not in upstream: a broker pulls another one's changes of users; an operator tests a rule.
-    GET_USER_CHANGES = 77_040
-    CHECK_ACCESS = 77_041
-    POP_MESSAGE = 200_050
-    NOTIFICATION = 200_054
-    POLLING_INFO = 200_055
-    ACK_MESSAGE = 200_051
-    CHANGE_MESSAGE_INVISIBLETIME = 200_053
-    BATCH_ACK_MESSAGE = 200_151
+    _value_: int
+    row: Row
+
+    def __new__(cls, code: int, *more: object) -> Self:
+        """Make a member from the fields of a `Row`."""
+        member = int.__new__(cls, code)
+        member._value_, member.row = code, Row._make((code, *more))
+        return member
+
+    # fmt: off
+    # Store messages. Producers send their heartbeats, by which replies find them, to the leader.
+    SEND_MESSAGE = Row(10, LEADER_WITHOUT_LEASE, clients(sending("topic")),
+        [send.SendMessageRequest], [send.SendMessageResponse])
+    SEND_MESSAGE_V2 = Row(310, LEADER_WITHOUT_LEASE, clients(sending("b")),
+        [send.SendMessageRequestV2], [send.SendMessageResponse])
+    SEND_BATCH_MESSAGE = Row(320, LEADER_WITHOUT_LEASE, clients(who.of_batch),
+        [send.SendMessageRequestV2], [send.SendMessageResponse])
+    # A follower tells the leader that a client whose sends it forwards is gone.
+    CLIENT_LOST = Row(77_001, ANY_NODE, servers(SUPER))
+    SEND_REPLY_MESSAGE = Row(324, LEADER_WITHOUT_LEASE, clients(sending("topic", is_reply=True)),
+        [send.SendMessageRequest], [send.SendMessageResponse])
+    SEND_REPLY_MESSAGE_V2 = Row(325, LEADER_WITHOUT_LEASE, clients(sending("b", is_reply=True)),
+        [send.SendMessageRequestV2], [send.SendMessageResponse])
+    CONSUMER_SEND_MSG_BACK = Row(36, LEADER_WITHOUT_LEASE,
+        clients(consuming(topic="originTopic", group="group")), [send.SendBackRequest])
+    # It does not name the topic, which its handler checks.
+    END_TRANSACTION = Row(37, LEADER_WITHOUT_LEASE, reading(NOTHING),
+        [transaction.EndTransactionRequest])
+    RECALL_MESSAGE = Row(370, LEADER_WITHOUT_LEASE, clients(sending("topic")),
+        [send.RecallMessageRequest])
+
+    # Deliver messages. Followers serve pulls themselves.
+    PULL_MESSAGE = Row(11, ANY_NODE, clients(consuming()), [pull.PullMessageRequest],
+        [pull.PullMessageResponse])
+    LITE_PULL_MESSAGE = Row(361, ANY_NODE, clients(consuming()), [pull.PullMessageRequest],
+        [pull.PullMessageResponse])
+    POP_MESSAGE = Row(200_050, LEADER_WITHOUT_LEASE, clients(consuming()), [pop.PopMessageRequest],
+        [pop.PopMessageResponse])
+    NOTIFICATION = Row(200_054, LEADER_WITHOUT_LEASE, clients(consuming()),
+        [pop.NotificationRequest], [pop.NotificationResponse])
+    POLLING_INFO = Row(200_055, LEADER_WITHOUT_LEASE, clients(consuming(or_perm=Perm.GET)),
+        [pop.PollingInfoRequest], [pop.PollingInfoResponse])
+    ACK_MESSAGE = Row(200_051, LEADER_WITHOUT_LEASE, clients(who.of_popped),
+        [pop.AckMessageRequest])
+    BATCH_ACK_MESSAGE = Row(200_151, LEADER_WITHOUT_LEASE, clients(who.of_acknowledgements),
+        [pop_bodies.BatchAckRequest])
+    CHANGE_MESSAGE_INVISIBLETIME = Row(200_053, LEADER_WITHOUT_LEASE, clients(who.of_popped),
+        [pop.ChangeInvisibleTimeRequest], [pop.ChangeInvisibleTimeResponse])
+
+    # Clients and their shares of the queues. Each consumer asks any node, and all must get the same
+    # list: a node that has just started lacks the heartbeats of some clients.
+    HEART_BEAT = Row(34, ANY_NODE, clients(who.of_heartbeat), [heartbeat.HeartbeatData],
+        [client.HeartbeatResponse])
+    UNREGISTER_CLIENT = Row(35, ANY_NODE, clients(consuming(topic="")),
+        [client.UnregisterClientRequest])
+    CHECK_CLIENT_CONFIG = Row(46, ANY_NODE, reading(NOTHING), [consumer.CheckClientBody])
+    GET_CONSUMER_LIST_BY_GROUP = Row(38, LEADER_WITHOUT_LEASE | SLAVE,
+        clients(consuming(topic="", or_perm=Perm.GET)), [client.ConsumerListRequest],
+        [consumer.ConsumerIdList])
+    QUERY_ASSIGNMENT = Row(400, LEADER_WITHOUT_LEASE, reading(who.of_assignment),
+        [pop_bodies.AssignmentRequest], [pop_bodies.AssignmentResponse])
+    SET_MESSAGE_REQUEST_MODE = Row(401, LEADER_WITHOUT_LEASE, operators(who.of_request_mode),
+        [pop_bodies.RequestMode])
+    LOCK_BATCH_MQ = Row(41, LEADER, clients(who.of_lock), [consumer.LockBatchBody],
+        [consumer.LockOkBody])
+    UNLOCK_BATCH_MQ = Row(42, LEADER_WITHOUT_LEASE, clients(who.of_lock), [consumer.LockBatchBody])
+    NOTIFY_CONSUMER_IDS_CHANGED = Row(40, ANY_NODE | CLIENT, servers(SUPER),
+        [client.NotifyConsumerIdsChangedRequest])
+    # Nodes with a group address ask each other for their consumers and held pulls.
+    GET_KNOWN_CONSUMERS = Row(77_005, ANY_NODE, servers(SUPER), [],
+        [known_consumers.KnownConsumers])
+    GET_HELD_PULLS = Row(77_006, ANY_NODE, servers(SUPER), [], [known_consumers.HeldPulls])
+
+    # Consumer offsets. Consumers connect to every node, but only the leader has the newest ones.
+    QUERY_CONSUMER_OFFSET = Row(14, LEADER | SLAVE, clients(consuming(or_perm=Perm.GET)),
+        [offset.QueryConsumerOffsetRequest], [offset.QueryConsumerOffsetResponse])
+    UPDATE_CONSUMER_OFFSET = Row(15, LEADER_WITHOUT_LEASE | SLAVE,
+        clients(consuming(or_perm=Perm.UPDATE)), [offset.UpdateConsumerOffsetRequest])
+    GET_ALL_CONSUMER_OFFSET = Row(43, ANY_NODE, reading(ALL_GROUPS), [],
+        [group.ConsumerOffsetTable])
+    GET_ALL_DELAY_OFFSET = Row(45, ANY_NODE, reading(READ_CLUSTER), [], [group.DelayOffsetTable])
+    INVOKE_BROKER_TO_RESET_OFFSET = Row(222, LEADER,
+        operators(on(Perm.UPDATE, "topic", groups=["group"])), [offset.InvokeResetOffsetRequest],
+        [consumer.ResetOffsetBody])
+    INVOKE_BROKER_TO_GET_CONSUMER_STATUS = Row(223, LEADER_WITHOUT_LEASE,
+        reading(on(Perm.GET, "topic", groups=["group"])), [offset.ConsumerStatusRequest],
+        [consumer.ConsumerStatusBody])
+    CLONE_GROUP_OFFSET = Row(314, LEADER,
+        operators(on(Perm.UPDATE, "topic", groups=["srcGroup", "destGroup"])),
+        [offset.CloneOffsetsRequest])
+
+    # Queues and single messages. Clients ask the address in a message id for that message.
+    SEARCH_OFFSET_BY_TIMESTAMP = Row(29, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.GET, "topic")), [offset.SearchOffsetRequest],
+        [offset.OffsetResponse])
+    GET_MAX_OFFSET = Row(30, LEADER | SLAVE, reading(on(Perm.SUB | Perm.GET, "topic")),
+        [offset.QueueOffsetRequest], [offset.OffsetResponse])
+    GET_MIN_OFFSET = Row(31, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.GET, "topic")), [offset.QueueOffsetRequest],
+        [offset.OffsetResponse])
+    GET_EARLIEST_MSG_STORETIME = Row(32, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.GET, "topic")), [offset.QueueOffsetRequest],
+        [offset.EarliestStoreTimeResponse])
+    # It does not name the topic, which its handler checks.
+    VIEW_MESSAGE_BY_ID = Row(33, ANY_NODE, reading(NOTHING), [query.ViewMessageRequest])
+    QUERY_CONSUME_QUEUE = Row(321, LEADER_WITHOUT_LEASE, reading(on(Perm.GET, "topic")),
+        [query.QueryConsumeQueueRequest], [consumer.ConsumeQueueBody])
+    QUERY_MESSAGE = Row(12, ANY_NODE, clients(consuming(group="", or_perm=Perm.GET)),
+        [query.QueryMessageRequest], [query.QueryMessageResponse])
+
+    # Topics, their layouts, and the consumer groups that wait at their cuts.
+    UPDATE_AND_CREATE_TOPIC = Row(17, LEADER, operators(on(Perm.CREATE, "topic")),
+        [topic.CreateTopicRequest])
+    UPDATE_AND_CREATE_TOPIC_LIST = Row(18, LEADER, operators(who.of_topics),
+        [registration.TopicConfigList])
+    DELETE_TOPIC_IN_BROKER = Row(215, LEADER, operators(on(Perm.DELETE, "topic")),
+        [topic.TopicRequest])
+    GET_TOPIC_CONFIG = Row(351, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.CREATE | Perm.GET, "topic")), [topic.TopicRequest],
+        [registration.TopicConfig])
+    GET_TOPIC_STATS_INFO = Row(202, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.GET, "topic")), [topic.TopicRequest], [stats.TopicStatsTable])
+    GET_ALL_TOPIC_CONFIG = Row(21, ANY_NODE, reading(ALL_TOPICS), [],
+        [registration.TopicConfigSerializeWrapper])
+    GET_SYSTEM_TOPIC_LIST_FROM_BROKER = Row(305, ANY_NODE, reading(ALL_TOPICS), [],
+        [route.TopicList])
+    PREPARE_LAYOUT = Row(77_020, LEADER, operators(SUPER), [layout.LayoutPlan],
+        [layout.TopicLayout])
+    CHANGE_LAYOUT = Row(77_021, LEADER, servers(SUPER), [layout.LayoutChange], [layout.TopicLayout])
+    FORGET_BROKER = Row(77_022, LEADER, operators(SUPER), [topic.ForgetBrokerRequest],
+        [layout.TopicLayout])
+    GET_HOLDS = Row(77_023, LEADER_WITHOUT_LEASE, reading(on(Perm.GET, "topic")),
+        [topic.TopicRequest], [layout.HoldList])
+
+    # Consumer groups. A client may ask for the settings of one that was created a moment ago.
+    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP = Row(200, LEADER, operators(who.of_group),
+        [group.SubscriptionGroupConfig])
+    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST = Row(225, LEADER, operators(who.of_groups),
+        [group.SubscriptionGroupList])
+    DELETE_SUBSCRIPTIONGROUP = Row(207, LEADER_WITHOUT_LEASE,
+        operators(on(Perm.DELETE, groups=["groupName"])), [client.DeleteSubscriptionGroupRequest])
+    GET_SUBSCRIPTIONGROUP_CONFIG = Row(352, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.CREATE | Perm.GET, groups=["group"])), [client.GroupRequest],
+        [group.SubscriptionGroupConfig])
+    GET_ALL_SUBSCRIPTIONGROUP_CONFIG = Row(201, ANY_NODE, reading(ALL_GROUPS), [],
+        [group.SubscriptionGroupTable])
+    GET_CONSUMER_CONNECTION_LIST = Row(203, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.SUB | Perm.GET, groups=["consumerGroup"])),
+        [client.ConsumerConnectionRequest], [consumer.ConsumerConnection])
+    GET_PRODUCER_CONNECTION_LIST = Row(204, LEADER_WITHOUT_LEASE, reading(READ_CLUSTER),
+        [client.ProducerConnectionRequest], [consumer.ProducerConnection])
+    GET_ALL_PRODUCER_INFO = Row(328, LEADER_WITHOUT_LEASE, reading(READ_CLUSTER), [],
+        [consumer.ProducerTable])
+    GET_CONSUME_STATS = Row(208, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.GET, groups=["consumerGroup"])), [query.ConsumeStatsRequest],
+        [stats.ConsumeStats])
+    GET_BROKER_CONSUME_STATS = Row(317, LEADER_WITHOUT_LEASE, reading(READ_CLUSTER),
+        [query.BrokerConsumeStatsRequest], [stats.BrokerConsumeStats])
+    QUERY_TOPICS_BY_CONSUMER = Row(343, JAVA_ONLY, reading(SUPER), [client.GroupRequest],
+        [route.TopicList])
+    QUERY_TOPIC_CONSUME_BY_WHO = Row(300, LEADER_WITHOUT_LEASE | SLAVE,
+        reading(on(Perm.GET, "topic")), [topic.TopicRequest], [consumer.GroupList])
+    GET_CONSUMER_RUNNING_INFO = Row(307, ANY_NODE | CLIENT,
+        reading(on(Perm.GET, groups=["consumerGroup"])), [client.ConsumerRunningInfoRequest],
+        [consumer.ConsumerRunningInfo])
+    # It would show the messages of any topic.
+    CONSUME_MESSAGE_DIRECTLY = Row(309, ANY_NODE | CLIENT, operators(SUPER),
+        [client.ConsumeMessageDirectlyRequest], [consumer.ConsumeMessageDirectlyResult])
+
+    # Users. Every node has a copy, and the brokers of a cluster exchange their changes.
+    AUTH_CREATE_USER = Row(3001, LEADER | SLAVE, operators(UPDATE_CLUSTER),
+        [acl.UserRequest, acl_bodies.UserInfo], [acl.UserChangeResponse])
+    AUTH_UPDATE_USER = Row(3002, LEADER | SLAVE, operators(UPDATE_CLUSTER),
+        [acl.UserRequest, acl_bodies.UserInfo], [acl.UserChangeResponse])
+    AUTH_DELETE_USER = Row(3003, LEADER | SLAVE, operators(UPDATE_CLUSTER), [acl.UserRequest],
+        [acl.UserChangeResponse])
+    AUTH_CREATE_ACL = Row(3006, LEADER | SLAVE, operators(UPDATE_CLUSTER),
+        [acl.AclRequest, acl_bodies.AclInfo], [acl.UserChangeResponse])
+    AUTH_UPDATE_ACL = Row(3007, LEADER | SLAVE, operators(UPDATE_CLUSTER),
+        [acl.AclRequest, acl_bodies.AclInfo], [acl.UserChangeResponse])
+    AUTH_DELETE_ACL = Row(3008, LEADER | SLAVE, operators(UPDATE_CLUSTER), [acl.AclRequest],
+        [acl.UserChangeResponse])
+    AUTH_GET_USER = Row(3004, ANY_NODE, servers(READ_CLUSTER), [acl.UserRequest],
+        [acl_bodies.UserInfo])
+    AUTH_LIST_USER = Row(3005, ANY_NODE, operators(READ_CLUSTER), [acl.ListUsersRequest])
+    AUTH_GET_ACL = Row(3009, ANY_NODE, servers(READ_CLUSTER), [acl.AclRequest],
+        [acl_bodies.AclInfo])
+    AUTH_LIST_ACL = Row(3010, ANY_NODE, operators(READ_CLUSTER), [acl.ListAclRequest])
+    GET_USER_CHANGES = Row(77_040, ANY_NODE, servers(SUPER))
+    CHECK_ACCESS = Row(77_041, ANY_NODE, operators(READ_CLUSTER), [acl.CheckAccessRequest],
+        [acl.CheckAccessResponse])
+
+    # The broker itself. The leader decides which log files its group removes.
+    GET_BROKER_CONFIG = Row(26, ANY_NODE, reading(READ_CLUSTER), [], [broker.BrokerConfigResponse])
+    UPDATE_BROKER_CONFIG = Row(25, ANY_NODE, operators(UPDATE_CLUSTER, is_local=True))
+    GET_BROKER_RUNTIME_INFO = Row(28, ANY_NODE, reading(READ_CLUSTER), [broker.RuntimeInfoRequest],
+        [route.KVTable])
+    VIEW_BROKER_STATS_DATA = Row(315, ANY_NODE, reading(READ_CLUSTER),
+        [broker.ViewBrokerStatsRequest], [stats.BrokerStatsData])
+    GET_BROKER_HA_STATUS = Row(907, ANY_NODE, reading(READ_CLUSTER), [],
+        [replication.ReplicationInfo])
+    CLEAN_EXPIRED_CONSUMEQUEUE = Row(306, ANY_NODE, operators(UPDATE_CLUSTER))
+    CLEAN_UNUSED_TOPIC = Row(316, ANY_NODE, operators(UPDATE_CLUSTER))
+    DELETE_EXPIRED_COMMITLOG = Row(329, LEADER_WITHOUT_LEASE, operators(UPDATE_CLUSTER))
+    TRANSFER_LEADERSHIP = Row(77_002, LEADER_WITHOUT_LEASE, operators(UPDATE_CLUSTER),
+        [broker.TransferLeadershipRequest])
+    CHANGE_MEMBERS = Row(77_003, LEADER, operators(SUPER), [broker.ChangeMembersRequest],
+        [broker.ChangeMembersResponse])
+    # A leader that reaches no name server asks whether a follower reaches one.
+    REACHES_NAME_SERVER = Row(77_004, ANY_NODE, servers(SUPER))
+
+    # The accounts of plain_acl.yml.
+    UPDATE_AND_CREATE_ACL_CONFIG = Row(50, ANY_NODE | NAME_SERVER, operators(SUPER),
+        [acl.PutAccountRequest])
+    DELETE_ACL_CONFIG = Row(51, ANY_NODE | NAME_SERVER, operators(SUPER),
+        [acl.DeleteAccountRequest])
+    GET_BROKER_CLUSTER_ACL_INFO = Row(52, ANY_NODE | NAME_SERVER, operators(SUPER), [],
+        [acl.RulesVersionResponse])
+    UPDATE_GLOBAL_WHITE_ADDRS_CONFIG = Row(53, ANY_NODE | NAME_SERVER, operators(SUPER),
+        [acl.PutWhiteAddressesRequest])
+    GET_BROKER_CLUSTER_ACL_CONFIG = Row(54, ANY_NODE | NAME_SERVER, operators(SUPER), [],
+        [acl_bodies.RulesBody])
+
+    # Name servers.
+    PUT_KV_CONFIG = Row(100, NAME_SERVER, operators(SUPER), [namesrv.PutKVConfigRequest])
+    GET_KV_CONFIG = Row(101, NAME_SERVER, reading(SUPER), [namesrv.KVConfigRequest],
+        [namesrv.GetKVConfigResponse])
+    DELETE_KV_CONFIG = Row(102, NAME_SERVER, operators(SUPER), [namesrv.KVConfigRequest])
+    REGISTER_BROKER = Row(103, NAME_SERVER, servers(SUPER),
+        [broker.RegisterBrokerRequest, registration.RegisterBrokerBody],
+        [broker.RegisterBrokerResponse, route.KVTable])
+    UNREGISTER_BROKER = Row(104, NAME_SERVER, servers(SUPER), [broker.UnregisterBrokerRequest])
+    GET_ROUTEINFO_BY_TOPIC = Row(105, NAME_SERVER, reading(SUPER), [namesrv.RouteRequest],
+        [route.TopicRouteData])
+    GET_BROKER_CLUSTER_INFO = Row(106, NAME_SERVER, reading(SUPER), [], [route.ClusterInfo])
+    WIPE_WRITE_PERM_OF_BROKER = Row(205, NAME_SERVER, operators(SUPER), [namesrv.BrokerNameRequest],
+        [namesrv.WipeWritePermResponse])
+    GET_ALL_TOPIC_LIST_FROM_NAMESERVER = Row(206, NAME_SERVER, reading(SUPER), [],
+        [route.TopicList])
+    DELETE_TOPIC_IN_NAMESRV = Row(216, NAME_SERVER, operators(SUPER),
+        [topic.DeleteTopicInNamesrvRequest])
+    REGISTER_TOPIC_IN_NAMESRV = Row(217, NAME_SERVER, operators(SUPER),
+        [topic.TopicRequest, route.TopicRouteData])
+    GET_KVLIST_BY_NAMESPACE = Row(219, NAME_SERVER, reading(SUPER), [namesrv.KVNamespaceRequest],
+        [route.KVTable])
+    GET_TOPICS_BY_CLUSTER = Row(224, NAME_SERVER, reading(SUPER), [namesrv.TopicsByClusterRequest],
+        [route.TopicList])
+    GET_SYSTEM_TOPIC_LIST_FROM_NS = Row(304, NAME_SERVER, reading(SUPER), [], [route.TopicList])
+    GET_UNIT_TOPIC_LIST = Row(311, NAME_SERVER, reading(SUPER), [], [route.TopicList])
+    GET_HAS_UNIT_SUB_TOPIC_LIST = Row(312, NAME_SERVER, reading(SUPER), [], [route.TopicList])
+    GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST = Row(313, NAME_SERVER, reading(SUPER), [],
+        [route.TopicList])
+    UPDATE_NAMESRV_CONFIG = Row(318, NAME_SERVER, operators(SUPER, is_local=True))
+    GET_NAMESRV_CONFIG = Row(319, NAME_SERVER, reading(SUPER))
+    QUERY_DATA_VERSION = Row(322, NAME_SERVER, servers(SUPER),
+        [broker.QueryDataVersionRequest, registration.DataVersion],
+        [broker.QueryDataVersionResponse, registration.DataVersion])
+    ADD_WRITE_PERM_OF_BROKER = Row(327, NAME_SERVER, operators(SUPER), [namesrv.BrokerNameRequest],
+        [namesrv.AddWritePermResponse])
+    GET_BROKER_MEMBER_GROUP = Row(901, NAME_SERVER, reading(SUPER),
+        [namesrv.BrokerMemberGroupRequest], [route.BrokerMemberGroupBody])
+    BROKER_HEARTBEAT = Row(904, NAME_SERVER, servers(SUPER), [broker.BrokerHeartbeatRequest])
+
+    # From brokers to clients.
+    CHECK_TRANSACTION_STATE = Row(39, CLIENT, operators(SUPER),
+        [transaction.CheckTransactionStateRequest])
+    RESET_CONSUMER_CLIENT_OFFSET = Row(220, CLIENT, operators(SUPER),
+        [offset.ResetOffsetRequest, consumer.ResetOffsetBody])
+    GET_CONSUMER_STATUS_FROM_CLIENT = Row(221, CLIENT, operators(SUPER),
+        [offset.ConsumerStatusRequest], [consumer.ConsumerStatusBody])
+    PUSH_REPLY_MESSAGE_TO_CLIENT = Row(326, CLIENT, operators(SUPER), [send.PushReplyRequest])
+    # fmt: on
 
 
-class ResponseCode(IntEnum):
-    """Codes of replies."""
+_PERMISSIONS: Final = {int(code): code.row.permission for code in RequestCode}
 
-    SUCCESS = 0
-    SYSTEM_ERROR = 1
-    SYSTEM_BUSY = 2
-    REQUEST_CODE_NOT_SUPPORTED = 3
-    FLUSH_DISK_TIMEOUT = 10
-    SLAVE_NOT_AVAILABLE = 11
-    FLUSH_SLAVE_TIMEOUT = 12
-    MESSAGE_ILLEGAL = 13
-    SERVICE_NOT_AVAILABLE = 14
-    VERSION_NOT_SUPPORTED = 15
-    NO_PERMISSION = 16
-    TOPIC_NOT_EXIST = 17
-    TOPIC_EXIST_ALREADY = 18
-    PULL_NOT_FOUND = 19
-    PULL_RETRY_IMMEDIATELY = 20
-    PULL_OFFSET_MOVED = 21
-    QUERY_NOT_FOUND = 22
-    SUBSCRIPTION_PARSE_FAILED = 23
-    SUBSCRIPTION_NOT_EXIST = 24
-    SUBSCRIPTION_NOT_LATEST = 25
-    SUBSCRIPTION_GROUP_NOT_EXIST = 26
-    FILTER_DATA_NOT_EXIST = 27
-    INVALID_PARAMETER = 29
-    CONSUMER_NOT_ONLINE = 206
-    CONSUME_MSG_TIMEOUT = 207
-    NO_MESSAGE = 208
-    POLLING_FULL = 209
-    POLLING_TIMEOUT = 210
-    ILLEGAL_OPERATION = 604
-    GO_AWAY = 1500
+
+def permission_of(code: int) -> Permission:
+    """Return who may send a request; an unknown one needs a Super user."""
+    return _PERMISSIONS.get(code) or operators(SUPER)

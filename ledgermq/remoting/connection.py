@@ -9,7 +9,6 @@ from typing import Protocol, cast
 from . import frame, keepalive
 from .bodies.base import Body
 from .clock import mono_ms
-from .codes import ResponseCode
 from .command import ONEWAY_FLAG, RESPONSE_FLAG, RemotingCommand, response
 from .errors import ConnectError, ConnectionLostError, FrameError
 from .logger import get_logger
@@ -17,6 +16,7 @@ from .outbox import Outbox
 from .pending_calls import OnReply, Outcome, PendingCalls
 from .rejected_oneways import RejectedOneways
 from .request_tasks import RequestTasks, error_reply
+from .response_codes import ResponseCode
 from .shared_limits import MIN_COUNTED_BYTES, SMALL_BYTES, SharedLimits
 from .tls.errors import why_lost
 

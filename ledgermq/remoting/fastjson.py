@@ -19,8 +19,8 @@ from typing import cast
 
 import msgspec
 
-from .codes import ResponseCode
 from .errors import PeerError
+from .response_codes import ResponseCode
 
 # The parser is recursive; no valid body is nested deeper.
 MAX_DEPTH = 64

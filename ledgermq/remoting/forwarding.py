@@ -3,10 +3,10 @@
 import msgspec
 
 from . import header_json
-from .codes import ResponseCode
 from .command import RemotingCommand, next_opaque, response
 from .connection import Connection
 from .frame import MAX_FRAME_BYTES
+from .response_codes import ResponseCode
 
 # Header fields that the forwarding node adds.
 FIELD_PREFIX = "lmq"

@@ -5,10 +5,10 @@ from collections import deque
 from collections.abc import Callable
 
 from .clock import mono_ms
-from .codes import ResponseCode
 from .command import RemotingCommand
 from .errors import shortened
 from .logger import get_logger
+from .response_codes import ResponseCode
 
 log = get_logger(__name__)
 

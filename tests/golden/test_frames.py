@@ -4,21 +4,13 @@ import msgspec
 import pytest
 
 from ledgermq.remoting import fastjson, frame
-from ledgermq.remoting.bodies import consumer, group, heartbeat, registration, route, stats
+from ledgermq.remoting.bodies import registration
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers import (
     broker,
-    client,
-    namesrv,
-    offset,
-    pull,
-    query,
-    send,
-    topic,
-    transaction,
 )
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.message import decode_batch, decode_properties, decode_records, encode_batch
@@ -27,109 +19,13 @@ from tests.support.registrations import compressed
 
 R = RequestCode
 
-REQUEST_HEADERS: dict[int, type[Header]] = {
-    R.SEND_MESSAGE: send.SendMessageRequest,
-    R.SEND_MESSAGE_V2: send.SendMessageRequestV2,
-    R.SEND_BATCH_MESSAGE: send.SendMessageRequestV2,
-    R.SEND_REPLY_MESSAGE: send.SendMessageRequest,
-    R.SEND_REPLY_MESSAGE_V2: send.SendMessageRequestV2,
-    R.PUSH_REPLY_MESSAGE_TO_CLIENT: send.PushReplyRequest,
-    R.CONSUMER_SEND_MSG_BACK: send.SendBackRequest,
-    R.END_TRANSACTION: transaction.EndTransactionRequest,
-    R.CHECK_TRANSACTION_STATE: transaction.CheckTransactionStateRequest,
-    R.PULL_MESSAGE: pull.PullMessageRequest,
-    R.LITE_PULL_MESSAGE: pull.PullMessageRequest,
-    R.QUERY_MESSAGE: query.QueryMessageRequest,
-    R.VIEW_MESSAGE_BY_ID: query.ViewMessageRequest,
-    R.GET_BROKER_CONSUME_STATS: query.BrokerConsumeStatsRequest,
-    R.QUERY_CONSUME_QUEUE: query.QueryConsumeQueueRequest,
-    R.GET_CONSUME_STATS: query.ConsumeStatsRequest,
-    R.QUERY_CONSUMER_OFFSET: offset.QueryConsumerOffsetRequest,
-    R.UPDATE_CONSUMER_OFFSET: offset.UpdateConsumerOffsetRequest,
-    R.SEARCH_OFFSET_BY_TIMESTAMP: offset.SearchOffsetRequest,
-    R.GET_MAX_OFFSET: offset.QueueOffsetRequest,
-    R.GET_MIN_OFFSET: offset.QueueOffsetRequest,
-    R.GET_EARLIEST_MSG_STORETIME: offset.QueueOffsetRequest,
-    R.RESET_CONSUMER_CLIENT_OFFSET: offset.ResetOffsetRequest,
-    R.INVOKE_BROKER_TO_RESET_OFFSET: offset.InvokeResetOffsetRequest,
-    R.GET_CONSUMER_STATUS_FROM_CLIENT: offset.ConsumerStatusRequest,
-    R.UNREGISTER_CLIENT: client.UnregisterClientRequest,
-    R.GET_CONSUMER_LIST_BY_GROUP: client.ConsumerListRequest,
-    R.NOTIFY_CONSUMER_IDS_CHANGED: client.NotifyConsumerIdsChangedRequest,
-    R.GET_CONSUMER_CONNECTION_LIST: client.ConsumerConnectionRequest,
-    R.GET_PRODUCER_CONNECTION_LIST: client.ProducerConnectionRequest,
-    R.GET_CONSUMER_RUNNING_INFO: client.ConsumerRunningInfoRequest,
-    R.CONSUME_MESSAGE_DIRECTLY: client.ConsumeMessageDirectlyRequest,
-    R.DELETE_SUBSCRIPTIONGROUP: client.DeleteSubscriptionGroupRequest,
-    R.UPDATE_AND_CREATE_TOPIC: topic.CreateTopicRequest,
-    R.DELETE_TOPIC_IN_BROKER: topic.TopicRequest,
-    R.DELETE_TOPIC_IN_NAMESRV: topic.DeleteTopicInNamesrvRequest,
-    R.GET_TOPIC_STATS_INFO: topic.TopicRequest,
-    R.GET_TOPIC_CONFIG: topic.TopicRequest,
-    R.QUERY_TOPIC_CONSUME_BY_WHO: topic.TopicRequest,
-    R.REGISTER_BROKER: broker.RegisterBrokerRequest,
-    R.UNREGISTER_BROKER: broker.UnregisterBrokerRequest,
-    R.QUERY_DATA_VERSION: broker.QueryDataVersionRequest,
-    R.VIEW_BROKER_STATS_DATA: broker.ViewBrokerStatsRequest,
-    R.PUT_KV_CONFIG: namesrv.PutKVConfigRequest,
-    R.DELETE_KV_CONFIG: namesrv.KVConfigRequest,
-    R.GET_ROUTEINFO_BY_TOPIC: namesrv.RouteRequest,
-    R.WIPE_WRITE_PERM_OF_BROKER: namesrv.BrokerNameRequest,
-    R.ADD_WRITE_PERM_OF_BROKER: namesrv.BrokerNameRequest,
-}
-REPLY_HEADERS: dict[int, type[Header]] = {
-    R.SEND_MESSAGE: send.SendMessageResponse,
-    R.SEND_MESSAGE_V2: send.SendMessageResponse,
-    R.SEND_BATCH_MESSAGE: send.SendMessageResponse,
-    R.SEND_REPLY_MESSAGE_V2: send.SendMessageResponse,
-    R.PULL_MESSAGE: pull.PullMessageResponse,
-    R.LITE_PULL_MESSAGE: pull.PullMessageResponse,
-    R.QUERY_MESSAGE: query.QueryMessageResponse,
-    R.QUERY_CONSUMER_OFFSET: offset.QueryConsumerOffsetResponse,
-    R.SEARCH_OFFSET_BY_TIMESTAMP: offset.OffsetResponse,
-    R.GET_MAX_OFFSET: offset.OffsetResponse,
-    R.GET_MIN_OFFSET: offset.OffsetResponse,
-    R.GET_EARLIEST_MSG_STORETIME: offset.EarliestStoreTimeResponse,
-    R.HEART_BEAT: client.HeartbeatResponse,
-    R.REGISTER_BROKER: broker.RegisterBrokerResponse,
-    R.QUERY_DATA_VERSION: broker.QueryDataVersionResponse,
-    R.GET_BROKER_CONFIG: broker.BrokerConfigResponse,
-    R.WIPE_WRITE_PERM_OF_BROKER: namesrv.WipeWritePermResponse,
-    R.ADD_WRITE_PERM_OF_BROKER: namesrv.AddWritePermResponse,
-}
-REQUEST_BODIES: dict[int, type[Body]] = {
-    R.HEART_BEAT: heartbeat.HeartbeatData,
-    R.LOCK_BATCH_MQ: consumer.LockBatchBody,
-    R.UNLOCK_BATCH_MQ: consumer.LockBatchBody,
-    R.CHECK_CLIENT_CONFIG: consumer.CheckClientBody,
-    R.REGISTER_BROKER: registration.RegisterBrokerBody,
-    R.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: group.SubscriptionGroupConfig,
-    R.RESET_CONSUMER_CLIENT_OFFSET: consumer.ResetOffsetBody,
-    R.QUERY_DATA_VERSION: registration.DataVersion,
-}
-REPLY_BODIES: dict[int, type[Body]] = {
-    R.GET_BROKER_RUNTIME_INFO: route.KVTable,
-    R.GET_CONSUMER_LIST_BY_GROUP: consumer.ConsumerIdList,
-    R.LOCK_BATCH_MQ: consumer.LockOkBody,
-    R.REGISTER_BROKER: route.KVTable,
-    R.GET_ROUTEINFO_BY_TOPIC: route.TopicRouteData,
-    R.GET_BROKER_CLUSTER_INFO: route.ClusterInfo,
-    R.GET_ALL_SUBSCRIPTIONGROUP_CONFIG: group.SubscriptionGroupTable,
-    R.GET_TOPIC_STATS_INFO: stats.TopicStatsTable,
-    R.GET_CONSUMER_CONNECTION_LIST: consumer.ConsumerConnection,
-    R.GET_PRODUCER_CONNECTION_LIST: consumer.ProducerConnection,
-    R.GET_ALL_TOPIC_LIST_FROM_NAMESERVER: route.TopicList,
-    R.GET_CONSUME_STATS: stats.ConsumeStats,
-    R.INVOKE_BROKER_TO_RESET_OFFSET: consumer.ResetOffsetBody,
-    R.QUERY_TOPIC_CONSUME_BY_WHO: consumer.GroupList,
-    R.GET_BROKER_CONSUME_STATS: stats.BrokerConsumeStats,
-    R.GET_CONSUMER_RUNNING_INFO: consumer.ConsumerRunningInfo,
-    R.CONSUME_MESSAGE_DIRECTLY: consumer.ConsumeMessageDirectlyResult,
-    R.VIEW_BROKER_STATS_DATA: stats.BrokerStatsData,
-    R.QUERY_CONSUME_QUEUE: consumer.ConsumeQueueBody,
-    R.QUERY_DATA_VERSION: registration.DataVersion,
-    R.GET_TOPIC_CONFIG: registration.TopicConfig,
-}
+
+def _classes(side: str, base: type) -> dict[int, type]:
+    return {code: cls for code in R for cls in getattr(code.row, side) if issubclass(cls, base)}
+
+
+REQUEST_HEADERS, REQUEST_BODIES = _classes("request", Header), _classes("request", Body)
+REPLY_HEADERS, REPLY_BODIES = _classes("response", Header), _classes("response", Body)
 RECORD_REPLIES = {R.PULL_MESSAGE, R.LITE_PULL_MESSAGE, R.QUERY_MESSAGE, R.VIEW_MESSAGE_BY_ID}
 RECORD_REQUESTS = {R.CHECK_TRANSACTION_STATE, R.CONSUME_MESSAGE_DIRECTLY}
 # Bodies that are a message body or a properties text.

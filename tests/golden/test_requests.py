@@ -11,14 +11,17 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.broker.requests.handlers import make_registry
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.guard import AccessGuard
 from ledgermq.remoting.acl.rules import Account, Policy, Rules
 from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, Where
 from ledgermq.remoting.command import request
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.response_codes import ResponseCode
+from tests.support.brokers import Brokers
 
 PINNED = Path(__file__).with_name("requests.txt")
 KEYS = Credentials("u", "p")
@@ -57,22 +60,17 @@ def check(code: int, *, is_from_file: bool, is_admin: bool = False) -> str:
     try:
         guard.check("10.0.0.1:1", command)
     except PeerError as e:
-        assert "Super user" in e.remark or "admin" in e.remark, e.remark
-        return "administrator"
+        return "administrator" if "Super user" in e.remark or "admin" in e.remark else e.remark
     return ", ".join(map(str, asked)) or "nothing"
 
 
 def served(code: RequestCode) -> str:
-    from ledgermq.broker.group.forward import _LEASE_CODES
-    from ledgermq.broker.requests.handlers import REQUESTS
-
-    for row in REQUESTS:
-        if row.code == code:
-            text = {"ANY": "any node", "LEADER": "leader", "SLAVE": "leader or slave"}[
-                row.where.name
-            ]
-            return text + ", with a lease" * (code in _LEASE_CODES)
-    return "any node" if 50 <= code <= 54 else "no broker"
+    where = code.row.where
+    if not where & (Where.LEADER | Where.LEADER_WITHOUT_LEASE):
+        return "any node" if Where.ANY_NODE in where else "no broker"
+    return (
+        "leader" + " or slave" * (Where.SLAVE in where) + ", with a lease" * (Where.LEADER in where)
+    )
 
 
 def test_requests_are_served_and_guarded_as_pinned(caplog: pytest.LogCaptureFixture) -> None:
@@ -90,3 +88,15 @@ def test_requests_are_served_and_guarded_as_pinned(caplog: pytest.LogCaptureFixt
     if os.environ.get("LEDGERMQ_REWRITE"):
         PINNED.write_text("".join(lines))
     assert lines == PINNED.read_text().splitlines(keepends=True)
+
+
+async def test_servers_have_a_handler_for_exactly_their_rows(tmp_path: Path) -> None:
+    at_brokers = Where.ANY_NODE | Where.LEADER | Where.LEADER_WITHOUT_LEASE
+    async with Brokers(tmp_path, name_servers=1) as group:
+        app = await group.leader()
+        of_broker = {code for code, _ in make_registry(app.requests, app.gate).items()}
+        assert of_broker == {code for code in RequestCode if code.row.where & at_brokers}
+        for code in RequestCode:
+            response = await group.client.request(await group.name_server(), request(code), 60_000)
+            is_served = response.code != ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+            assert is_served == (Where.NAME_SERVER in code.row.where), code

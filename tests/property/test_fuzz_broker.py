@@ -8,7 +8,7 @@ import pytest
 from hypothesis import strategies as st
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.requests.handlers import REQUESTS
+from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.remoting import frame
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.forwarding import CLIENT_FIELD, HOLD_FIELD, HOP_FIELD
@@ -148,7 +148,7 @@ def test_every_request_code_with_any_fields(
         return codes(await group.leader())
 
     kinds = one.run(served(one.nodes))
-    assert set(kinds) >= {row.code for row in REQUESTS}
+    assert set(kinds) >= set(HANDLERS)
 
     @one.given(examples, requests(kinds))
     async def attack(group: Brokers, command: RemotingCommand) -> None:

@@ -18,7 +18,8 @@ from ledgermq.dashboard.view import (
     hidden,
     url,
 )
-from ledgermq.remoting.acl.rules import ACTIONS, ALLOW, DENY, Rule
+from ledgermq.remoting.acl.needs import ACTIONS
+from ledgermq.remoting.acl.rules import ALLOW, DENY, Rule
 from ledgermq.remoting.acl.users import NORMAL, SUPER
 
 

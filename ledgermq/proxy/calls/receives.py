@@ -18,7 +18,7 @@ from ledgermq.proxy.receipts import Receipt, release
 from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb, set_ms, to_ms
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand

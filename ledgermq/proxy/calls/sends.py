@@ -20,7 +20,7 @@ from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
 from ledgermq.remoting.message.recall_handle import handles_at

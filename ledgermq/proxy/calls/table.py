@@ -9,7 +9,7 @@ from ledgermq.proxy.context import Caller
 from ledgermq.proxy.requests import Request
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
-from ledgermq.remoting.acl.rules import Need
+from ledgermq.remoting.acl.needs import Need
 
 from .receives import (
     ack_message,

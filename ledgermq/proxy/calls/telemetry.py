@@ -13,7 +13,7 @@ from ledgermq.proxy.names import check_group_name, check_topic_name
 from ledgermq.proxy.requests import parse
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.logger import get_logger
 

@@ -8,7 +8,7 @@ from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.send import RecallMessageRequest
 from ledgermq.remoting.headers.transaction import EndTransactionRequest

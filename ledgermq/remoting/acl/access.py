@@ -7,18 +7,20 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ledgermq.remoting.addresses import is_loopback, split_address
-from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.codes import ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, client_address
+from ledgermq.remoting.names import RETRY_PREFIX
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .credentials import ACCESS_KEY, Credentials, is_signed
 from .file_accounts import SAMPLE_SECRETS
 from .guard import AccessGuard
+from .needs import Need, Perm
 from .rule_files import FILE, RuleFiles, find_folder
-from .rules import RETRY_PREFIX, Account, Need, Perm, Rules
+from .rules import Account, Rules
 from .user_table import UserTable
 
 log = logging.getLogger(__name__)
@@ -26,7 +28,6 @@ log = logging.getLogger(__name__)
 # RocketMQ's option for another file with rules; `apply_java_opt` makes it a variable.
 _FILE_OPTION = "rocketmq.acl.plain.file"
 _NO_RULES = Rules()
-_CONFIGURING = frozenset({RequestCode.UPDATE_BROKER_CONFIG, RequestCode.UPDATE_NAMESRV_CONFIG})
 
 
 def secret_warning(keys: Credentials) -> str:
@@ -160,7 +161,7 @@ class Access:
         checked = ProcessorRegistry()
         checked.fast_path = registry.fast_path
         for code, handler in registry.items():
-            checked.add(code, _only_here(handler) if code in _CONFIGURING else handler)
+            checked.add(code, _only_here(handler) if permission_of(code).is_local else handler)
         return checked
 
     def may_send(self, connection: Connection, topic: str) -> bool:

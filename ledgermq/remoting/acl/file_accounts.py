@@ -6,7 +6,8 @@ from typing import Any, Final
 import msgspec
 
 from .credentials import Credentials
-from .rules import ALLOW, CUSTOM, DEFAULT, DENY, GROUP, TOPIC, Account, Policy, Rule
+from .needs import GROUP, TOPIC
+from .rules import ALLOW, CUSTOM, DEFAULT, DENY, Account, Policy, Rule
 from .white_addresses import WhiteAddresses
 
 # Upstream refuses shorter keys.

@@ -1,23 +1,24 @@
 """Authenticates and authorizes each request before its handler runs."""
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
 from ledgermq.remoting.addresses import without_brackets
 from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, CLIENT_FIELD, FORWARDING_FIELDS
+from ledgermq.remoting.names import RETRY_PREFIX
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .credentials import ACCESS_KEY, decode_head, is_signed
-from .needs import READING, needs_of
-from .operator_needs import operator_needs
-from .rules import RETRY_PREFIX, Account, Need, Perm, RetryNeed, Rules
+from .needs import CLUSTER, Need, Perm, RetryNeed
+from .permissions import NOTHING, FileAccounts
+from .rules import Account, Rules
 from .user_table import UserTable
 
 log = logging.getLogger(__name__)
@@ -25,24 +26,6 @@ log = logging.getLogger(__name__)
 # Rejections of one host and kind of request are logged once in this time.
 _LOG_AGAIN_MS = 60_000
 _MAX_LOGGED = 1000
-# Administrators' requests that brokers and proxies repeat by themselves; they are not logged.
-_OF_NODES = frozenset(
-    {
-        RequestCode.REGISTER_BROKER,
-        RequestCode.UNREGISTER_BROKER,
-        RequestCode.QUERY_DATA_VERSION,
-        RequestCode.BROKER_HEARTBEAT,
-        RequestCode.CLIENT_LOST,
-        RequestCode.REACHES_NAME_SERVER,
-        RequestCode.GET_KNOWN_CONSUMERS,
-        RequestCode.GET_HELD_PULLS,
-        RequestCode.CHANGE_LAYOUT,
-        RequestCode.NOTIFY_CONSUMER_IDS_CHANGED,
-        RequestCode.AUTH_GET_USER,
-        RequestCode.AUTH_GET_ACL,
-        RequestCode.GET_USER_CHANGES,
-    }
-)
 
 
 class AccessGuard:
@@ -233,18 +216,23 @@ class AccessGuard:
         name = account.credentials.access_key
         if not account.enabled:
             raise PeerError(ResponseCode.NO_PERMISSION, f"User:{name} is disabled.")
-        needs = needs_of(command)
-        is_logged = needs is None and command.code not in _OF_NODES
-        is_of_operators = needs is None or command.code in READING
-        if is_of_operators and self._users is not None and not account.is_from_file:
-            needs = operator_needs(command, self._users.cluster)
-        if needs is None and not account.admin:
-            raise _no_administrator(account, command.code, host)
-        if needs and (lacking := self._lacks(account, needs, host)):
+        permission = permission_of(command.code)
+        needs_of, of_file = permission.needs_of, permission.file_accounts
+        if (account.is_from_file or self._users is None) and of_file is not FileAccounts.BY_RULES:
+            needs_of = NOTHING if of_file is FileAccounts.ALL else None
+        if needs_of is None:
+            if not account.admin:
+                raise _no_administrator(account, command.code, host)
+        elif lacking := self._lacks(account, self._named(needs_of(command)), host):
             raise _no_permission(account, lacking, host)
-        if is_logged:
+        if permission.is_audited:
             who, where = command.ext.get(ACCOUNT_FIELD, name), command.ext.get(CLIENT_FIELD, remote)
             log.info("request %d of administrator %s at %s", command.code, who, where)
+
+    def _named(self, needs: Iterable[Need]) -> list[Need]:
+        """Add the cluster's name to the needs for it."""
+        cluster = self._users.cluster if self._users else ""
+        return [need._replace(name=cluster) if need.kind == CLUSTER else need for need in needs]
 
     def _log_rejection(self, remote: str, code: int, remark: str) -> None:
         now_ms, key = mono_ms(), (remote.rpartition(":")[0], code)

@@ -11,13 +11,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ledgermq.remoting import names
+
 from .credentials import Credentials
+from .needs import ACTIONS, TOPIC, Need, Perm
 from .white_addresses import WhiteAddresses, read_host
 
-# Resource types, decisions and policy types, in upstream's spelling.
-TOPIC: Final = "Topic"
-GROUP: Final = "Group"
-CLUSTER: Final = "Cluster"
+# Decisions and policy types, in upstream's spelling.
 ALLOW: Final = "Allow"
 DENY: Final = "Deny"
 CUSTOM: Final = "Custom"
@@ -25,81 +25,18 @@ DEFAULT: Final = "Default"
 
 # Longest name in a rule; no topic or group has a longer one.
 MAX_RESOURCE_CHARS: Final = 255
-RETRY_PREFIX: Final = "%RETRY%"
-# Producers report there what happened to their messages.
-TRACE_TOPIC: Final = "RMQ_SYS_TRACE_TOPIC"
 # Messages of all topics wait there, so only a rule with the exact name gives access to them.
 _SHARED_TOPICS: Final = frozenset(
     {
-        "SCHEDULE_TOPIC_XXXX",
-        "rmq_sys_wheel_timer",
-        "RMQ_SYS_LEDGERMQ_WHEEL",
-        "RMQ_SYS_TRANS_HALF_TOPIC",
-        "TRANS_CHECK_MAX_TIME_TOPIC",
+        names.SCHEDULE_TOPIC,
+        names.TIMER_TOPIC,
+        names.WHEEL_TOPIC,
+        names.HALF_TOPIC,
+        names.CHECK_MAX_TIME_TOPIC,
     }
 )
 # Decisions that the process caches, for all accounts together.
 _CACHED_DECISIONS: Final = 8192
-
-
-class Perm:
-    """The actions as bits; plain numbers, for their speed."""
-
-    PUB: Final = 1
-    SUB: Final = 2
-    CREATE: Final = 4
-    UPDATE: Final = 8
-    DELETE: Final = 16
-    GET: Final = 32
-    LIST: Final = 64
-
-
-ACTIONS: Final = {
-    "Pub": Perm.PUB,
-    "Sub": Perm.SUB,
-    "Create": Perm.CREATE,
-    "Update": Perm.UPDATE,
-    "Delete": Perm.DELETE,
-    "Get": Perm.GET,
-    "List": Perm.LIST,
-    "All": -1,
-}
-
-
-class Need(NamedTuple):
-    """A permission that a request needs: any one of the actions in `perm`, on one resource."""
-
-    name: str
-    perm: int
-    kind: str = TOPIC
-
-    @classmethod
-    def topic(cls, name: str, perm: int) -> "Need":
-        """For a topic. A retry topic counts as its group, whose consumers also send to it."""
-        if name.startswith(RETRY_PREFIX):
-            perm = perm & ~Perm.PUB | Perm.SUB if perm & Perm.PUB else perm
-            return RetryNeed(name.removeprefix(RETRY_PREFIX), perm, GROUP)
-        return cls(name, perm)
-
-    @classmethod
-    def group(cls, name: str, perm: int = Perm.SUB) -> "Need":
-        """For a consumer group; by default, to consume as its member."""
-        return cls(name, perm, GROUP)
-
-    def __str__(self) -> str:
-        actions = [name for name, bit in ACTIONS.items() if bit > 0 and self.perm & bit]
-        return f"{' or '.join(actions)} on {self.kind}:{self.name}"
-
-    @property
-    def is_group(self) -> bool:
-        """Whether the resource is a consumer group."""
-        return self.kind == GROUP
-
-
-class RetryNeed(Need):
-    """The need for a retry topic. Its name may also be GROUP_TOPIC, of a group that pops."""
-
-    __slots__ = ()
 
 
 class Rule(msgspec.Struct, frozen=True, array_like=True):
@@ -154,8 +91,8 @@ class Policy:
             networks = [ip_network(text, strict=False) for text in rule.source_ips]
             entries = self._entries.setdefault((rule.policy_type, rule.resource), [])
             entries.append(_Entry(perm, networks, rule))
-        names = (rule.resource.partition(":")[2] for rule in rules)
-        self._prefix_lengths = sorted({len(n) - 1 for n in names if n.endswith("*")}, reverse=True)
+        named = (rule.resource.partition(":")[2] for rule in rules)
+        self._prefix_lengths = sorted({len(n) - 1 for n in named if n.endswith("*")}, reverse=True)
 
     def decide(self, need: Need, host: str) -> str | None:
         """Return the decision of `deciding_rule`; None if no rule matches."""

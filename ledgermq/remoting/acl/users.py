@@ -12,26 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from ledgermq.remoting.bodies.acl import AclInfo, PolicyEntry, PolicyInfo, UserInfo
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError, shortened
+from ledgermq.remoting.names import RETRY_PREFIX
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .credentials import Credentials
-from .rules import (
-    ACTIONS,
-    ALLOW,
-    CLUSTER,
-    CUSTOM,
-    DEFAULT,
-    DENY,
-    GROUP,
-    MAX_RESOURCE_CHARS,
-    RETRY_PREFIX,
-    TOPIC,
-    Account,
-    Need,
-    Policy,
-    Rule,
-)
+from .needs import ACTIONS, CLUSTER, GROUP, TOPIC, Need
+from .rules import ALLOW, CUSTOM, DEFAULT, DENY, MAX_RESOURCE_CHARS, Account, Policy, Rule
 
 # Limits; docs/security.md states them.
 MAX_NAME_CHARS: Final = 128

@@ -10,8 +10,8 @@ from typing import ClassVar, Self, cast
 import msgspec
 
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.response_codes import ResponseCode
 
 # Most values of a body after its references are expanded.
 _MAX_VALUES = 100_000

@@ -11,9 +11,9 @@ from typing import Annotated, Any, Self
 
 import msgspec
 
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.errors import PeerError, shortened
+from ledgermq.remoting.response_codes import ResponseCode
 
 # Java's int and long. Checked here, because a larger number would only fail when it is packed.
 Int32 = Annotated[int, msgspec.Meta(ge=-(2**31), le=2**31 - 1)]

@@ -8,8 +8,8 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import CallerError, PeerError
+from ledgermq.remoting.response_codes import ResponseCode
 
 MAX_PROPERTIES_BYTES = 0x7FFF
 

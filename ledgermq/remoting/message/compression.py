@@ -5,8 +5,8 @@ import zlib
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .types import SysFlag
 

@@ -11,8 +11,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
 from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.response_codes import ResponseCode
 
 _PORT = struct.Struct(">I")
 _OFFSET = struct.Struct(">q")

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .batch import MAX_PROPERTIES_BYTES
 from .compression import unpack_body

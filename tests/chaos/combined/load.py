@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from itertools import count, pairwise
+from typing import Any
 
-from ledgermq import ClientError, Consumer, Producer
+from ledgermq import ClientError, Consumer, MessageExt, Producer
 
 from .site import ViolationError, eventually
 
@@ -35,7 +36,11 @@ class Load:
     """Both clients sign as a Normal user."""
 
     def __init__(self, name_server: str, user: str, password: str) -> None:
-        self.options = {"nameserver": name_server, "access_key": user, "secret_key": password}
+        self.options: dict[str, Any] = {
+            "nameserver": name_server,
+            "access_key": user,
+            "secret_key": password,
+        }
         self.acked: set[Step] = set()
         self.deliveries: list[Step] = []
         self.last_error = ""
@@ -99,7 +104,7 @@ class Load:
     async def consume(self, group: str, topic: str, deliveries: list[Step]) -> None:
         """Record the messages of a topic until the task is cancelled."""
 
-        async def record(message) -> None:
+        async def record(message: MessageExt) -> None:
             deliveries.append(step_of(message.body))
 
         options = {"start": "earliest", "ordered": True, "timeout": 30, **self.options}

@@ -81,7 +81,7 @@ class Operator:
         assert leader.replica is not None
         node = leader.replica.node
         if not node.leads_surely:
-            return "held"  # by the broker's gate: see `_LEASE_CODES`
+            return "held"  # by the broker's gate: see `Where.LEADER`
         added = {} if removes else {name: self._peers[name]}
         try:
             pending, members = MemberChanges(node).advance(added, name if removes else None)

@@ -11,7 +11,7 @@ from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.requests.handlers import REQUESTS
+from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.metadata import (
     GroupCreate,
@@ -192,7 +192,7 @@ class FakeQueues:
 
 def add_handlers(registry: ProcessorRegistry, module: Any, broker: Any) -> None:
     """Serve the requests of a module in `broker/requests/`."""
-    for code, handle, *_ in REQUESTS:
+    for code, (handle, _) in HANDLERS.items():
         if handle.__module__ == module.__name__:
             registry.add(code, partial(handle, broker))
 

@@ -7,7 +7,7 @@ import pytest
 from ledgermq.proxy.accounts import Accounts
 from ledgermq.proxy.status import Rejection
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from tests.support.access import ADMIN, APP, RULES, write_rules
 
 TIME = "20261222T170000Z"

@@ -8,8 +8,9 @@ import pytest
 
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.guard import AccessGuard
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.acl.rule_files import RuleFiles
-from ledgermq.remoting.acl.rules import Need, Perm, Rules
+from ledgermq.remoting.acl.rules import Rules
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
 from ledgermq.remoting.connection import Connection

@@ -5,8 +5,7 @@ import pytest
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, is_signed, signature
 from ledgermq.remoting.acl.file_accounts import read_account
-from ledgermq.remoting.acl.needs import needs_of
-from ledgermq.remoting.acl.rules import Need, Perm
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request
@@ -117,10 +116,7 @@ HEARTBEAT = HeartbeatData(
         (Code.BATCH_ACK_MESSAGE, {}, b'{"acks":[{"c":"g","t":"T"}]}',
          [Need.group("g"), Need("T", Perm.SUB)]),
         (Code.VIEW_MESSAGE_BY_ID, {"offset": "0"}, b"", []),
-        (Code.GET_ROUTEINFO_BY_TOPIC, {"topic": "T"}, b"", []),
-        (Code.UPDATE_AND_CREATE_TOPIC, {"topic": "T"}, b"", None),
-        (Code.CLIENT_LOST, {}, b"", None),
     ],
 )  # fmt: skip
 def test_what_a_request_needs(code: int, ext: dict[str, str], body: bytes, needs: object) -> None:
-    assert needs_of(request(code, ext, body)) == needs
+    assert list(code.row.permission.needs_of(request(code, ext, body))) == needs

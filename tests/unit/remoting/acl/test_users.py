@@ -4,12 +4,12 @@ from itertools import product
 
 import pytest
 
-from ledgermq.broker.requests.handlers import REQUESTS
+from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.remoting.acl import users
 from ledgermq.remoting.acl.file_accounts import read_account
 from ledgermq.remoting.acl.guard import AccessGuard
-from ledgermq.remoting.acl.operator_needs import operator_needs
-from ledgermq.remoting.acl.rules import CLUSTER, Need, Perm, Policy, Rule, Rules
+from ledgermq.remoting.acl.needs import CLUSTER, Need, Perm
+from ledgermq.remoting.acl.rules import Policy, Rule, Rules
 from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.acl import UserInfo
@@ -146,7 +146,7 @@ def is_allowed(guard: AccessGuard, command: RemotingCommand) -> bool:
 def test_user_without_rules_gets_nothing() -> None:
     guard = guard_of(User(SHOP.access_key, SHOP.secret_key))
     fields = {"topic": "T", "consumerGroup": "G", "group": "G"}
-    allowed = {row.code for row in REQUESTS if is_allowed(guard, request(row.code, dict(fields)))}
+    allowed = {code for code in HANDLERS if is_allowed(guard, request(code, dict(fields)))}
     # Their handlers check the topic, or their empty bodies name nothing.
     assert allowed == {
         Code.END_TRANSACTION, Code.VIEW_MESSAGE_BY_ID, Code.CHECK_CLIENT_CONFIG, Code.HEART_BEAT,
@@ -200,9 +200,9 @@ def test_leader_checks_a_forwarded_user_at_the_address_of_the_client() -> None:
         (Code.CLONE_GROUP_OFFSET, {"srcGroup": "a", "destGroup": "b"}, b"",
          [Need("*", Perm.UPDATE), Need.group("a", Perm.UPDATE), Need.group("b", Perm.UPDATE)]),
         (Code.GET_ALL_TOPIC_CONFIG, {}, b"", [Need("*", Perm.LIST | Perm.GET)]),
-        (Code.AUTH_LIST_USER, {}, b"", [Need("C", Perm.GET, CLUSTER)]),
-        (Code.AUTH_DELETE_ACL, {}, b"", [Need("C", Perm.UPDATE, CLUSTER)]),
+        (Code.AUTH_LIST_USER, {}, b"", [Need("", Perm.GET, CLUSTER)]),
+        (Code.AUTH_DELETE_ACL, {}, b"", [Need("", Perm.UPDATE, CLUSTER)]),
     ],
 )  # fmt: skip
 def test_what_operators_need(code: int, ext: dict[str, str], body: bytes, needs: object) -> None:
-    assert operator_needs(request(code, ext, body), "C") == needs
+    assert list(code.row.permission.needs_of(request(code, ext, body))) == needs

@@ -1,0 +1,45 @@
+"""The names of system topics and consumer groups, and the permission bits of topics."""
+
+from typing import Final
+
+# The broker id of a leader or master in routes.
+LEADER_ID: Final = 0
+
+PERM_READ: Final = 4
+PERM_WRITE: Final = 2
+PERM_INHERIT: Final = 1
+PERM_RW: Final = PERM_READ | PERM_WRITE
+
+# Topic of the metadata records in the log; clients may neither read nor write it.
+INTERNAL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_META"
+DEFAULT_TOPIC: Final = "TBW102"
+SCHEDULE_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"
+TIMER_TOPIC: Final = "rmq_sys_wheel_timer"
+# Stores timer messages until they are due; its queues are for spans of three lengths, see
+# `broker/delivery/delay_rules.py`.
+WHEEL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_WHEEL"
+RECALL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_RECALL"
+HALF_TOPIC: Final = "RMQ_SYS_TRANS_HALF_TOPIC"
+OP_HALF_TOPIC: Final = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
+# Stores which popped messages are invisible to their group, see `broker/delivery/popped.py`.
+POP_TOPIC: Final = "RMQ_SYS_LEDGERMQ_POP"
+# The prefix of the topics in which RocketMQ 5 stores its pops and acknowledgements.
+REVIVE_PREFIX: Final = "rmq_sys_REVIVE_LOG_"
+CHECK_MAX_TIME_TOPIC: Final = "TRANS_CHECK_MAX_TIME_TOPIC"
+SELF_TEST_TOPIC: Final = "SELF_TEST_TOPIC"
+BENCHMARK_TOPIC: Final = "BenchmarkTest"
+OFFSET_MOVED_TOPIC: Final = "OFFSET_MOVED_EVENT"
+TRACE_TOPIC: Final = "RMQ_SYS_TRACE_TOPIC"
+SYSTEM_PREFIX: Final = "rmq_sys_"
+RETRY_PREFIX: Final = "%RETRY%"
+DLQ_PREFIX: Final = "%DLQ%"
+REPLY_TOPIC_SUFFIX: Final = "_REPLY_TOPIC"
+
+# The offsets of this group are the progress of delayed messages, as in upstream's statistics.
+SCHEDULE_GROUP: Final = "SCHEDULE_CONSUMER"
+# The offsets of this group are the progress in `POP_TOPIC`, as in upstream's brokers.
+POP_GROUP: Final = "CID_RMQ_SYS_REVIVE_GROUP"
+# Upstream's brokers use it to ask producers about unfinished transactions.
+TRANSACTION_GROUP: Final = "CID_RMQ_SYS_TRANS"
+# With it mqadmin and dashboards look at messages.
+TOOLS_GROUP: Final = "TOOLS_CONSUMER"
