@@ -161,6 +161,7 @@ class GroupMode(Mode):
 
     @override
     async def prepare(self, registrar: Registrar) -> None:
+        self.replica.node.on_address_problem = registrar.withhold_group_address
         self.name_servers = NameServerWatch(
             self.replica.node,
             self._log,

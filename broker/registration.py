@@ -101,6 +101,7 @@ class Registrar:
         self._registered: dict[str, int] = {}
         # Whether each name server's routes had the group address at the last registration.
         self._routes_to_group: dict[str, bool] = {}
+        self._withholds_group_address = False
         self._closed = False
         self._routes: dict[str, list[QueueData]] = {}
 
@@ -116,6 +117,11 @@ class Registrar:
     def routes_have_group_address(self) -> bool:
         """Whether clients reach the leader at the group address."""
         return self._config.has_group_address and not self.servers_without_group_address()
+
+    def withhold_group_address(self, withholds: bool) -> None:
+        """Set whether routes must have the nodes' own addresses while this node leads."""
+        self._withholds_group_address = withholds
+        self.changed()
 
     def start(self) -> None:
         """Start to register."""
@@ -238,6 +244,9 @@ class Registrar:
         )
         registration = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper)
         body = await self._limit.join(registration.encode_parts())
+        # Without the leader's node id, routes get no write aliases in place of the group address.
+        # Those would change the number of queues, and so move keys to other queues.
+        is_node = self._config.in_group and not (broker_id == 0 and self._withholds_group_address)
         header = RegisterBrokerRequest(
             broker_name=self._config.broker_name,
             broker_addr=self.address,
@@ -250,9 +259,9 @@ class Registrar:
             # With any value here, name servers of 5.x take topics from a slave without a master, so
             # that consumers find it.
             enable_acting_master=False if self._config.is_slave else None,
-            lmq_node=self._config.dleger_self_id if self._config.in_group else None,
+            lmq_node=self._config.dleger_self_id if is_node else None,
             lmq_nodes=";".join(sorted(self._nodes())) or None,
-            lmq_group_address=(self._config.in_group and self._config.group_address) or None,
+            lmq_group_address=(is_node and self._config.group_address) or None,
         )
         return request(RequestCode.REGISTER_BROKER, header.to_ext(), body)
 

@@ -31,10 +31,19 @@ class Holder:
     Attributes:
         kind: how the address reaches this node, for operators.
         problem: why this node cannot take or release the address; "" if it can.
+        on_problem: is called with whether there is a problem, when that changes.
     """
 
     kind = LOAD_BALANCER
-    problem = ""
+
+    def __init__(self) -> None:
+        self.problem = ""
+        self.on_problem: Callable[[bool], None] = lambda _: None
+
+    def _report(self, problem: str) -> None:
+        before, self.problem = self.problem, problem
+        if bool(problem) != bool(before):
+            self.on_problem(bool(problem))
 
     async def start(self) -> None:
         """Prepare to hold the address, as a node that does not lead yet."""
@@ -58,6 +67,7 @@ class CommandHolder(Holder):
             command: the program and its arguments, quoted as for a shell.
             disconnect: closes the connections that the release of the address would cut silently.
         """
+        super().__init__()
         self._words = shlex.split(command)
         self._disconnect = disconnect
         self._leads = False
@@ -111,7 +121,7 @@ class CommandHolder(Holder):
         problem = f"{shlex.join(words)} {failure}" if failure else ""
         if problem and problem != self.problem:
             log.error("groupAddressCommand: %s", problem)
-        self.problem = problem
+        self._report(problem)
         return not problem
 
 

@@ -63,6 +63,7 @@ class GroupAddress:
         Raises:
             CallerError: the shared socket cannot be opened.
         """
+        self._holder.on_problem = self._node.on_address_problem
         await self._holder.start()
         self._tasks = [asyncio.create_task(self._inherit()), asyncio.create_task(self._check())]
 
@@ -80,7 +81,7 @@ class GroupAddress:
             GROUP_ADDRESS: self._broker.config.group_address,
             ADDRESS_HOLDER: self._holder.kind,
             ADDRESS_PROBLEM: self._holder.problem,
-            ADDRESS_UNUSED: ";".join(unused_by),
+            ADDRESS_UNUSED: "" if self._holder.problem else ";".join(unused_by),
         }
         return {name: text for name, text in state.items() if text}
 

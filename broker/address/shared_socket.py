@@ -50,6 +50,7 @@ class SharedSocket(Holder):
             folder: where the nodes have their Unix sockets.
             serve: returns a stopped acceptor that hands a socket's connections to the broker.
         """
+        super().__init__()
         host, port = config.group_place
         self._family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._host = config.bind_address
@@ -99,16 +100,16 @@ class SharedSocket(Holder):
         )
 
     async def _obtain_later(self) -> None:
-        self.problem = "the node that has the sockets of groupAddress does not pass them on"
+        self._report("the node that has the sockets of groupAddress does not pass them on")
         log.warning("%s; waiting for it", self.problem)
         try:
             while await self._obtain():  # noqa: ASYNC110 (a stalled process reports nothing)
                 await asyncio.sleep(_RECEIVE_S)
         except OSError as e:
-            self.problem = self._unusable_folder(e)
+            self._report(self._unusable_folder(e))
             log.error("%s", self.problem)
         else:
-            self.problem = ""
+            self._report("")
 
     async def _obtain(self) -> OSError | None:
         """Bind or receive the sockets; else return the cause (TimeoutError: a stalled node)."""

@@ -65,6 +65,7 @@ class Node(BrokerNode):
     Attributes:
         log: the member of the group that this node runs; set by `attach`.
         dispatcher: applies committed entries to the queues; set by `attach`.
+        on_address_problem: is called with whether this node cannot take the group address.
     """
 
     log: LogServer
@@ -88,6 +89,7 @@ class Node(BrokerNode):
                 longer is.
         """
         self._on_ready = on_ready
+        self.on_address_problem: Callable[[bool], None] = lambda _: None
         records = RecordBuilder(config, lambda: self.dispatcher.last_store_ms)
         super().__init__(
             config,

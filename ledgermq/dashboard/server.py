@@ -14,6 +14,7 @@ from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.errors import CallerError, LedgerMQError
+from ledgermq.remoting.listening import EVERY_ADDRESS, listen, stop_listening
 
 from . import pages
 from .guard import Guard
@@ -82,21 +83,23 @@ class Dashboard:
             runner = web.AppRunner(self._application(), access_log=None, shutdown_timeout=_CLOSE_S)
             parts.push_async_callback(runner.cleanup)
             await runner.setup()
-            await self._listen(runner)
+            await self._listen(runner, parts)
             self._parts = parts.pop_all()
         return self
 
-    async def _listen(self, runner: web.AppRunner) -> None:
+    async def _listen(self, runner: web.AppRunner, parts: AsyncExitStack) -> None:
         host, port = self._settings.host, self._settings.port
+        assert runner.server is not None
         try:
-            await web.TCPSite(runner, host, port).start()
+            servers = await listen(runner.server, host, port)
         except OSError as e:
             raise CallerError(
                 f"cannot listen on port {port} of {host}: {e.strerror or e}."
                 " Choose another one: --port 8081"
             ) from e
-        port = runner.addresses[0][1]
-        shown = "127.0.0.1" if host in {"0.0.0.0", "::"} else host
+        parts.push_async_callback(stop_listening, servers)
+        port = servers[0].sockets[0].getsockname()[1]
+        shown = "127.0.0.1" if host in EVERY_ADDRESS else host
         self.url = f"http://{f'[{shown}]' if ':' in shown else shown}:{port}"
 
     async def __aexit__(self, *_: object) -> None:

@@ -193,7 +193,7 @@ def _role(settings: Settings, node: Node, broker_id: int | None) -> str:
 
 
 @cli.command("ready")
-@click.option("--alive", is_flag=True, help="Brokers need only answer, for liveness probes.")
+@click.option("--alive", is_flag=True, help="Servers need only answer, for liveness probes.")
 def show_ready(*, alive: bool) -> None:
     """Exit with 0 if every server of this machine is ready, however it was started."""
     troubles = dict(ready.states(alive=alive))

@@ -15,6 +15,7 @@ from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NODE, WAITING_F
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.errors import CallerError, LedgerMQError, PeerError
+from ledgermq.remoting.headers.namesrv import RouteRequest
 from ledgermq.remoting.listening import EVERY_ADDRESS
 from ledgermq.remoting.process.daemon import DaemonParser, apply_java_opt
 from ledgermq.remoting.process.properties import decode, parse_all
@@ -31,6 +32,7 @@ _PORTS = {
     "broker": ("listenPort", 10911),
     "proxy": ("grpcServerPort", 8081),
 }
+_ANY_ROUTE = RouteRequest(topic="TBW102")
 _CATCH_UP_S = 1.0
 _PAUSE_S = 0.05
 _KEYS_HINT = (
@@ -46,10 +48,10 @@ def states(*, alive: bool = False) -> Iterator[tuple[str, str]]:
     """Yield each server with its address, and why it is not ready; "" if it is.
 
     Args:
-        alive: brokers need only answer.
+        alive: servers need only answer.
     """
     troubles: dict[str, Callable[[str, Connect], str]] = {
-        "namesrv": _name_server_trouble,
+        "namesrv": partial(_name_server_trouble, alive=alive),
         "broker": partial(_broker_trouble, alive=alive),
         "proxy": _proxy_trouble,
     }
@@ -105,9 +107,14 @@ def _address(kind: str, values: Mapping[str, str]) -> str:
     return join_address("127.0.0.1" if bound in EVERY_ADDRESS else bound, port)
 
 
-def _name_server_trouble(address: str, connect: Connect) -> str:
+def _name_server_trouble(address: str, connect: Connect, *, alive: bool) -> str:
     with closing(connect(address)) as server:
-        return "" if server.groups() is not None else "does not answer"
+        try:
+            reply = server.ask(request(RequestCode.GET_ROUTEINFO_BY_TOPIC, _ANY_ROUTE.to_ext()))
+        except (OSError, LedgerMQError):
+            return "does not answer"
+    is_waiting = reply.code == ResponseCode.SYSTEM_ERROR and not alive
+    return "serves no routes yet (waitSecondsForService)" if is_waiting else ""
 
 
 def _proxy_trouble(address: str, connect: Connect) -> str:

@@ -1,6 +1,7 @@
 """`mqaddress service`: makes this pod the only endpoint of a Service, or removes it.
 
-Each is one JSON patch (RFC 6902) of the EndpointSlice, so the account needs only the verb `patch`.
+Each is one JSON patch (RFC 6902) of the EndpointSlice. `up` creates a missing one from its Service,
+because Argo CD does not apply EndpointSlices.
 """
 
 import json
@@ -10,6 +11,7 @@ from contextlib import closing
 from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 from . import AddressError
@@ -17,10 +19,13 @@ from . import AddressError
 # The broker ends its command after 5 s.
 _TIMEOUT_S = 3.0
 _MAX_RESPONSE_BYTES = 1 << 16
+_JSON_PATCH = "application/json-patch+json"
+# Unlike a POST it names the object, so a Role can limit it to that name.
+_APPLY = "application/apply-patch+yaml"
 _ADVICE: dict[int, str] = {
     HTTPStatus.UNAUTHORIZED: "Check the pod's ServiceAccount",
     HTTPStatus.FORBIDDEN: "Give the pod's ServiceAccount the Role of the Helm chart",
-    HTTPStatus.NOT_FOUND: "Create the EndpointSlice as the Helm chart does",
+    HTTPStatus.NOT_FOUND: "Create the Service as the Helm chart does",
     HTTPStatus.UNPROCESSABLE_ENTITY: "Check that POD_IP fits the slice's addressType",
 }
 
@@ -42,13 +47,40 @@ def move_service(name: str, account_dir: str, *, is_up: bool) -> None:
             {"op": "test", "path": "/endpoints/0/addresses/0", "value": pod_ip},
             {"op": "add", "path": "/endpoints", "value": []},
         ]
-    status, body = _send(name, Path(account_dir), json.dumps(patch))
-    is_elsewhere = not is_up and status == HTTPStatus.UNPROCESSABLE_ENTITY
+    account, in_url = Path(account_dir), quote(name, safe="")
+    path = (
+        f"/apis/discovery.k8s.io/v1/namespaces/{{}}/endpointslices/{in_url}?fieldManager=mqaddress"
+    )
+    status, body = _send(account, path, patch)
+    if is_up and status == HTTPStatus.NOT_FOUND:
+        status, body = _send(account, f"/api/v1/namespaces/{{}}/services/{in_url}")
+        if status == HTTPStatus.OK:
+            status, body = _send(account, path, _empty_slice(json.loads(body), pod_ip), _APPLY)
+        if status in {HTTPStatus.OK, HTTPStatus.CREATED}:
+            status, body = _send(account, path, patch)
+    is_elsewhere = not is_up and status in {HTTPStatus.NOT_FOUND, HTTPStatus.UNPROCESSABLE_ENTITY}
     if status != HTTPStatus.OK and not is_elsewhere:
         advice = _ADVICE.get(status, "Check the API server")
         raise AddressError(
             f"cannot change the EndpointSlice {name}: HTTP {status}, {_message(body)}. {advice}"
         )
+
+
+def _empty_slice(service: dict[str, Any], pod_ip: str) -> dict[str, object]:
+    """Return the EndpointSlice of a Service; Kubernetes deletes it together with the Service."""
+    name, uid = service["metadata"]["name"], service["metadata"]["uid"]
+    labels = {
+        "kubernetes.io/service-name": name,
+        "endpointslice.kubernetes.io/managed-by": "mqaddress",
+    }
+    owner = {"apiVersion": "v1", "kind": "Service", "name": name, "uid": uid}
+    return {
+        "apiVersion": "discovery.k8s.io/v1",
+        "kind": "EndpointSlice",
+        "metadata": {"name": name, "labels": labels, "ownerReferences": [owner]},
+        "addressType": "IPv6" if ":" in pod_ip else "IPv4",
+        "ports": [{"name": p.get("name", ""), "port": p["port"]} for p in service["spec"]["ports"]],
+    }
 
 
 def _variable(name: str, advice: str) -> str:
@@ -57,8 +89,10 @@ def _variable(name: str, advice: str) -> str:
     return os.environ[name]
 
 
-def _send(name: str, account: Path, patch: str) -> tuple[int, bytes]:
-    """Return the status and the body of the API server's response."""
+def _send(
+    account: Path, path: str, patch: object = None, kind: str = _JSON_PATCH
+) -> tuple[int, bytes]:
+    """Get or patch an object; return the status and the body. `{}` in `path` is the namespace."""
     host, port = (
         _variable(f"KUBERNETES_SERVICE_{part}", "Run this command in a pod")
         for part in ("HOST", "PORT")
@@ -71,11 +105,13 @@ def _send(name: str, account: Path, patch: str) -> tuple[int, bytes]:
             f"cannot read token, namespace and ca.crt in {account}: {e.strerror}. Set"
             " automountServiceAccountToken: true for the pod"
         ) from e
-    path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices/{quote(name, safe='')}"
-    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json-patch+json"}
+    # Python 3.13 rejects a CA without keyUsage, such as that of MicroK8s; kubectl accepts it.
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": kind}
+    method, body = ("GET", None) if patch is None else ("PATCH", json.dumps(patch))
     try:
         with closing(HTTPSConnection(host, int(port), timeout=_TIMEOUT_S, context=tls)) as server:
-            server.request("PATCH", f"{path}?fieldManager=mqaddress", patch, headers)
+            server.request(method, path.format(namespace), body, headers)
             response = server.getresponse()
             return response.status, response.read(_MAX_RESPONSE_BYTES)
     except (OSError, HTTPException) as e:

@@ -23,10 +23,12 @@ from ledgermq.dashboard.routes import PAGES
 from ledgermq.dashboard.server import Dashboard, Settings
 from ledgermq.dashboard.users import Users
 from ledgermq.dashboard.watch import Watch
+from ledgermq.remoting import listening
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.errors import CallerError
+from ledgermq.remoting.listening import port_trouble
 from tests.support import free_ports, until
 from tests.support.access import ADMIN
 from tests.support.brokers import Brokers, with_accounts
@@ -228,6 +230,16 @@ async def test_a_taken_port(where: str) -> None:
         port = int(first.url.rpartition(":")[2])
         with pytest.raises(CallerError, match="Choose another one: --port"):
             await Dashboard(Settings(where, port=port)).__aenter__()
+
+
+async def test_every_address_includes_ipv6(where: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    if port_trouble("::1", 0):
+        pytest.skip("needs IPv6")
+    monkeypatch.setattr(listening, "EVERY_ADDRESS", ("127.0.0.1", "::1"))
+    async with Dashboard(Settings(where, port=0)) as dashboard, aiohttp.ClientSession() as browser:
+        for url in (dashboard.url, dashboard.url.replace("127.0.0.1", "[::1]")):
+            async with browser.get(url) as answer:
+                assert answer.status == 200
 
 
 async def test_other_names_are_refused(where: str, browser: aiohttp.ClientSession) -> None:

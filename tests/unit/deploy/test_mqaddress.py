@@ -1,5 +1,6 @@
 """`mqaddress` with wrong input. tests/drill has the tests with interfaces and an API server."""
 
+import ssl
 import subprocess
 import sys
 
@@ -40,6 +41,21 @@ def test_service_names_what_is_missing(tmp_path, monkeypatch, capsys, missing, e
     (tmp_path / missing).unlink(missing_ok=True)
     assert main(["service", "broker-leader", "--account-dir", str(tmp_path), "up"]) == 1
     assert error in capsys.readouterr().err
+
+
+def test_service_does_not_demand_strict_certificates(tmp_path, monkeypatch):
+    """Python 3.13 sets the flag by default; the CAs of some clusters fail it."""
+    context = ssl.create_default_context()
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
+    monkeypatch.setenv("POD_IP", "10.77.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(reserve_port()))
+    for name in ("token", "namespace"):
+        (tmp_path / name).write_text(name)
+    main(["service", "broker-leader", "--account-dir", str(tmp_path), "up"])
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT
+    assert context.verify_mode == ssl.CERT_REQUIRED
 
 
 def test_imports_nothing_slow():

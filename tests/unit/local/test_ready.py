@@ -74,6 +74,17 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
         ]
 
 
+async def test_a_waiting_name_server_is_only_alive(tmp_path: Path, proc: Path) -> None:
+    server = await start_name_server(
+        tmp_path / "names", need_wait_for_service=True, wait_seconds_for_service=3600
+    )
+    show_process(proc, 1, "mqnamesrv", server.port)
+    [(_, trouble)] = await asyncio.to_thread(lambda: [*ready.states()])
+    [(_, if_alive)] = await asyncio.to_thread(lambda: [*ready.states(alive=True)])
+    await server.stop()
+    assert (trouble, if_alive) == ("serves no routes yet (waitSecondsForService)", "")
+
+
 async def test_a_broker_that_rejects_the_request_is_only_alive(proc: Path) -> None:
     registry = ProcessorRegistry()
     rejection = response(ResponseCode.NO_PERMISSION, "wrong password")

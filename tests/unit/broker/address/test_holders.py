@@ -11,7 +11,7 @@ from ledgermq.broker.address.holder import CommandHolder
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.errors import CallerError
 from tests.support import until
-from tests.support.brokers import HOST, Brokers
+from tests.support.brokers import GROUP, HOST, Brokers
 from tests.unit.broker.config.config_files import load
 
 from .group import node_at, with_shared_socket
@@ -140,6 +140,23 @@ async def test_a_former_leader_resets_the_connections_of_the_floating_ip(tmp_pat
         await until(lambda: old.log.transfer(new.config.dleger_self_id) or new.node.ready)
         await until(lambda: connection.closed and {*runs.read_text().split()} == {"up", "down"})
         await client.close()
+
+
+async def test_routes_have_the_leader_itself_while_it_cannot_take_the_address(tmp_path, runs):
+    command = noting(runs, 'test $1 = down -o -e "$0.ok"')
+    more = {"group_address": f"{HOST}:9", "group_address_command": command}
+    async with Brokers(tmp_path, nodes=3, name_servers=1, **more) as group:
+        leader, _ = await group.leader(), await group.followers()
+        await group.name_server()
+        table = group.name_servers[0].server.table
+        await until(lambda: len(table.member_group(GROUP).broker_addrs) == 3)
+        await until(lambda: not table.group_addresses(GROUP), what="the nodes' own addresses")
+        assert table.member_group(GROUP).broker_addrs[0] == leader.config.address
+        assert table.send_addresses(GROUP) == [], "write aliases would move keys"
+        await until(leader.registrar.servers_without_group_address)
+        assert "groupAddressUnusedBy" not in leader._address_state()
+        runs.with_suffix(".ok").touch()
+        await until(lambda: table.group_addresses(GROUP), what="the group address in the routes")
 
 
 # --- the configuration --------------------------------------------------------------------------
