@@ -6,14 +6,18 @@ FROM ${BASE} AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv zlib1g-dev
 COPY . /src
+# Debug symbols are a large part of the compiled modules. zstandard uses its cffi backend only on PyPy.
 RUN python3 -m venv /opt/ledgermq \
     && /opt/ledgermq/bin/pip install --no-cache-dir "/src[dashboard,lz4,s3,zstd]" \
-    && /opt/ledgermq/bin/pip uninstall -y pip
+    && /opt/ledgermq/bin/pip uninstall -y pip \
+    && rm -f /opt/ledgermq/lib/python3*/site-packages/zstandard/_cffi* \
+    && find /opt/ledgermq -name '*.so' -exec strip --strip-debug {} +
 
 FROM ${BASE}
+# openssl creates the default certificate of mqproxy. The S3 client needs CA certificates, even for HTTP.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends python3 \
-    && rm -rf /var/lib/apt/lists/*
+    && apt-get install -y --no-install-recommends ca-certificates openssl python3 \
+    && rm -rf /var/lib/apt/lists/* /var/cache/apt/*
 COPY --from=build /opt/ledgermq /opt/ledgermq
 ENV PATH=/opt/ledgermq/bin:$PATH
 
@@ -24,15 +28,19 @@ RUN mkdir "$ROCKETMQ_LOG_HOME" \
         ln -s /dev/stdout "$ROCKETMQ_LOG_HOME/$program.log"; \
     done
 
-# User, folders and the command `sh mqbroker` are those of the image apache/rocketmq.
-ENV ROCKETMQ_HOME=/home/rocketmq
-RUN useradd --uid 3000 --create-home rocketmq
-USER rocketmq
+# User, folders and the command `sh mqbroker` are those of the image apache/rocketmq. Any other uid works too: Docker and
+# OpenShift give it the group 0, but no home.
+ENV ROCKETMQ_HOME=/home/rocketmq HOME=/home/rocketmq
 WORKDIR /home/rocketmq/bin
-RUN for program in mqnamesrv mqbroker mqproxy mqadmin mqshutdown; do \
+RUN useradd --uid 3000 --no-create-home rocketmq \
+    && for program in mqnamesrv mqbroker mqproxy mqadmin mqshutdown; do \
         printf '#!/bin/sh\nexec /opt/ledgermq/bin/%s "$@"\n' "$program" >"$program"; \
     done \
-    && mkdir ../store ../namesrv ../logs
+    && mkdir ../store ../namesrv ../logs ../run \
+    && chown -R 3000:0 "$HOME" \
+    && chmod -R g=u "$HOME"
+# A number, because Kubernetes cannot check runAsNonRoot for a name.
+USER 3000
 VOLUME /home/rocketmq/store
 
 HEALTHCHECK --interval=30s --timeout=10s --start-period=5m CMD ["ledgermq", "ready"]

@@ -19,6 +19,8 @@ from . import AddressError
 # The broker ends its command after 5 s.
 _TIMEOUT_S = 3.0
 _MAX_RESPONSE_BYTES = 1 << 16
+_SERVICES = "/api/v1/namespaces/{}/services"
+_SLICES = "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices"
 _JSON_PATCH = "application/json-patch+json"
 # Unlike a POST it names the object, so a Role can limit it to that name.
 _APPLY = "application/apply-patch+yaml"
@@ -48,12 +50,10 @@ def move_service(name: str, account_dir: str, *, is_up: bool) -> None:
             {"op": "add", "path": "/endpoints", "value": []},
         ]
     account, in_url = Path(account_dir), quote(name, safe="")
-    path = (
-        f"/apis/discovery.k8s.io/v1/namespaces/{{}}/endpointslices/{in_url}?fieldManager=mqaddress"
-    )
+    path = f"{_SLICES}/{in_url}?fieldManager=mqaddress"
     status, body = _send(account, path, patch)
     if is_up and status == HTTPStatus.NOT_FOUND:
-        status, body = _send(account, f"/api/v1/namespaces/{{}}/services/{in_url}")
+        status, body = _send(account, f"{_SERVICES}/{in_url}")
         if status == HTTPStatus.OK:
             status, body = _send(account, path, _empty_slice(json.loads(body), pod_ip), _APPLY)
         if status in {HTTPStatus.OK, HTTPStatus.CREATED}:

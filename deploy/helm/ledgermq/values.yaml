@@ -1,5 +1,8 @@
 # docs/containers.md describes the procedures. Secrets are referenced by name; the chart creates none.
 
+# For the `condition` of a parent chart; this chart does not read it.
+enabled: true
+
 image:
   # Build deploy/container/Dockerfile, and push it to your registry.
   repository: ledgermq
@@ -17,7 +20,8 @@ clusterName: RaftCluster
 groups: 1
 # Groups for which `mqadmin retireGroup` has finished, such as [RaftNode00]. Their pods are removed; their volumes stay.
 retiredGroups: []
-# Values of `broker` for single groups, such as {RaftNode01: {storage: {size: 100Gi}}}.
+# Values of `broker` for single groups, such as {RaftNode01: {storage: {size: 100Gi}}}. They are merged into the common
+# ones, except that a nodeSelector replaces the common one.
 groupOverrides: {}
 
 broker:
@@ -43,26 +47,25 @@ broker:
     requests: {cpu: 500m, memory: 512Mi}
   # Keeps the nodes of one group apart: required, preferred or none. Different groups may share machines.
   antiAffinity: {host: required, zone: preferred}
+  # For a group of two the budget is 0. Without a budget, drains can stop a majority.
   disruptionBudget: {enabled: true, maxUnavailable: 1}
   # Java clients refresh their routes every 30 s.
   minReadySeconds: 30
   # Time to transfer leadership and to flush.
   terminationGracePeriodSeconds: 60
-  # The port opens when the store has been read.
+  # In each probe, `exec`, `tcpSocket` or `httpGet` replaces the default check, and null removes the probe.
+  # Default: the port, which opens when the store has been read.
   startupProbe:
-    tcpSocket: {port: main}
     periodSeconds: 5
     failureThreshold: 360
-  # Ready when the node has everything that its leader has committed. A rolling update waits for that.
+  # Default: `ledgermq ready`; the node has everything that its leader has committed. Updates and drains rely on that.
   readinessProbe:
-    exec: {command: [ledgermq, ready]}
     timeoutSeconds: 10
   livenessProbe:
-    exec: {command: [ledgermq, ready, --alive]}
     periodSeconds: 30
     timeoutSeconds: 10
     failureThreshold: 6
-  # `namesrv`, `proxy` and `dashboard` accept the following values too.
+  # `namesrv`, `proxy` and `dashboard` accept the following values too, and `updater` all but topologySpreadConstraints.
   podLabels: {}
   podAnnotations: {}
   nodeSelector: {}
@@ -74,6 +77,13 @@ broker:
   extraEnvFrom: []
   extraVolumes: []
   extraVolumeMounts: []
+
+# A pod for each group that replaces outdated brokers, one at a time and only while the others are ready. It may delete and evict
+# that group's pods. Without it, a change reaches a broker when you delete its pod. By default it is placed like the brokers.
+updater:
+  enabled: true
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
 
 # A Service for each group that follows its leader. The leader writes the EndpointSlice, so the user who installs the chart
 # needs that right too.
@@ -96,12 +106,11 @@ namesrv:
     requests: {cpu: 100m, memory: 128Mi}
   antiAffinity: {host: preferred, zone: preferred}
   disruptionBudget: {enabled: true, maxUnavailable: 1}
-  # Brokers register at least every 30 s.
   minReadySeconds: 30
+  # Clients get no routes from a new pod until all brokers have registered, which they do at least every 30 s.
   readinessProbe:
-    tcpSocket: {port: main}
+    initialDelaySeconds: 45
   livenessProbe:
-    exec: {command: [ledgermq, ready]}
     periodSeconds: 30
     timeoutSeconds: 10
 
@@ -120,9 +129,8 @@ proxy:
   # Time to finish calls.
   terminationGracePeriodSeconds: 60
   readinessProbe:
-    tcpSocket: {port: grpc}
+    periodSeconds: 10
   livenessProbe:
-    exec: {command: [ledgermq, ready]}
     periodSeconds: 30
     timeoutSeconds: 10
 
@@ -135,9 +143,8 @@ dashboard:
   resources:
     requests: {cpu: 50m, memory: 128Mi}
   readinessProbe:
-    httpGet: {path: /login, port: http}
+    periodSeconds: 10
   livenessProbe:
-    httpGet: {path: /login, port: http}
     periodSeconds: 30
     timeoutSeconds: 10
 
@@ -170,7 +177,7 @@ metrics:
     labels: {}
     interval: 15s
 
-# These defaults meet Pod Security `restricted`.
+# These defaults meet Pod Security `restricted`. OpenShift assigns the ids: set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 3000

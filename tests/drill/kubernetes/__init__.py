@@ -17,4 +17,4 @@ def needs(*programs):
     """Return the marks of a module whose tests run helm and these programs."""
     missing = [name for name in ("helm", *programs) if not shutil.which(name)]
     skip = pytest.mark.skipif(bool(missing), reason=f"needs {', '.join(missing)}")
-    return [pytest.mark.slow, pytest.mark.timeout(900), skip]
+    return [pytest.mark.slow, pytest.mark.timeout(2400), skip]

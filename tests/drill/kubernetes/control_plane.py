@@ -107,9 +107,9 @@ class ControlPlane:
     def kubectl(self, *words, stdin=""):
         return self.output("kubectl", *words, stdin=stdin)
 
-    def upgrade(self, values, *options, release=RELEASE):
+    def upgrade(self, values, *options, release=RELEASE, chart=CHART):
         """Install or upgrade the chart; return its notes."""
-        words = ("upgrade", "--install", release, str(CHART), "--values=-", *options)
+        words = ("upgrade", "--install", release, str(chart), "--values=-", *options)
         return self.output("helm", *words, stdin=json.dumps(values))
 
     def enforce(self, level):

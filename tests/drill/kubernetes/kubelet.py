@@ -1,7 +1,7 @@
 """Stands in for the kubelets: runs each scheduled pod on a host of its own, and reports its state.
 
-It repeats each probe until that succeeds once. It restarts nothing: a container that ends by
-itself, or outlasts its grace period, fails the test.
+It repeats each probe until that succeeds once, and then follows the readiness probe. It restarts
+nothing: a container that ends by itself, or outlasts its grace period, fails the test.
 """
 
 import asyncio
@@ -16,10 +16,10 @@ from http.client import HTTPConnection
 from tests.drill.kubernetes.container import Container
 from tests.drill.kubernetes.control_plane import MACHINES
 from tests.drill.kubernetes.services import Services
-from tests.support import wait_until
+from tests.support import podman, wait_until
 
 _POLL_S = 0.4
-_PROBE_PAUSE_S = 1.0
+_PROBE_PAUSE_S = 2.0
 
 
 class Kubelet:
@@ -27,10 +27,13 @@ class Kubelet:
 
     Attributes:
         containers: the latest container of each pod name.
+        stops: the name of each pod that was deleted, with those that were still ready then.
     """
 
     def __init__(self, plane):
-        self.containers = {}
+        podman.require_image()
+        self.containers, self.stops = {}, []
+        self._were_ready = set()
         self._plane, self._folder = plane, plane.folder
         self._services = Services(plane.folder / "hosts")
         self._deletions = {}
@@ -66,7 +69,7 @@ class Kubelet:
             wanted = sum(w["spec"]["replicas"] for w in workloads)
             return len(pods) == wanted and all(map(_is_rolled_out, workloads))
 
-        wait_until(lambda: is_done() or self._thread.join(_POLL_S), 300, "the rollout")
+        wait_until(lambda: is_done() or self._thread.join(_POLL_S), 600, "the rollout")
 
     def _check(self):
         if self._failure:
@@ -94,7 +97,9 @@ class Kubelet:
                         if uid not in self._deletions:
                             self._deletions[uid] = asyncio.Event()
                             tasks.append(group.create_task(self._run_pod(pod)))
-                        if "deletionTimestamp" in pod["metadata"]:
+                        if _is_deleted(pod) and not self._deletions[uid].is_set():
+                            ready = {p["metadata"]["name"] for p in pods if is_ready(p)}
+                            self.stops.append((pod["metadata"]["name"], ready))
                             self._deletions[uid].set()
                     await asyncio.sleep(_POLL_S)
                 for task in tasks:
@@ -103,7 +108,7 @@ class Kubelet:
     async def _run_pod(self, pod):
         name = pod["metadata"]["name"]
         container = self.containers[name] = self._start(pod)
-        probing = asyncio.create_task(self._become_ready(pod, container))
+        probing = asyncio.create_task(self._probe(pod, container))
         try:
             while not self._deletions[pod["metadata"]["uid"]].is_set():
                 assert container.process.poll() is None, f"{name}: {container.log.read_text()}"
@@ -111,8 +116,10 @@ class Kubelet:
                     probing.result()
                 await asyncio.sleep(_POLL_S)
             # A process 1 ignores SIGTERM until it has a handler, so one that is starting is killed.
-            if probing.done():
+            probing.cancel()
+            if pod["metadata"]["uid"] in self._were_ready:
                 await asyncio.to_thread(_stop, pod, container)
+            await asyncio.to_thread(container.kill)
             self._plane.request("DELETE", f"pods/{name}?gracePeriodSeconds=0")
         finally:
             probing.cancel()
@@ -130,23 +137,39 @@ class Kubelet:
             for m in pod["spec"]["containers"][0].get("volumeMounts", [])
         }
         mounts["/etc/hosts"] = self._folder / "hosts", True
-        # The image has compiled modules; here all pods fill one cache.
-        mounts["/var/cache/python"] = _writable(self._folder / "python-cache"), False
-        variables = self._variables(pod) | {"PYTHONPYCACHEPREFIX": "/var/cache/python"}
-        return Container(folder, hosts.namespace(host), pod, variables, mounts)
+        return Container(folder, hosts.namespace(host), pod, self._variables(pod), mounts)
 
     def _report(self, pod, *, is_ready):
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
         status = pod["status"] | {"phase": "Running", "conditions": [ready]}
+        [spec] = pod["spec"]["containers"]
+        status["containerStatuses"] = [{"name": spec["name"], "state": {"running": {}}}]
         self._plane.request("PATCH", f"pods/{pod['metadata']['name']}/status", {"status": status})
 
-    async def _become_ready(self, pod, container):
+    async def _probe(self, pod, container):
         [spec] = pod["spec"]["containers"]
-        for kind in ("startupProbe", "readinessProbe", "livenessProbe"):
-            while kind in spec and not await asyncio.to_thread(_passes, spec[kind], pod, container):  # noqa: ASYNC110
+
+        async def passes(kind):
+            return kind not in spec or await asyncio.to_thread(_passes, spec[kind], pod, container)
+
+        async def wait_for(kind):
+            while not await passes(kind):  # noqa: ASYNC110
                 await asyncio.sleep(_PROBE_PAUSE_S)
-        self._report(pod, is_ready=True)
+
+        readiness = spec["readinessProbe"]
+        await asyncio.sleep(readiness.get("initialDelaySeconds", 0))
+        await wait_for("startupProbe")
+        await wait_for("livenessProbe")
+        while True:
+            await wait_for("readinessProbe")
+            self._were_ready.add(pod["metadata"]["uid"])
+            self._report(pod, is_ready=True)
+            failures = 0
+            while failures < readiness["failureThreshold"]:
+                await asyncio.sleep(readiness["periodSeconds"])
+                failures = 0 if await passes("readinessProbe") else failures + 1
+            self._report(pod, is_ready=False)
 
     def _secret(self, name):
         data = self._plane.request("GET", f"secrets/{name}")["data"]
@@ -190,6 +213,15 @@ class Kubelet:
                     value = variable["value"].replace("$$", "$")
             found[variable["name"]] = value
         return found
+
+
+def is_ready(pod):
+    conditions = {(c["type"], c["status"]) for c in pod["status"].get("conditions", [])}
+    return ("Ready", "True") in conditions and not _is_deleted(pod)
+
+
+def _is_deleted(pod):
+    return "deletionTimestamp" in pod["metadata"]
 
 
 def _writable(folder):

@@ -93,7 +93,7 @@ def _service_ports(spec, slices):
 def _host_ports(pods):
     for pod in pods:
         status = pod["status"]
-        for port in pod["spec"]["containers"][0]["ports"]:
+        for port in pod["spec"]["containers"][0].get("ports", []):
             if "hostPort" in port and "podIP" in status:
                 target = status["podIP"], port["containerPort"]
                 yield (status["hostIP"], port["hostPort"]), [target]

@@ -10,12 +10,15 @@ import pytest
 from tests.drill.kubernetes import CONTROL_PLANE, needs
 from tests.drill.kubernetes.control_plane import RELEASE, control_plane
 from tests.support import wait_until
+from tests.support.cluster import ROOT
 from tests.support.group_address import BROKER_HOSTS, MQADDRESS, PORT, group_on
 from tests.support.hosts import HostLauncher
 
 pytestmark = needs(*CONTROL_PLANE)
 
 SERVICE = "broker-leader"
+# A release whose chart has no updater.
+ROLLING = "8981730f"
 
 
 @pytest.fixture(scope="module")
@@ -63,14 +66,21 @@ def test_upgrade_and_rollback_keep_the_leader(plane):
     assert plane.endpoints(SERVICE) == ["10.77.0.3"]
 
 
-def test_account_has_one_right_more_than_any_account(plane):
+def test_accounts_have_rights_to_named_objects_only(plane):
     def rights(account):
         token = plane.kubectl("create", "token", account).strip()
         shown = plane.kubectl("auth", "can-i", "--list", f"--token={token}")
         return {" ".join(line.split()) for line in shown.splitlines()}
 
-    more = rights("broker") - rights("default")
-    assert more == {f"endpointslices.discovery.k8s.io [] [{SERVICE}] [patch]"}
+    assert rights("broker") - rights("default") == {
+        f"endpointslices.discovery.k8s.io [] [{SERVICE}] [create patch]",
+        f"services [] [{SERVICE}] [get]",
+    }
+    assert rights("broker-updater") - rights("default") == {
+        "statefulsets.apps [] [broker] [get]",
+        *(f"pods [] [broker-{n}] [get delete]" for n in range(3)),
+        *(f"pods/eviction [] [broker-{n}] [create]" for n in range(3)),
+    }
 
 
 def test_errors_name_the_next_step(plane):
@@ -80,11 +90,32 @@ def test_errors_name_the_next_step(plane):
         assert "HTTP 403" in error
         assert "the Role of the Helm chart" in error
     assert "addressType" in mqaddress(plane, "fd77::1", "up")[1]
+
+
+def test_up_creates_a_missing_slice_that_helm_can_upgrade(plane):
+    before = plane.get("endpointslice", SERVICE)
     plane.kubectl("delete", "endpointslice", SERVICE)
-    try:
-        assert "Create the EndpointSlice" in mqaddress(plane, "10.77.0.1", "down")[1]
-    finally:
-        plane.upgrade({})
+    assert mqaddress(plane, "10.77.0.1", "down") == (0, "")
+    assert mqaddress(plane, "10.77.0.1", "up") == (0, "")
+    assert plane.get("endpointslice", SERVICE)["ports"] == before["ports"]
+    plane.upgrade({})
+    assert plane.endpoints(SERVICE) == ["10.77.0.1"]
+
+
+@pytest.mark.parametrize("options", [(), ("--reuse-values",)])
+def test_upgrade_from_rolling_updates_stops_no_pod(plane, tmp_path, options):
+    files = subprocess.check_output(["git", "archive", f"{ROLLING}:deploy/helm/ledgermq"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=files, check=True)
+    values = {"namePrefix": "old-", "proxy": {"enabled": False}}
+    plane.upgrade(values, release="old", chart=tmp_path)
+    wait_until(lambda: "old-broker-2" in plane.uids("pods"), what="the brokers' pods")
+    pod = plane.uids("pods")["old-broker-2"]
+    plane.upgrade(values | {"image": {"tag": "newer"}}, *options, release="old")
+    plane.kubectl("wait", "statefulset/old-broker", "--for=jsonpath={.status.observedGeneration}=2")
+    assert plane.uids("pods")["old-broker-2"] == pod
+    assert "old-broker-updater" in plane.uids("deployments")
+    plane.output("helm", "rollback", "old")
+    plane.output("helm", "uninstall", "old", "--cascade=foreground", "--wait")
 
 
 def test_service_follows_the_leader(plane, tmp_path):

@@ -1,6 +1,7 @@
-"""The chart's pods as real processes, while an operator follows docs/containers.md."""
+"""The chart's pods as containers of the image, while an operator follows docs/containers.md."""
 
 import itertools
+import json
 import re
 import ssl
 import subprocess
@@ -12,26 +13,27 @@ from ipaddress import ip_network
 from urllib.parse import urlencode
 
 import pytest
+import yaml
 
 from ledgermq import sync
 from ledgermq.dashboard.users import OPERATE, Users
 from ledgermq.remoting.acl.credentials import Credentials
-from tests.drill.kubernetes import CONTROL_PLANE, needs
+from tests.drill.kubernetes import CHART, CONTROL_PLANE, needs
 from tests.drill.kubernetes.control_plane import MACHINES, SERVICE_RANGE, control_plane
-from tests.drill.kubernetes.kubelet import Kubelet
+from tests.drill.kubernetes.kubelet import Kubelet, is_ready
 from tests.interop.grpc_clients import PYTHON, grpc_client
 from tests.interop.old_clients import python_package
 from tests.support import wait_until
 from tests.support.certificates import Authority
 from tests.support.cluster import ROOT
 
-pytestmark = needs(*CONTROL_PLANE, "setpriv", "unshare", "nsenter")
+pytestmark = needs(*CONTROL_PLANE)
 
 # Commits with manifests instead of the chart: a release, and the last one, with a group address.
 RELEASED, WITH_GROUP_ADDRESS = "b96b76e8", "dc3f2440"
 QUICK = {
     "broker": {"minReadySeconds": 0},
-    "namesrv": {"minReadySeconds": 0},
+    "namesrv": {"minReadySeconds": 0, "readinessProbe": {"initialDelaySeconds": 5}},
     "proxy": {"enabled": False},
 }
 # With characters that JSON, properties files, shells and Kubernetes treat specially.
@@ -202,6 +204,8 @@ def test_scale_out_and_in_with_everything_enabled(plane, kubelet):
         "proxy": {"replicas": 1},
         "dashboard": {"enabled": True, "usersSecretName": "users"},
         "metrics": {"enabled": True},
+        # As OpenShift assigns them.
+        "podSecurityContext": {"runAsUser": 1000680000, "runAsGroup": None, "fsGroup": 1000680000},
     }
     assert "WARNING" not in plane.upgrade(values)
     kubelet.wait_for_rollout()
@@ -225,7 +229,9 @@ def test_scale_out_and_in_with_everything_enabled(plane, kubelet):
     check_grpc(plane)
     check_dashboard(plane)
     metrics = scrape(plane)
-    assert metrics.keys() == {name for name in plane.uids("pods") if "dashboard" not in name}
+    assert metrics.keys() == {
+        n for n in plane.uids("pods") if not re.search("dashboard|updater", n)
+    }
     assert all("process_cpu_seconds_total" in text for text in metrics.values())
 
     mqadmin(kubelet, "retireGroup -b RaftNode00 --deadLetters carry --yes", pod="broker-g1-0")
@@ -278,8 +284,13 @@ def test_nodes_and_volumes_change_under_load(plane, kubelet):
             wait_until(partial(is_alive, kubelet, f"broker-{number}"), 120, "the new broker")
             mqadmin(kubelet, command)
         kubelet.wait_for_rollout()
+        with pytest.raises(AssertionError, match="would stop broker-3, which is a member"):
+            upgrade()
         for node in ("n4", "n3"):
             mqadmin(kubelet, f"removePeer -b RaftNode00 -i {node}")
+        plane.kubectl(
+            "wait", "pod", "broker-3", "broker-4", "--for=condition=Ready=false", "--timeout=3m"
+        )
         upgrade()
         kubelet.wait_for_rollout()
         plane.kubectl("delete", "pvc", "store-broker-3", "store-broker-4")
@@ -294,6 +305,67 @@ def test_nodes_and_volumes_change_under_load(plane, kubelet):
         kubelet.wait_for_rollout()
     assert plane.get("pvc", "store-broker-1")["spec"]["resources"]["requests"]["storage"] == "50Gi"
     orders.check()
+
+
+def test_updates_and_drains_keep_the_majority(plane, kubelet):
+    def upgrade(hours):
+        settings = {"settings": {"fileReservedTime": hours}}
+        plane.upgrade(QUICK | {"broker": QUICK["broker"] | settings})
+
+    def drain(pod, timeout):
+        machine = plane.get("pod", pod)["spec"]["nodeName"]
+        return plane.run(
+            "kubectl",
+            "drain",
+            machine,
+            "--delete-emptydir-data",
+            "--pod-selector=app=broker",
+            timeout,
+        )
+
+    def updater_says(text):
+        logs = [c.log for name, c in list(kubelet.containers.items()) if "updater" in name]
+        return text in logs[-1].read_text()
+
+    upgrade(1)
+    kubelet.wait_for_rollout()
+    mqadmin(kubelet, f"updateTopic -c RaftCluster -t {TOPIC}")
+    orders, pods = Orders(plane), plane.uids("pods")
+    with orders.sending():
+        # broker-0 finds no machine. The updater does, because it may share one with a broker.
+        used = {plane.get("pod", f"broker-{n}")["spec"]["nodeName"] for n in (1, 2)}
+        plane.kubectl("cordon", *MACHINES.keys() - used)
+        plane.kubectl("delete", "pod", "broker-0")
+        upgrade(2)
+        wait_until(partial(updater_says, "broker-2 is next; waiting for broker-0"), 120)
+        assert "disruption budget" in drain("broker-1", "--timeout=3s").stderr
+        assert all(plane.uids("pods")[name] == pods[name] for name in ("broker-1", "broker-2"))
+
+        plane.kubectl("uncordon", *MACHINES)
+        assert drain("broker-1", "--timeout=5m").returncode == 0
+        plane.kubectl("rollout", "status", "deployment", "broker-updater", "--timeout=5m")
+        for number in range(3):
+            assert is_ready(pod := plane.get("pod", f"broker-{number}"))
+            hours = {"name": "SETTING_fileReservedTime", "value": "2"}
+            assert hours in pod["spec"]["containers"][0]["env"]
+    orders.check()
+    brokers = {f"broker-{number}" for number in range(3)}
+    stops = [(name, ready & brokers) for name, ready in kubelet.stops if name in brokers]
+    assert dict(stops).keys() == brokers
+    assert all(ready == brokers - {name} for name, ready in stops)
+
+
+def test_leader_creates_a_missing_endpoint_slice(plane, kubelet):
+    """Argo CD applies the output of `helm template`, without EndpointSlices."""
+    text = plane.output("helm", "template", "mq", str(CHART), "--values=-", stdin=json.dumps(QUICK))
+    plane.create(*(o for o in yaml.safe_load_all(text) if o and o["kind"] != "EndpointSlice"))
+    kubelet.wait_for_rollout()
+    wait_until(lambda: "broker-leader" in plane.uids("endpointslices"), what="the EndpointSlice")
+    wait_until(lambda: plane.endpoints("broker-leader"), what="the leader's pod in the slice")
+    status = mqadmin(kubelet, f"brokerStatus -b {address(plane, 'broker-leader')}")
+    assert re.search(r"brokerActive\W+true", status)
+    plane.kubectl("delete", "service", "broker-leader")
+    wait_until(lambda: "broker-leader" not in plane.uids("endpointslices"), 120, "its removal")
 
 
 def is_alive(kubelet, pod):

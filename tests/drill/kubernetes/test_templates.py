@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 
 import kubernetes_validate
@@ -33,6 +34,7 @@ EVERYTHING = {
     "imagePullSecrets": [{"name": "registry"}],
     "broker": POD_VALUES | {"serviceAccountAnnotations": {"role": "archive"}},
     "namesrv": POD_VALUES,
+    "updater": {k: v for k, v in POD_VALUES.items() if k != "topologySpreadConstraints"},
     "proxy": POD_VALUES | {"service": {"type": "LoadBalancer", "annotations": {"a": "b"}}},
     "dashboard": POD_VALUES | {"enabled": True, "usersSecretName": "users"},
     "tls": {"secretName": "tls"},
@@ -45,10 +47,10 @@ EVERYTHING = {
 
 @pytest.fixture
 def helm(tmp_path):
-    def run(*words, values):
+    def run(*words, values, chart=CHART):
         (tmp_path / "values.json").write_text(json.dumps(values))
         return subprocess.run(
-            ["helm", *words, CHART, "--values=values.json"], cwd=tmp_path,
+            ["helm", *words, chart, "--values=values.json"], cwd=tmp_path,
             env={"PATH": os.environ["PATH"], "HOME": str(tmp_path)},
             capture_output=True, text=True, check=False,
         )  # fmt: skip
@@ -87,10 +89,11 @@ def test_objects_fit_the_schemas_of_kubernetes(helm, render, values):
 
 def test_every_workload_gets_the_pod_values(render):
     workloads = [each for each in render(EVERYTHING).values() if "template" in each.get("spec", {})]
-    assert len(workloads) == 5
+    assert len(workloads) == 7
     for workload in workloads:
         template = json.dumps(workload["spec"]["template"], sort_keys=True)
-        for name, value in POD_VALUES.items():
+        is_updater = workload["metadata"]["name"].endswith("updater")
+        for name, value in (EVERYTHING["updater"] if is_updater else POD_VALUES).items():
             part = value[0] if isinstance(value, list) else value
             assert json.dumps(part, sort_keys=True).strip("{}") in template, name
 
@@ -110,7 +113,11 @@ def test_overrides_change_one_group(render):
     plain = render({"groups": 3})
     found = render({"groups": 3, "groupOverrides": {"RaftNode01": own}})
     changed = {key for key in plain if plain[key] != found.get(key)}
-    assert changed == {("StatefulSet", "broker-g1"), ("PodDisruptionBudget", "broker-g1")}
+    assert changed == {
+        ("StatefulSet", "broker-g1"),
+        ("PodDisruptionBudget", "broker-g1"),
+        ("Deployment", "broker-g1-updater"),
+    }
     variables = variables_of(found["StatefulSet", "broker-g1"])
     assert variables["SETTING_flushDiskType"] == "SYNC_FLUSH"
     assert variables["SETTING_fileReservedTime"] == "1"
@@ -122,8 +129,68 @@ def test_settings_keep_their_values(render):
     assert [found[f"SETTING_{key}"] for key in settings] == ["1073741824", "false", 'a: "$$(B)" #c']
 
 
-def test_without_a_group_address_pods_have_no_rights(render):
-    found = render({"groupAddress": {"enabled": False}})
+def test_values_that_people_type(render):
+    tcp = {"tcpSocket": {"port": "main"}}
+    broker = {"disruptionBudget": None, "readinessProbe": tcp, "livenessProbe": None}
+    found = render({"groupOverrides": None, "image": {"tag": 20261226}, "broker": broker})
+    [container] = pod_of(found["StatefulSet", "broker"])["containers"]
+    assert container["image"] == "ledgermq:20261226"
+    assert container["readinessProbe"] == tcp | {"timeoutSeconds": 10}
+    assert "livenessProbe" not in container
+    assert ("PodDisruptionBudget", "broker") not in found
+
+
+def test_own_node_selector_and_probe_handler_replace_the_common_ones(render):
+    common = {"nodeSelector": {"disk": "ssd"}, "startupProbe": {"exec": {"command": ["true"]}}}
+    own = {"nodeSelector": {"pool": "b"}, "startupProbe": {"tcpSocket": {"port": "fast"}}}
+    found = render({"groups": 2, "broker": common, "groupOverrides": {"RaftNode01": own}})
+    for name, values in {"broker": common, "broker-g1": own}.items():
+        pod = pod_of(found["StatefulSet", name])
+        assert pod["nodeSelector"] == values["nodeSelector"]
+        assert pod_of(found["Deployment", f"{name}-updater"])["nodeSelector"] == pod["nodeSelector"]
+        timing = {"periodSeconds": 5, "failureThreshold": 360}
+        assert pod["containers"][0]["startupProbe"] == values["startupProbe"] | timing
+
+
+@pytest.mark.parametrize(("replicas", "budget"), [(1, 1), (2, 0), (3, 1)])
+def test_drain_cannot_stop_one_of_two_nodes(render, replicas, budget):
+    found = render({"broker": {"replicas": replicas, "initialReplicas": replicas}})
+    assert found["PodDisruptionBudget", "broker"]["spec"]["maxUnavailable"] == budget
+    assert variables_of(found["Deployment", "broker-updater"])["DISRUPTION_BUDGET"] == str(budget)
+
+
+def test_listed_replicas_lengthen_the_peers_but_change_no_fixed_value(render):
+    short, long = (
+        render({"broker": {"replicas": 6, "listedReplicas": listed}})["StatefulSet", "broker"]
+        for listed in (0, 6)
+    )
+    assert [variables_of(each)["INITIAL_REPLICAS"] for each in (short, long)] == ["3", "6"]
+    fixed = "ledgermq/fixed-values"
+    assert short["metadata"]["annotations"][fixed] == long["metadata"]["annotations"][fixed]
+
+
+def test_on_openshift_the_leader_may_write_the_address_of_a_pod(helm):
+    on_openshift = helm("template", "mq", "--api-versions=security.openshift.io/v1", values={})
+    assert "endpointslices/restricted" in on_openshift.stdout
+    assert "endpointslices/restricted" not in helm("template", "mq", values={}).stdout
+
+
+def test_as_a_subchart_with_a_condition(helm, tmp_path):
+    parent = tmp_path / "shop"
+    shutil.copytree(CHART, parent / "charts/ledgermq")
+    dependency = {"name": "ledgermq", "version": "*", "alias": "mq", "condition": "mq.enabled"}
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (parent / "Chart.yaml").write_text(json.dumps(chart))
+    own = {"groupOverrides": None, "broker": {"disruptionBudget": None, "livenessProbe": None}}
+    (parent / "values.yaml").write_text(json.dumps({"global": {"team": "shop"}, "mq": own}))
+    for enabled in (True, False):
+        done = helm("template", "shop", values={"mq": {"enabled": enabled}}, chart=parent)
+        assert done.returncode == 0, done.stderr
+        assert ("def plan(" in done.stdout) == ("name: broker-0" in done.stdout) == enabled
+
+
+def test_without_group_address_and_updater_pods_have_no_rights(render):
+    found = render({"groupAddress": {"enabled": False}, "updater": {"enabled": False}})
     assert not {"Role", "RoleBinding", "EndpointSlice"} & {kind for kind, _ in found}
     assert pod_of(found["StatefulSet", "broker"])["automountServiceAccountToken"] is False
     assert "LEADER_SERVICE" not in variables_of(found["StatefulSet", "broker"])
@@ -159,6 +226,8 @@ SECRET = {"name": "s", "key": "k"}
         ({"retiredGroups": ["RaftNode01"]}, "groups counts retired groups too"),
         ({"groupOverrides": {"RaftNode08": {}}}, "names RaftNode08"),
         ({"broker": {"replicas": 1}}, "below broker.initialReplicas"),
+        ({"broker": {"listedReplicas": 5}}, "is above broker.replicas=3"),
+        ({"image": {"tag": 1.1}}, "/image/tag"),
         ({"broker": {"disruptionBudget": {"maxUnavailable": 2}}}, "at most 1"),
         ({"broker": {"settings": {"dLegerPeers": "n0-a:1"}}}, "manages the key dLegerPeers"),
         ({"proxy": {"settings": {"grpcServerPort": 1}}}, "manages the key grpcServerPort"),

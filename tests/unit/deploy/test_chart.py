@@ -1,6 +1,7 @@
 """The parts of the Helm chart that need no helm; tests/drill/kubernetes has the rest."""
 
 import json
+import runpy
 import subprocess
 import sys
 import tomllib
@@ -97,3 +98,45 @@ def test_errors_name_the_cause(tmp_path: Path, variables: dict[str, str], error:
     done = start(tmp_path, **variables)
     assert (done.returncode, done.stdout) == (1, "")
     assert error in done.stderr
+
+
+UPDATE = runpy.run_path(str(CHART / "files/update.py"))
+# (running, ready, available): stopped, unready, ready for a short time, available.
+STATES = {"s": (0, 0, 0), "u": (1, 0, 0), "r": (1, 1, 0), "a": (1, 1, 1)}
+
+
+def next_step(states: str, *, may_pause: bool = False) -> str:
+    """Plan for pods 0, 1, … with these states; capital letters are current pods."""
+    pods = [UPDATE["Pod"](str(n), s.islower(), *STATES[s.lower()]) for n, s in enumerate(states)]
+    found = UPDATE["plan"](pods, may_pause=may_pause)
+    return found if isinstance(found, str) else found.name
+
+
+@pytest.mark.parametrize(
+    ("states", "step"),
+    [
+        ("aaa", "2"),
+        ("aaA", "1"),
+        ("AAA", "all pods are current and ready"),
+        ("AUA", "waiting for 1"),
+        ("aaR", "1 is next; waiting for 2"),
+        ("Saa", "2 is next; waiting for 0"),
+        ("aaaaS", "3 is next; waiting for 4"),
+        # The update may repair these.
+        ("saa", "0"),
+        ("uaa", "0"),
+        ("ssS", "1"),
+        ("uuaaa", "1"),
+        # An unready pod may still vote.
+        ("Sua", "1 is next; waiting for 0"),
+        ("uuu", "2 is next; waiting for 0, 1"),
+        ("a", "0"),
+        ("aa", "a group of two pauses while a node restarts. To accept that, delete 1"),
+    ],
+)
+def test_update_keeps_the_majority(states: str, step: str) -> None:
+    assert next_step(states) == step
+
+
+def test_group_of_two_without_a_budget_is_updated() -> None:
+    assert next_step("aa", may_pause=True) == "1"

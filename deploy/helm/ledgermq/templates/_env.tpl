@@ -1,5 +1,5 @@
 {{/*
-All settings are variables of the pod template, so a changed setting starts a rolling update, and reaches no pod before its turn.
+All settings are variables of the pod template, so a changed setting starts an update, and reaches no pod before its turn.
 The server, its probes and `kubectl exec … mqadmin` share the name servers, the TLS settings and the admin account.
 */}}
 {{- define "ledgermq.env" -}}

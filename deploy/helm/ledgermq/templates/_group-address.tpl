@@ -29,7 +29,13 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     resourceNames: [{{ $name }}]
-    verbs: [patch]
+    # The leader creates the slice from the Service if it is missing: Argo CD does not apply this kind.
+    verbs: [create, patch]
+  - {apiGroups: [""], resources: [services], resourceNames: [{{ $name }}], verbs: [get]}
+  {{- if $workload.root.Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+  # OpenShift demands this for the address of a pod.
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices/restricted], verbs: [create]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -11,9 +11,20 @@ Each group has ports of its own, so that groups with host ports can share machin
 {{- $groups := list }}
 {{- range $number := until (int .Values.groups) }}
   {{- $id := printf "RaftNode%02d" $number }}
-  {{- if not (has $id $.Values.retiredGroups) }}
+  {{- if not (has $id ($.Values.retiredGroups | default list)) }}
     {{- $name := include "ledgermq.groupName" (list $ $id) }}
-    {{- $values := mergeOverwrite (deepCopy $.Values.broker) (get $.Values.groupOverrides $id | default dict) }}
+    {{- $own := get ($.Values.groupOverrides | default dict) $id | default dict }}
+    {{- $common := deepCopy $.Values.broker }}
+    {{- /* A group's own nodeSelector and probe handlers replace the common ones; everything else is merged. */}}
+    {{- if hasKey $own "nodeSelector" }}
+      {{- $_ := unset $common "nodeSelector" }}
+    {{- end }}
+    {{- range $kind, $probe := pick $own "startupProbe" "readinessProbe" "livenessProbe" }}
+      {{- if pick ($probe | default dict) "exec" "grpc" "httpGet" "tcpSocket" }}
+        {{- $_ := set $common $kind (omit (get $common $kind | default dict) "exec" "grpc" "httpGet" "tcpSocket") }}
+      {{- end }}
+    {{- end }}
+    {{- $values := mergeOverwrite $common $own }}
     {{- $fixed := dict "clusterName" $.Values.clusterName "initialReplicas" $values.initialReplicas "storage" $values.storage }}
     {{- $port := add 10911 (mul 10 $number) }}
     {{- $groups = append $groups (dict "id" $id "name" $name "port" $port "values" $values "fixed" (toJson $fixed)) }}
@@ -24,7 +35,7 @@ Each group has ports of its own, so that groups with host ports can share machin
 
 {{/* Rejects values that contradict each other, which values.schema.json cannot express. */}}
 {{- define "ledgermq.checkGroups" -}}
-{{- range concat .Values.retiredGroups (keys .Values.groupOverrides) }}
+{{- range concat (.Values.retiredGroups | default list) (keys (.Values.groupOverrides | default dict)) }}
   {{- if ge (trimPrefix "RaftNode" . | atoi) (int $.Values.groups) }}
     {{- fail (printf "retiredGroups or groupOverrides names %s, but groups=%v ends before it. groups counts retired groups too: raise it, or correct the name" . $.Values.groups) }}
   {{- end }}
@@ -34,8 +45,11 @@ Each group has ports of its own, so that groups with host ports can share machin
   {{- if lt $replicas (int .values.initialReplicas) }}
     {{- fail (printf "%s: broker.replicas=%d is below broker.initialReplicas=%v. For a new group, set both to the same number" .id $replicas .values.initialReplicas) }}
   {{- end }}
+  {{- if gt (int .values.listedReplicas) $replicas }}
+    {{- fail (printf "%s: broker.listedReplicas=%v is above broker.replicas=%d, so dLegerPeers would name pods that do not exist. Lower it" .id .values.listedReplicas $replicas) }}
+  {{- end }}
   {{- $minority := max 1 (div (sub $replicas 1) 2) }}
-  {{- if gt (int .values.disruptionBudget.maxUnavailable) $minority }}
+  {{- if gt (int (.values.disruptionBudget | default dict).maxUnavailable) $minority }}
     {{- fail (printf "%s: broker.disruptionBudget.maxUnavailable lets a drain stop the majority of %d nodes. Set it to at most %d" .id $replicas $minority) }}
   {{- end }}
 {{- else }}
@@ -47,18 +61,27 @@ Each group has ports of its own, so that groups with host ports can share machin
 {{- define "ledgermq.checkExistingGroups" -}}
 {{- $wanted := dict }}
 {{- range include "ledgermq.groups" . | fromJsonArray }}
-  {{- $_ := set $wanted .name .fixed }}
+  {{- $_ := set $wanted .name . }}
 {{- end }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
   {{- $name := .metadata.name }}
   {{- $id := dig "labels" "ledgermq/group" "" .metadata }}
-  {{- if and $id (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) (not (has $id $.Values.retiredGroups)) }}
+  {{- if and $id (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) (not (has $id ($.Values.retiredGroups | default list))) }}
     {{- if not (hasKey $wanted $name) }}
       {{- fail (printf "these values would remove the broker group %s (StatefulSet %s). Restore groups and namePrefix. To remove the group, run `mqadmin retireGroup -b %s`, then add it to retiredGroups" $id $name $id) }}
     {{- end }}
     {{- $fixed := dig "annotations" "ledgermq/fixed-values" "" .metadata }}
-    {{- if ne $fixed (get $wanted $name) }}
-      {{- fail (printf "%s was created with %s, which cannot change to %s. Restore these values; groupOverrides sets them for single groups. For larger volumes, see docs/containers.md" $id $fixed (get $wanted $name)) }}
+    {{- $group := get $wanted $name }}
+    {{- if ne $fixed $group.fixed }}
+      {{- fail (printf "%s was created with %s, which cannot change to %s. Restore these values; groupOverrides sets them for single groups. For larger volumes, see docs/containers.md" $id $fixed $group.fixed) }}
+    {{- end }}
+    {{- /* Only members are ready. A member without a pod would count as a node that is down. */}}
+    {{- range $ordinal := untilStep (int $group.values.replicas) (int .spec.replicas) 1 }}
+      {{- range lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) | dig "status" "conditions" list }}
+        {{- if and (eq .type "Ready") (eq .status "True") }}
+          {{- fail (printf "these values would stop %s-%d, which is a member of %s. Run `mqadmin removePeer -b %s -i n%d`, and wait until the pod is not ready" $name $ordinal $id $id $ordinal) }}
+        {{- end }}
+      {{- end }}
     {{- end }}
   {{- end }}
 {{- end }}

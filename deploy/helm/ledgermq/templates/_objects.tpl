@@ -2,7 +2,7 @@
 Most named templates take a workload, which is a dict:
   root       the chart's context
   name       of its StatefulSet or Deployment; also the label `app`, its only selector, which must never change
-  component  namesrv, broker, proxy or dashboard
+  component  namesrv, broker, updater, proxy or dashboard
   values     its section of the values
   group      of a broker: the name of its group
 */}}
@@ -59,14 +59,22 @@ spec:
   ports: [{port: {{ last . }}}]
 {{- end }}
 
+{{/* How many pods a drain may stop; empty without a budget. A broker group of two needs both its nodes. */}}
+{{- define "ledgermq.maxUnavailable" -}}
+{{- $budget := .values.disruptionBudget | default dict }}
+{{- if $budget.enabled }}
+  {{- and (eq .component "broker") (eq (int .values.replicas) 2) | ternary 0 (int $budget.maxUnavailable) }}
+{{- end }}
+{{- end }}
+
 {{- define "ledgermq.disruptionBudget" -}}
-{{- if .values.disruptionBudget.enabled -}}
+{{- if include "ledgermq.maxUnavailable" . -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   {{- include "ledgermq.metadata" (list . .name) | nindent 2 }}
 spec:
-  maxUnavailable: {{ .values.disruptionBudget.maxUnavailable }}
+  maxUnavailable: {{ include "ledgermq.maxUnavailable" . }}
   selector:
     matchLabels: {app: {{ .name }}}
 {{- end }}

@@ -4,6 +4,7 @@ The selector and pod template of a workload (see _objects.tpl). Further keys:
   command    default: start.py with `program`
   settings   the configuration keys that the chart sets
   accounts   the keys of the Secret accounts.secretName that it needs, by variable
+  probes     the default handler of each probe
   ports, env, mounts, volumes, spec, lifecycle: its own additions
 */}}
 {{- define "ledgermq.pods" -}}
@@ -41,7 +42,9 @@ template:
         imagePullPolicy: {{ $all.image.pullPolicy }}
         command: {{ .command | default (list "python" "/etc/ledgermq/start.py" .program (printf "/run/ledgermq/%s.conf" .component)) | toJson }}
         env:
+          {{- if ne .component "updater" }}
           {{- include "ledgermq.env" . | trim | nindent 10 }}
+          {{- end }}
           {{- with concat (.env | default list) (.values.extraEnv | default list) }}
           {{- toYaml . | nindent 10 }}
           {{- end }}
@@ -49,19 +52,42 @@ template:
         envFrom: {{- toYaml . | nindent 10 }}
         {{- end }}
         ports:
-          {{- toYaml .ports | nindent 10 }}
+          {{- toYaml (.ports | default list) | nindent 10 }}
           {{- if and .program $all.metrics.enabled }}
           - {name: metrics, containerPort: 5557}
           {{- end }}
-        {{- merge (pick . "lifecycle") (pick .values "resources" "startupProbe" "readinessProbe" "livenessProbe") | toYaml | nindent 8 }}
+        {{- merge (pick . "lifecycle") (pick .values "resources") (include "ledgermq.probes" . | fromJson) | toYaml | nindent 8 }}
         securityContext: {{- toYaml $all.securityContext | nindent 10 }}
         volumeMounts: {{- toYaml $mounts | nindent 10 }}
     volumes: {{- toYaml $volumes | nindent 6 }}
 {{- end }}
 
+{{/* The probes of the values, as JSON. Each gets its default handler, unless it has one of another kind. */}}
+{{- define "ledgermq.probes" -}}
+{{- $probes := dict }}
+{{- range $kind, $given := pick .values "startupProbe" "readinessProbe" "livenessProbe" }}
+  {{- if $given }}
+    {{- $probe := dict }}
+    {{- range $key, $value := $given }}
+      {{- if not (kindIs "invalid" $value) }}
+        {{- $_ := set $probe $key (deepCopy $value) }}
+      {{- end }}
+    {{- end }}
+    {{- $default := get $.probes $kind | default dict }}
+    {{- if not (omit (pick $probe "exec" "grpc" "httpGet" "tcpSocket") (keys $default | first | default "")) }}
+      {{- $probe = merge $probe $default }}
+    {{- end }}
+    {{- $_ := set $probes $kind $probe }}
+  {{- end }}
+{{- end }}
+{{- toJson $probes }}
+{{- end }}
+
 {{- define "ledgermq.image" -}}
 {{- $image := .Values.image }}
-{{- $image.repository }}{{ with $image.digest }}@{{ . }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end }}
+{{- /* toJson writes a tag such as 20261226 without an exponent. */}}
+{{- $tag := $image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}
+{{- $image.repository }}{{ with $image.digest }}@{{ . }}{{ else }}:{{ $tag }}{{ end }}
 {{- end }}
 
 {{/* By mount path. */}}
@@ -72,7 +98,7 @@ template:
 # The configuration file contains secrets, so it stays off the disk.
 /run/ledgermq: {name: run, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
 {{- end }}
-{{- with .root.Values.tls.secretName }}
+{{- with and (ne .component "updater") .root.Values.tls.secretName }}
 /etc/ledgermq-tls:
   name: tls
   secret:

@@ -4,6 +4,8 @@
 {{- $name := $group.name }}
 {{- $workload := dict "root" $ "name" $name "component" "broker" "values" $group.values "group" $group.id "port" $group.port }}
 {{- $ports := list (dict "name" "main" "port" $group.port) (dict "name" "fast" "port" (sub $group.port 2)) | toJson }}
+{{- $pods := include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge (dict) $workload) }}
+{{- $checksum := print $pods ($.Files.Get "files/update.py") | sha256sum }}
 ---
 {{ include "ledgermq.headlessService" (list $workload 40911) }}
 {{- range until (int $group.values.replicas) }}
@@ -32,6 +34,10 @@ metadata:
 {{- end }}
 ---
 {{ include "ledgermq.disruptionBudget" $workload }}
+{{- if dig "enabled" true ($.Values.updater | default dict) }}
+---
+{{ include "ledgermq.updater" (list $workload $checksum) }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -39,14 +45,17 @@ metadata:
   {{- include "ledgermq.metadata" (list $workload $name) | nindent 2 }}
   annotations:
     ledgermq/fixed-values: {{ quote $group.fixed }}
+    ledgermq/checksum: {{ quote $checksum }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $group.values.replicas }}
   # A new group starts when all its nodes are up.
   podManagementPolicy: Parallel
+  # The updater replaces the pods. null removes the default of a StatefulSet that had rolling updates.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   minReadySeconds: {{ $group.values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
-  {{- include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge $workload) | nindent 2 }}
+  {{- $pods | nindent 2 }}
   volumeClaimTemplates:
     - metadata:
         name: store
@@ -102,6 +111,10 @@ ports:
     {{- end }}
   {{- end }}
   - {name: raft, containerPort: 40911}
+probes:
+  startupProbe: {tcpSocket: {port: main}}
+  readinessProbe: {exec: {command: [ledgermq, ready]}}
+  livenessProbe: {exec: {command: [ledgermq, ready, --alive]}}
 mounts:
   - {name: store, mountPath: /home/rocketmq/store}
 {{- with $all.peerAuth.secretName }}

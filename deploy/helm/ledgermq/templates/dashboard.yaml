@@ -18,6 +18,9 @@ container: dashboard
 command: [ledgermq, dashboard, --host, 0.0.0.0, --users, /etc/ledgermq-dashboard/users.properties]
 accounts: {LEDGERMQ_ACCESS_KEY: adminUser, LEDGERMQ_SECRET_KEY: adminPassword}
 ports: [{name: http, containerPort: 8080}]
+probes:
+  readinessProbe: {httpGet: {path: /login, port: http}}
+  livenessProbe: {httpGet: {path: /login, port: http}}
 mounts: [{name: users, mountPath: /etc/ledgermq-dashboard}]
 volumes:
   - name: users

@@ -35,6 +35,9 @@ container: namesrv
 program: mqnamesrv
 settings: {listenPort: 9876, kvConfigPath: /home/rocketmq/namesrv/kvConfig.json}
 ports: [{name: main, containerPort: 9876}]
+probes:
+  readinessProbe: {tcpSocket: {port: main}}
+  livenessProbe: {exec: {command: [ledgermq, ready, --alive]}}
 mounts: [{name: kv-config, mountPath: /home/rocketmq/namesrv}]
 volumes: [{name: kv-config, emptyDir: {}}]
 {{- end }}

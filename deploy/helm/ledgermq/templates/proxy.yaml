@@ -19,6 +19,9 @@ program: mqproxy
 settings: {grpcServerPort: 8081, rocketMQClusterName: {{ quote .Values.clusterName }}}
 accounts: {SERVER_PASSWORD: serverPassword}
 ports: [{name: grpc, containerPort: 8081}]
+probes:
+  readinessProbe: {tcpSocket: {port: grpc}}
+  livenessProbe: {exec: {command: [ledgermq, ready]}}
 # Until the Service sends no new client to this pod.
 lifecycle: {preStop: {exec: {command: [sleep, "5"]}}}
 {{- end }}

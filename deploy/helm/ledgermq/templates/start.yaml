@@ -5,3 +5,5 @@ metadata:
 data:
   start.py: |
     {{- .Files.Get "files/start.py" | nindent 4 }}
+  update.py: |
+    {{- .Files.Get "files/update.py" | nindent 4 }}
