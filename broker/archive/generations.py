@@ -9,7 +9,7 @@ from ledgermq.remoting.errors import CallerError
 
 from .folder_store import UnmarkedError
 from .format import Directory, Manifest, Tail, decode_directory, decode_manifest, decode_tail
-from .names import Kind, Name, before_index, folder, manifest_name, parse_name
+from .names import Kind, Name, before_index, escape, folder, manifest_name, parse_name, unescape
 from .pieces import join_piece
 from .restore_points import RestorePoints
 from .store import PAGE, Listed, MissingError, ObjectStore, UnavailableError
@@ -33,6 +33,10 @@ class ArchiveReader:
         """Return an object."""
         return await _with_retries(lambda: self._store.get(name))
 
+    async def get_range(self, name: str, start: int, end: int) -> bytes:
+        """Return a part of an object."""
+        return await _with_retries(lambda: self._store.get_range(name, start, end))
+
     async def _list(self, prefix: str, after: str, limit: int) -> list[Listed]:
         return await _with_retries(lambda: self._store.list(prefix, after, limit))
 
@@ -53,19 +57,33 @@ class ArchiveReader:
         Raises:
             CallerError: there is none.
         """
-        found, prefix, after = [], f"{group}/", ""
-        while page := await self._list(prefix, after, 1):
-            own_id = page[0].name.removeprefix(prefix).partition("/")[0]
-            if _ID.fullmatch(own_id) and await self._has_content(prefix + own_id):
-                found.append(prefix + own_id)
-            # "0" follows "/": skip the whole folder.
-            after = f"{prefix}{own_id}0" if page[0].name != prefix + own_id else page[0].name
-        if not found:
+        if not (found := await self._generations(group)):
             raise CallerError(
-                f"{self.place} has no archive below {prefix}. Check the bucket or folder,"
+                f"{self.place} has no archive below {group}/. Check the bucket or folder,"
                 " brokerClusterName and brokerName"
             )
         return found
+
+    async def _generations(self, group: str) -> list[str]:
+        found = (f"{group}/{name}" for name in await self._folders(group) if _ID.fullmatch(name))
+        return [generation for generation in found if await self._has_content(generation)]
+
+    async def broker_names(self, cluster: str) -> list[str]:
+        """Return the broker groups of a cluster that have a generation."""
+        parent = escape(cluster)
+        found = await self._folders(parent)
+        return [unescape(name) for name in found if await self._generations(f"{parent}/{name}")]
+
+    async def _folders(self, parent: str) -> list[str]:
+        found: dict[str, None] = {}
+        prefix, after = f"{parent}/", ""
+        while page := await self._list(prefix, after, 1):
+            name, slash, _ = page[0].name.removeprefix(prefix).partition("/")
+            if slash:
+                found[name] = None
+            # Skip the whole folder. Not with name + "0": that may be the next folder's marker.
+            after = max(page[0].name, f"{prefix}{name}/~" if slash else "")
+        return list(found)
 
     async def _has_content(self, generation: str) -> bool:
         listed = await self._list(f"{generation}/", "", 2)

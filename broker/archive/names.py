@@ -7,7 +7,7 @@ Numbers have a fixed width: a listing is in the order of the log.
 import re
 from enum import StrEnum
 from typing import Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 MANIFEST: Final = "manifest.json"
 
@@ -63,10 +63,16 @@ def parse_name(name: str) -> Name | None:
 
 def group_prefix(cluster: str, broker: str) -> str:
     """Return the prefix of all generations of a broker group, without a final slash."""
-    return f"{_escape(cluster)}/{_escape(broker)}"
+    return f"{escape(cluster)}/{escape(broker)}"
 
 
-def _escape(name: str) -> str:
+def unescape(folder_name: str) -> str:
+    """Return the name of the cluster or broker group that has this folder."""
+    return unquote(folder_name.replace("=", "%"))
+
+
+def escape(name: str) -> str:
+    """Return the folder of a cluster or broker group."""
     # Not "%": object store clients escape it again. Not ".": a folder must not be named "..".
     return quote(name, safe="").replace(".", "%2E").replace("~", "%7E").replace("%", "=")
 

@@ -34,6 +34,7 @@ _SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "updateTopicPerm": ("topic_settings", "Change who may use a topic"),
         "updateOrderConf": ("topic_settings", "Change the queues of an ordered topic"),
         "deleteTopic": ("topic_change", "Delete topics"),
+        "restoreTopic": ("topic_restore", "Send a topic's archived messages again"),
     },
     "Clients and consumer groups": {
         "consumerProgress": ("group_progress", "Show how far consumer groups are"),

@@ -38,8 +38,8 @@ def restore(
     other_members: bool = False,
 ) -> None:
     """Fill the store of a node from its archive, and print up to which time."""
-    until_ms = None if until is None else _time_ms(until)
-    with _store_errors():
+    until_ms = None if until is None else parse_time(until)
+    with store_errors():
         chosen, restored = asyncio.run(_restore(config, until_ms, generation, other_members))
     store = str(config.store_path_root_dir)
     if as_json:
@@ -59,14 +59,14 @@ async def _restore(
     archive = ArchiveReader(open_store(config))
     generations = await _generations(archive, config, wanted)
     if len(generations) > 1:
-        lines = [await _describe(archive, generation) for generation in generations]
+        lines = [await describe_generation(archive, generation) for generation in generations]
         for line in lines:
             output.warn(line)
         raise AdminError(
             f"the archive has {len(lines)} generations of {config.broker_name}",
             "Choose one with --generation, the same on all nodes",
         )
-    with _progress("restoring") as on_progress:
+    with progress("restoring") as on_progress:
         restored = await restore_from_archive(
             config,
             archive,
@@ -110,7 +110,8 @@ async def _generations(
     return [chosen]
 
 
-async def _describe(archive: ArchiveReader, generation: str) -> str:
+async def describe_generation(archive: ArchiveReader, generation: str) -> str:
+    """Return a line with the origin of a generation, and the times that it can restore."""
     try:
         manifest = await archive.manifest(generation)
         ranges = (await archive.restore_points(manifest)).ranges()
@@ -121,7 +122,7 @@ async def _describe(archive: ArchiveReader, generation: str) -> str:
     return f"{generation}{origin}: {possible_times(ranges)}"
 
 
-def _time_ms(text: str) -> int:
+def parse_time(text: str) -> int:
     """Parse ISO 8601, in local time unless it has an offset, or a time of RocketMQ's mqadmin."""
     with suppress(ValueError, OverflowError, AdminError):
         if "#" in text or text.strip().isdecimal():
@@ -150,7 +151,7 @@ def _time_ms(text: str) -> int:
 @JSON_OPTION
 def verify_archive(config_file: Path | None, generation: str | None, as_json: bool) -> None:
     """Check each generation."""
-    with reported_errors(), _store_errors():
+    with reported_errors(), store_errors():
         config, _ = load_config(config_file, {}, os.environ)
         results = asyncio.run(_verify(config, generation))
     if as_json:
@@ -180,13 +181,14 @@ async def _verify(config: BrokerConfig, wanted: str | None) -> list[Verified]:
     hours = config.tiered_store_file_reserved_hours
     for generation in await _generations(archive, config, wanted):
         verifier = Verifier(archive, generation, default_hours=hours, now_ms=wall_ms, intact=intact)
-        with _progress("verifying") as on_progress:
+        with progress("verifying") as on_progress:
             results.append(await verifier.run(on_progress))
     return results
 
 
 @contextmanager
-def _store_errors() -> Iterator[None]:
+def store_errors() -> Iterator[None]:
+    """Turn the errors of a bucket or folder into those that a command reports."""
     try:
         yield
     except StoreError as e:
@@ -194,7 +196,7 @@ def _store_errors() -> Iterator[None]:
 
 
 @contextmanager
-def _progress(title: str) -> Iterator[Callable[[int, int], None]]:
+def progress(title: str) -> Iterator[Callable[[int, int], None]]:
     """Show progress on stderr: a bar on a terminal, else a line for each tenth."""
     if sys.stderr.isatty():
         from rich.console import Console  # noqa: PLC0415 (slow, and not needed for a pipe)

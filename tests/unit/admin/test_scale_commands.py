@@ -43,7 +43,7 @@ class Shop:
 
     async def run(self, line, code=0, env=None):
         result = await mqadmin(*line.split(), "-n", self.name_server, env=env)
-        assert result.code == code, result.out + result.err
+        assert code in (None, result.code), result.out + result.err
         return result
 
     async def create(self, name, more="-r 2 -w 2"):
