@@ -2,10 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from datetime import datetime
 from functools import cache, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId
@@ -17,41 +17,41 @@ from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
 from ledgermq.remoting.tls.contexts import client_tls, server_tls
 
-from .config.access import initial_users, protect_passwords, read_access
+from .config.access import protect_passwords, read_access
 from .config.fields import BrokerConfig
-from .config.machine import replace_marker_folders
+from .config.machine import refuse_other_node, replace_marker_folders
 from .delivery.retries import retry_owners
 from .delivery.services import DeliveryServices
 from .group.dispatch import Dispatcher
 from .group.engine import Replica, ReplicaEvents
+from .group.exports import Exports
 from .group.forward import Gate
-from .group.hand_over import wait_for
+from .group.hand_over import HandOver, wait_for
+from .group.supervisor import Supervisor
 from .interfaces import Arrivals
 from .layout.other_groups import OtherGroups
 from .log.closing import close_all
-from .modes import GroupMode, MasterMode, Mode
+from .log.engine import Engine
+from .log.retention_rules import disk_used_ratio
 from .operation.metrics import BrokerMetrics
 from .registration import Registrar
-from .requests import user_sync
-from .requests.broker import Broker, Operations
+from .requests.broker import Broker
 from .requests.broker_info import read_store_info
 from .requests.handlers import make_registry
 from .requests.transactions import ProducerChecks
+from .services import BrokerService, Job
 from .state.clients import ClientTable
 from .state.metadata import Change, ChangeKind
 
 if TYPE_CHECKING:
-    from .address.service import GroupAddress
+    from .standalone.engine import Master
 
 log = logging.getLogger(__name__)
 
 # Intervals of repeated jobs.
-_EXPIRE_CLIENTS_S = 10.0
 _SAMPLE_STATS_S = 1.0
 _READ_RULES_S = 1.0
 _LOOK_UP_HOST_S = 30.0
-_LOOK_FOR_GROUP_S = 2.0
-_ASK_NAME_SERVERS_S = 1.0
 # Longest wait of a stop for clients that still send.
 _LAST_SENDS_S = 0.5
 
@@ -91,6 +91,48 @@ class BrokerApp:
         self.failed: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
         self.access = read_access(config)
         self._protect_passwords = cache(partial(protect_passwords, config))
+        self.engine = engine = self._open_engine(host, bootstrap=bootstrap, force=force)
+        self.metadata, self.stats = engine.metadata, engine.stats
+        self.node, self.reader = engine.node, engine.reader
+        self.access.users.stored = self.metadata.users
+        if self.access.guard is not None:
+            self.access.guard.retry_owners = lambda topic: retry_owners(
+                topic, self.metadata.groups, self.metadata.topics
+            )
+        self.clients: ClientTable[Connection] = ClientTable()
+        checks = ProducerChecks(self.clients, config.broker_name, self.access)
+        self.delivery = DeliveryServices(config, engine, checks.send)
+        self.gate = Gate(
+            self.node,
+            0 if config.is_slave else config.leader_wait_ms,
+            self.access,
+            tls=self._tls,
+            knows_consumers=config.has_group_address,
+        )
+        self.registrar = Registrar(config, engine, tls=self._tls, sign=self.access.sign)
+        self.requests = Broker(
+            config,
+            engine,
+            self.delivery,
+            self.clients,
+            self.access,
+            self.registrar,
+            commit_offset=self.node.commit_offset if config.is_slave else self.gate.commit_offset,
+            other_groups=OtherGroups(config, self._tls, self.access.sign),
+        )
+        self._listener = self._make_listener()
+        self._send_to_slaves: Callable[[Arrivals], None] | None = None
+        self.services = self.requests.services
+        self.services += self.delivery, self.requests, self.requests.user_sync
+        self.services += self._services_of_kind(on_waiting)
+        store_info = partial(read_store_info, config, engine)
+        metrics = BrokerMetrics(config, engine, self.clients, store_info, self.services.status)
+        self._metrics = MetricsServer(metrics.collect)
+        self._timers: dict[Job, asyncio.TimerHandle] = {}
+        self._look_up: asyncio.Task[None] | None = None
+
+    def _open_engine(self, host: Host | None, *, bootstrap: bool, force: bool) -> Engine:
+        config = self.config
         events = ReplicaEvents(
             on_role=self._on_role,
             on_ready=self._on_ready,
@@ -101,91 +143,36 @@ class BrokerApp:
             before_removal=self._before_removal,
             needed_offsets=self._needed_offsets,
         )
-        self.mode: Mode = (
-            GroupMode(config, events, host, bootstrap=bootstrap, force=force, on_waiting=on_waiting)
-            if config.in_group
-            else MasterMode(config, events, host, self.access.sign)
-        )
-        self.engine = self.mode.engine
-        self.metadata = self.engine.metadata
-        self.access.users.stored = self.metadata.users
-        if self.access.guard is not None:
-            self.access.guard.retry_owners = lambda topic: retry_owners(
-                topic, self.metadata.groups, self.metadata.topics
+
+        def measure() -> float:
+            return disk_used_ratio(*config.folders_on_disk)
+
+        if config.in_group:
+            refuse_other_node(config)
+            return Replica(
+                config, events, host, bootstrap=bootstrap, force=force, disk_used_ratio=measure
             )
-        self.stats = self.engine.stats
-        self.node = self.engine.node
-        self.reader = self.engine.reader
-        self.clients: ClientTable[Connection] = ClientTable()
-        checks = ProducerChecks(self.clients, config.broker_name, self.access)
-        self.delivery = DeliveryServices(config, self.engine, checks.send)
-        self.gate = Gate(
-            self.node,
-            0 if config.is_slave else config.leader_wait_ms,
-            self.access,
-            tls=self._tls,
-            knows_consumers=config.has_group_address,
-        )
-        self.registrar = Registrar(
-            config,
-            self.metadata,
-            broker_id=self.mode.broker_id,
-            term=lambda: self.engine.term,
-            nodes=self.mode.nodes,
-            on_master=self.mode.found_master,
-            tls=self._tls,
-            sign=self.access.sign,
-        )
-        self._store_info = partial(read_store_info, config, self.engine)
-        self.requests = Broker(
-            config,
-            self.engine,
-            self.delivery,
-            self.clients,
-            self.access,
-            self._operations(),
-            commit_offset=self.node.commit_offset if config.is_slave else self.gate.commit_offset,
-            find_queues=self.registrar.read_queues,
-            other_groups=OtherGroups(config, self._tls, self.access.sign),
-        )
-        self._listener = self._make_listener()
-        self._address = self._make_group_address()
-        self._metrics = MetricsServer(
-            BrokerMetrics(
-                config, self.engine, self.clients, self._store_info, self.mode.node_state
-            ).collect
-        )
-        self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._look_up: asyncio.Task[None] | None = None
+        from .standalone.engine import Master  # noqa: PLC0415
 
-    def _operations(self) -> Operations:
-        mode = self.mode
-        return Operations(
-            store_info=self._store_info,
-            node_state=mode.node_state,
-            problems=lambda: mode.problems() | self._address_state(),
-            check_archive=mode.check_archive,
-            replication=mode.replication,
-            nodes=mode.nodes,
-            transfer=mode.transfer,
-            advance=mode.advance,
-            reaches_name_server=self.registrar.reaches_name_server,
-            config_changed=self.registrar.reconfigured,
-            routes_have_group_address=self.registrar.routes_have_group_address,
-        )
+        return Master(config, events, host, disk_used_ratio=measure)
 
-    def _make_group_address(self) -> "GroupAddress | None":
-        if not self.config.has_group_address:
-            return None
-        # Imported here, so that other brokers need no memory for it.
-        from .address.service import GroupAddress  # noqa: PLC0415
+    def _services_of_kind(self, on_waiting: Callable[[str], None]) -> Iterator[BrokerService]:
+        """Yield what only some brokers need; the others save the memory of these imports."""
+        config, engine = self.config, self.engine
+        if isinstance(engine, Replica):
+            yield Exports(config.store_path_root_dir / "config", self.metadata)
+            if config.has_group_address:
+                from .address.service import GroupAddress  # noqa: PLC0415
 
-        return GroupAddress(self.requests, self.replica.node, self._listener, self._tls)
+                yield GroupAddress(self.requests, engine.node, self._listener, self._tls)
+            yield Supervisor(config, engine, self.registrar, on_waiting)
+        else:
+            from .ha.replication import Replication  # noqa: PLC0415
 
-    def _address_state(self) -> dict[str, str]:
-        if self._address is None:
-            return {}
-        return self._address.state(self.registrar.servers_without_group_address())
+            master = cast("Master", engine)
+            copies = Replication(config, master, self.registrar, self._fail, self.access.sign)
+            self.requests.replication, self._send_to_slaves = copies.info, copies.grown
+            yield copies
 
     def _make_listener(self) -> RemotingServer:
         config = self.config
@@ -204,9 +191,9 @@ class BrokerApp:
     @property
     def replica(self) -> Replica:
         """The engine of a group's node."""
-        if not isinstance(self.mode, GroupMode):
-            raise RuntimeError("this broker has no group")
-        return self.mode.replica
+        if not isinstance(self.engine, Replica):
+            raise TypeError("this broker has no group")
+        return self.engine
 
     @property
     def log(self) -> LogServer:
@@ -241,36 +228,36 @@ class BrokerApp:
         await self.engine.open()
         if self.access.own_keys or self.metadata.users:
             self._protect_passwords()
-        await self.mode.prepare(self.registrar)
+        for service in self.services:
+            await service.prepare()
         port = self.config.listen_port
         await self._listener.start([port, port - 2])
-        if self._address:
-            await self._address.start()
+        for service in self.services:
+            await service.start()
         await self.engine.join()
         self.registrar.start()
-        await self.mode.start(self.registrar)
-        if self.config.is_slave:  # it never becomes ready
-            self._update_users()
+        for service in self.services:
+            await service.joined()
         if self.config.metrics_exporter_type == "PROM":
             port = self.config.metrics_prom_exporter_port
             host = self.config.metrics_prom_exporter_host or self.config.bind_address
             await self._metrics.start(host, port)
-        self._every("expire", _EXPIRE_CLIENTS_S, self.requests.manager.expire)
-        self._every("stats", _SAMPLE_STATS_S, self._sample_stats)
-        self._every("access", _READ_RULES_S, self.access.reload)
-        self._every("users", user_sync.INTERVAL_S, self.requests.user_sync.run)
-        self._every("group", _LOOK_FOR_GROUP_S, lambda: self.mode.check(self.registrar))
-        self._every("name servers", _ASK_NAME_SERVERS_S, self.mode.ask_name_servers)
+        jobs = [job for service in self.services for job in service.jobs()]
+        jobs += (_SAMPLE_STATS_S, self._sample_stats), (_READ_RULES_S, self.access.reload)
         self.config.store_host.on_change = self._on_address
         if self.config.store_host.may_change:
-            self._every("store host", _LOOK_UP_HOST_S, self._look_up_host)
+            jobs.append((_LOOK_UP_HOST_S, self._look_up_host))
+        for job in jobs:
+            self._repeat(job)
 
-    def _every(self, name: str, interval_s: float, action: Callable[[], None]) -> None:
+    def _repeat(self, job: Job) -> None:
+        interval_s, action = job
+
         def run() -> None:
-            self._every(name, interval_s, action)
+            self._repeat(job)
             action()
 
-        self._timers[name] = asyncio.get_running_loop().call_later(interval_s, run)
+        self._timers[job] = asyncio.get_running_loop().call_later(interval_s, run)
 
     def _sample_stats(self) -> None:
         self.stats.tick(datetime.now().astimezone().date())
@@ -283,21 +270,22 @@ class BrokerApp:
     def _on_address(self) -> None:
         """Tell clients and peers where this broker is, after its machine's address has changed."""
         self.registrar.changed()
-        self.mode.moved()
+        self.engine.address_changed()
 
     async def stop(self) -> None:
         """Hand leadership over, answer pending requests, then close.
 
         No acknowledged message is lost.
         """
-        if not self.failed.done():
-            await self.mode.hand_over(self.gate, self.registrar, self.clients.producer_languages)
+        if not self.failed.done() and isinstance(self.engine, Replica):
+            languages = self.clients.producer_languages
+            await HandOver(self.node, self.log, self.gate, self.registrar, languages).run()
         await self.registrar.close()
         # Clients that are told to go away connect again at once.
         await self._listener.stop_listening()
         # New requests are refused at once; pending ones get their answer.
         self.gate.refuse()
-        await self._stop_services()
+        await self.services.close(only_appending=True)
         await self._wait(lambda: self.gate.quiet and self.node.pending_count == 0)
         await self._keep_last_offsets()
         try:
@@ -305,15 +293,6 @@ class BrokerApp:
         finally:
             if not self.failed.done() and self.engine.is_clean:
                 self.config.abort_path.unlink(missing_ok=True)
-
-    async def _stop_services(self) -> None:
-        """Answer the held pops, and append nothing more on this node's own account."""
-        self.requests.user_changes.stop_creating()
-        await self.requests.user_sync.close()
-        self.requests.waiting_pops.close()
-        self.requests.waiting_notifications.close()
-        await self.requests.layouts.close()
-        await self.delivery.close()
 
     async def _keep_last_offsets(self) -> None:
         """Log the consumer offsets that pulls deliver until the last connection closes."""
@@ -329,7 +308,7 @@ class BrokerApp:
             await self._wait(lambda: self.node.pending_count == 0)
 
     async def _wait(self, condition: Callable[[], bool]) -> None:
-        await wait_for(condition, self.gate.changed, self.mode.can_commit)
+        await wait_for(condition, self.gate.changed, self.engine.can_commit)
 
     async def _close(self) -> None:
         """Close every part, even if another part fails; then raise the first error."""
@@ -338,10 +317,10 @@ class BrokerApp:
         if self._look_up is not None:
             self._look_up.cancel()
         self.requests.polling.close()
-        await self._stop_services()
+        await self.services.close(only_appending=True)
         self.node.halt("this node stops")
-        parts = (self._metrics, self.mode, self.registrar, self._listener, self._address, self.gate)
-        await close_all([*(part.close for part in parts if part), self.mode.close_engine])
+        parts = self._metrics, self.registrar, self._listener, self.services, self.gate, self.engine
+        await close_all(part.close for part in parts)
 
     def _fail(self, reason: Exception) -> None:
         if not self.failed.done():
@@ -368,22 +347,14 @@ class BrokerApp:
         self.node.flush_offsets()
 
     def _on_ready(self, ready: bool) -> None:
-        self.delivery.lead(ready)
-        self.requests.lead(ready)
-        if self._address:
-            self._address.lead(ready)
+        self.services.lead(ready)
         if ready:
-            self.requests.recent.take_over(self.mode.unanswered())
             self.gate.release()
-            self._update_users()
         self.registrar.changed()
 
-    def _update_users(self) -> None:
-        self.requests.user_sync.run()
-        self.requests.user_changes.create_missing(initial_users(self.config, self.access))
-
     def _on_applied(self, _index: int, arrivals: Arrivals | None) -> None:
-        self.mode.grown(arrivals or {})
+        if self._send_to_slaves is not None:
+            self._send_to_slaves(arrivals or {})
         self.requests.arrived(arrivals)
         self.delivery.arrived(arrivals)
         self.gate.changed.set()

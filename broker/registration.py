@@ -7,7 +7,7 @@ slave has the addresses of its master.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import aclosing, suppress
 
 from msgspec import UNSET
@@ -41,8 +41,8 @@ from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config.fields import BrokerConfig
 from .config.own_address import has_ip
+from .log.engine import Engine
 from .state import topics
-from .state.metadata import Metadata
 
 log = logging.getLogger(__name__)
 
@@ -59,38 +59,24 @@ _GATHER_S = 0.002
 
 
 class Registrar:
-    """Runs one task for each name server, so that none waits for another."""
+    """Runs one task for each name server, so that none waits for another.
+
+    Attributes:
+        on_master: gets the addresses of a slave's master: for clients, for slaves.
+    """
 
     def __init__(
         self,
         config: BrokerConfig,
-        metadata: Metadata,
+        engine: Engine,
         *,
-        broker_id: Callable[[], int | None],
-        term: Callable[[], int],
-        nodes: Callable[[], Iterable[str]] = tuple,
-        on_master: Callable[[str, str], None] = lambda _clients, _slaves: None,
         tls: ClientTls | None = None,
         sign: Sign | None = None,
     ) -> None:
-        """Nothing is registered before `start`.
-
-        Args:
-            config: of this broker.
-            metadata: its topics.
-            broker_id: returns the id to register; None: none yet.
-            term: returns the Raft term.
-            nodes: returns the ids of all nodes of the group.
-            on_master: is called with the addresses of a slave's master: for clients, for slaves.
-            tls: of the connections to the name servers.
-            sign: signs the requests.
-        """
         self._config = config
-        self._metadata = metadata
-        self._broker_id = broker_id
-        self._term = term
-        self._nodes = nodes
-        self._on_master = on_master
+        self._engine = engine
+        self._metadata = engine.metadata
+        self.on_master: Callable[[str, str], None] = lambda _clients, _slaves: None
         self._client = RemotingClient(on_close=self._connection_lost, sign=sign, tls=tls)
         self._limit = IterationLimit()
         self._changed: dict[str, asyncio.Event] = {}
@@ -157,7 +143,7 @@ class Registrar:
         await asyncio.gather(task, return_exceptions=True)
         self._failing.discard(server)
         # Also without a response to the last registration, which may have arrived.
-        broker_id = self._registered.pop(server, self._broker_id())
+        broker_id = self._registered.pop(server, self._engine.broker_id())
         if broker_id is not None:
             await self._unregister(server, broker_id)
 
@@ -181,7 +167,7 @@ class Registrar:
             asyncio.get_running_loop().call_later(_RETRY_S, self._changed[server].set)
 
     async def _register(self, server: str) -> bool:
-        broker_id = self._broker_id()
+        broker_id = self._engine.broker_id()
         if broker_id is None:
             if server in self._registered:
                 await self._unregister(server, self._registered.pop(server))
@@ -212,7 +198,7 @@ class Registrar:
         master = RegisterBrokerResponse.of(reply)
         self._routes_to_group[server] = bool(master.lmq_group_address)
         if broker_id and master.master_addr and master.ha_server_addr:
-            self._on_master(master.master_addr, master.ha_server_addr)
+            self.on_master(master.master_addr, master.ha_server_addr)
         if server in self._failing:
             self._failing.discard(server)
             log.info("registered at name server %s again", server)
@@ -260,7 +246,7 @@ class Registrar:
             # that consumers find it.
             enable_acting_master=False if self._config.is_slave else None,
             lmq_node=self._config.dleger_self_id if is_node else None,
-            lmq_nodes=";".join(sorted(self._nodes())) or None,
+            lmq_nodes=";".join(sorted(self._engine.members())) or None,
             lmq_group_address=(is_node and self._config.group_address) or None,
         )
         return request(RequestCode.REGISTER_BROKER, header.to_ext(), body)
@@ -272,7 +258,7 @@ class Registrar:
         counter differ from the node's last registration, so a new leader must not repeat those that
         it sent as a follower. In a group the metadata has no timestamp; term and role replace it.
         """
-        term, counter = self._term(), self._metadata.topic_version
+        term, counter = self._engine.term, self._metadata.topic_version
         # A changed brokerPermission changes the topics as registered.
         registered = counter + self._config.changes
         role_mark = 2 * term + (broker_id == 0)

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.requests.broker import Broker
+from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.clients import INHERITED_MS
 from ledgermq.remoting.addresses import without_brackets
 from ledgermq.remoting.bodies.known_consumers import KnownConsumers
@@ -16,6 +17,7 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.override import override
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.tls.contexts import ClientTls
 
@@ -28,7 +30,7 @@ _CHECK_S = 0.25
 _INHERIT_S = 1.0
 
 
-class GroupAddress:
+class GroupAddress(BrokerService):
     """The components of a node that exist only with a group address."""
 
     def __init__(
@@ -57,6 +59,7 @@ class GroupAddress:
         elif config.group_address_command:
             self._holder = CommandHolder(config.group_address_command, self._disconnect)
 
+    @override
     async def start(self) -> None:
         """Start as a follower.
 
@@ -67,6 +70,7 @@ class GroupAddress:
         await self._holder.start()
         self._tasks = [asyncio.create_task(self._inherit()), asyncio.create_task(self._check())]
 
+    @override
     def lead(self, ready: bool) -> None:
         """Take or release the address when this node's role changes."""
         self._holder.lead(ready)
@@ -75,16 +79,18 @@ class GroupAddress:
         else:
             self._wake_up.stop()
 
-    def state(self, unused_by: list[str]) -> dict[str, str]:
-        """Return entries for request 28; `unused_by`: name servers that ignore the address."""
-        state = {
+    @override
+    def status(self) -> dict[str, str]:
+        unused_by = self._broker.registrar.servers_without_group_address()
+        found = {
             GROUP_ADDRESS: self._broker.config.group_address,
             ADDRESS_HOLDER: self._holder.kind,
             ADDRESS_PROBLEM: self._holder.problem,
             ADDRESS_UNUSED: "" if self._holder.problem else ";".join(unused_by),
         }
-        return {name: text for name, text in state.items() if text}
+        return {key: text for key, text in found.items() if text}
 
+    @override
     async def close(self) -> None:
         """Stop, and release the address."""
         for task in self._tasks:

@@ -7,6 +7,7 @@ from operator import itemgetter
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord, not_leader
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.topics import (
     HALF_TOPIC,
     POP_GROUP,
@@ -16,6 +17,7 @@ from ledgermq.broker.state.topics import (
     TRANSACTION_GROUP,
 )
 from ledgermq.remoting.clock import lease_ms
+from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey
@@ -34,7 +36,7 @@ from .unread import UnreadMessages
 _topic_of = itemgetter(0)
 
 
-class DeliveryServices:
+class DeliveryServices(BrokerService):
     """The services that run while this node accepts messages.
 
     Attributes:
@@ -44,6 +46,8 @@ class DeliveryServices:
         popped: tracks and redelivers popped messages.
         all: these services, and the one that takes over a Java broker's pops.
     """
+
+    appends = True
 
     def __init__(
         self,
@@ -112,8 +116,8 @@ class DeliveryServices:
         """Names what waits to be delivered, as in "delayed messages, open transactions"."""
         return ", ".join(service.waiting for service in self.all if not service.is_idle)
 
+    @override
     def lead(self, ready: bool) -> None:
-        """Start when this node accepts messages, and stop when it no longer does."""
         if ready:
             self._steps.lead()
         for service in self.all:
@@ -160,8 +164,8 @@ class DeliveryServices:
                 first[topic, queue_id] = min(offset, first.get((topic, queue_id), offset))
         return first
 
+    @override
     async def close(self) -> None:
-        """Stop."""
         await asyncio.gather(*(service.close() for service in self.all))
 
 

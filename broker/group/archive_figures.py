@@ -1,14 +1,13 @@
 """The figures of a group's archive, for `doctor`, the dashboard and the metrics."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import FIELD_OF
 from ledgermq.remoting.bodies import route
 from ledgermq.remoting.process.values import show
 
-if TYPE_CHECKING:
-    from .engine import Replica
+from .engine import Replica
 
 _NO_KEYS: Final = (
     "the leader's configuration has no archive, so nothing is uploaded. Give all nodes the same"
@@ -16,7 +15,7 @@ _NO_KEYS: Final = (
 )
 
 
-def archive_figures(replica: "Replica", config: BrokerConfig) -> dict[str, str]:
+def archive_figures(replica: Replica, config: BrokerConfig) -> dict[str, str]:
     """Return the figures by their keys in the response to request 28; none without an archive."""
     figures = _counters(replica)
     if config.has_archive:
@@ -28,7 +27,7 @@ def archive_figures(replica: "Replica", config: BrokerConfig) -> dict[str, str]:
     return {key: str(value) for key, value in figures.items()}
 
 
-def _counters(replica: "Replica") -> dict[str, object]:
+def _counters(replica: Replica) -> dict[str, object]:
     store, uploader, sweeper = replica.archive_store, replica.uploader, replica.sweeper
     if store is None or uploader is None or sweeper is None:
         return {}
@@ -39,7 +38,7 @@ def _counters(replica: "Replica") -> dict[str, object]:
     }
 
 
-def _progress(replica: "Replica") -> dict[str, object]:
+def _progress(replica: Replica) -> dict[str, object]:
     state, uploader, sweeper = replica.metadata.archive, replica.uploader, replica.sweeper
     behind_ms = behind_bytes = 0
     problem = _NO_KEYS
@@ -56,7 +55,7 @@ def _progress(replica: "Replica") -> dict[str, object]:
     }
 
 
-def _gaps(replica: "Replica") -> dict[str, object]:
+def _gaps(replica: Replica) -> dict[str, object]:
     """A gap counts until the messages around it have expired."""
     state, begin_pos = replica.metadata.archive, replica.metadata.expiry.begin_pos
     sizes = [g.end_pos - g.pos for g in (state.gaps if state else ()) if g.end_pos > begin_pos]

@@ -5,7 +5,7 @@ A broker adds listeners and registration; the simulation runs a replica alone.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -20,7 +20,7 @@ from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Change, ChangeKind, Metadata
-from ledgermq.broker.state.service import Event
+from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.dledger.errors import DamagedError, DiskFullError
 from ledgermq.dledger.host import Host
@@ -38,6 +38,7 @@ from ledgermq.remoting.bodies.route import (
     LEADER,
     LEARNERS,
     MATCH_INDEXES,
+    NEEDS_BOOTSTRAP,
     NODE,
     ROLE,
     TERM,
@@ -46,9 +47,9 @@ from ledgermq.remoting.bodies.route import (
 from ledgermq.remoting.errors import CallerError, LedgerMQError
 from ledgermq.remoting.override import override
 
-from .archive_figures import archive_figures
 from .dispatch import DispatchCallbacks, Dispatcher
 from .feed import GroupFeed
+from .member_advice import MemberAdvice
 from .member_changes import MemberChanges, members_in
 from .node import Node
 from .retention import Retention
@@ -166,6 +167,8 @@ class Replica(Engine):
         )
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
+        self.member_changes = MemberChanges(self.node)
+        self.advice = MemberAdvice(self.log)
         self.uploader = self._make_uploader()
         self.sweeper = self._make_sweeper()
         self._expirer = TopicExpirer(
@@ -222,7 +225,7 @@ class Replica(Engine):
         return ArchiveHistory(self.archive_store, self.metadata, self.log, path)
 
     def _history_in_use(self) -> "ArchiveHistory | None":
-        """A node without the archive's keys needs one too, so that old pulls fail there."""
+        """Return the archive reader, even without archive settings: old pulls must fail there."""
         if self.metadata.archive is None:
             return None
         self._history = self._history or self._make_history()
@@ -240,6 +243,44 @@ class Replica(Engine):
             on_stop=self._stop,
             members_in=members_in,
         )
+
+    @property
+    def waiting_for(self) -> str:
+        """The nodes without which a new group has no leader, with their addresses; else ""."""
+        return self.log.members.waiting_for if self.node.service.now is Service.STARTING else ""
+
+    @override
+    def broker_id(self) -> int | None:
+        # A leader that has stepped down registers as a follower even if there is no new leader, so
+        # that name servers stop listing it as the leader. A node that cannot be elected after its
+        # start registers so that operators can ask it why.
+        if self.node.ready:
+            return 0
+        if self.log.members.is_removed:
+            return None
+        has_started = self.node.service.now is not Service.STARTING
+        registers = has_started or self.waiting_for or NEEDS_BOOTSTRAP in self.advice.reports
+        return self._config.follower_broker_id if registers else None
+
+    @override
+    def members(self) -> Iterable[str]:
+        return self.log.members.now
+
+    def transfer(self, target: str) -> None:
+        """Start a leadership transfer to a member."""
+        self.log.transfer(NodeId(target))
+
+    @override
+    def can_commit(self) -> bool:
+        return self.log.members.sees_majority
+
+    @override
+    def unanswered_records(self) -> Iterable[bytes]:
+        return self.unanswered.read()
+
+    @override
+    def address_changed(self) -> None:
+        self.log.announce(self._config.address)
 
     @override
     def new_feed(self) -> Feed:
@@ -367,7 +408,6 @@ class Replica(Engine):
             **({LEARNERS: " ".join(learners)} if self.log.is_leader and learners else {}),
             **({UNREACHABLE: ", ".join(away)} if self.log.is_leader and away else {}),
             **({IGNORED_RESERVE_TIMES: " ".join(ignored)} if ignored else {}),
-            **archive_figures(self, self._config),
         }
 
     @override
@@ -422,7 +462,7 @@ class Replica(Engine):
 
     def _on_ready(self, ready: bool) -> None:
         if ready:
-            MemberChanges(self.node).record_bootstrap()
+            self.member_changes.record_bootstrap()
         for task in filter(None, (self.uploader, self.sweeper)):
             task.lead(ready)
         if ready and self.uploader is None:

@@ -4,25 +4,27 @@ import asyncio
 import logging
 from pathlib import Path
 
+from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.table_file import metadata_files
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DiskFullError, StorageError
+from ledgermq.remoting.override import override
 
 log = logging.getLogger(__name__)
 
 _INTERVAL_S = 5.0
 
 
-class Exports:
+class Exports(BrokerService):
     """Writes a file when its table has changed, keeping the previous version as `.bak`."""
 
     def __init__(self, folder: Path, metadata: Metadata) -> None:
         self._files = metadata_files(folder, metadata, OsDisk(), None)
         self._task: asyncio.Task[None] | None = None
 
-    def start(self) -> None:
-        """Start to write at an interval."""
+    @override
+    async def joined(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def _run(self) -> None:
@@ -38,6 +40,7 @@ class Exports:
             except (DiskFullError, StorageError) as e:
                 log.warning("not exported: %s", e)
 
+    @override
     async def close(self) -> None:
         """Write a last time and stop."""
         if self._task is not None:

@@ -12,10 +12,11 @@ producer is connected, the node forwards its sends as a follower, and stops when
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
 
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.registration import Registrar
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.dledger.server import LogServer
 from ledgermq.remoting.bodies.route import ALIAS_LANGUAGES, OWN_LANGUAGE
@@ -45,34 +46,23 @@ class HandOver:
         node: BrokerNode,
         log_server: LogServer,
         gate: Gate,
-        *,
-        wait_for_routes: Callable[[], Coroutine[None, None, None]],
-        lacks_aliases: Callable[[], Coroutine[None, None, bool]],
+        registrar: Registrar,
         languages: Callable[[], set[str]],
     ) -> None:
-        """Nothing happens before `run`.
-
-        Args:
-            node: this node.
-            log_server: its log.
-            gate: holds and forwards the requests of its clients.
-            wait_for_routes: returns once the name servers list another node as the leader.
-            lacks_aliases: returns whether a name server gives no client write aliases.
-            languages: returns those of the connected producers that dial this node's own address.
-        """
+        """`languages` returns those of the connected producers."""
         self._node = node
         self._log = log_server
         self._gate = gate
-        self._new_leader_listed = wait_for_routes
-        self._lacks_aliases = lacks_aliases
-        self._languages = languages
+        self._registrar = registrar
+        # Producers at a group address follow the leader without a new route.
+        self._languages = set if registrar.routes_have_group_address() else languages
 
     async def run(self) -> None:
         """Hand leadership over, if this node leads; forward the sends of old routes."""
         rerouted = {OWN_LANGUAGE}
         if not await self._hand_over() or self._languages() <= rerouted:
             return
-        if not await self._lacks_aliases():
+        if not await self._registrar.lacks_write_aliases():
             rerouted |= ALIAS_LANGUAGES
         if self._languages() <= rerouted:
             return
@@ -114,7 +104,7 @@ class HandOver:
 
     async def _wait_for_routes(self) -> None:
         """Wait until name servers list the new leader: clients query them after the stop."""
-        asking = asyncio.create_task(self._new_leader_listed())
+        asking = asyncio.create_task(self._registrar.wait_for_leader_elsewhere())
         asking.add_done_callback(lambda _: self._gate.changed.set())
         await self._wait(asking.done, _ROUTES_S)
         asking.cancel()

@@ -253,7 +253,7 @@ class Node(BrokerNode):
         await self._change(op)
 
     def lead_without_archive(self) -> None:
-        """Stop the group's archive only if this node says so; missing keys may be a mistake."""
+        """Stop archiving only if the configuration disables it; missing keys may be a mistake."""
         state = self.metadata.archive
         if state is None or state.is_stopped:
             return

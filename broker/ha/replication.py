@@ -1,11 +1,13 @@
 """The replication of a broker without a group: it serves its slaves, or follows its master."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.services import BrokerService
 from ledgermq.broker.standalone.engine import Master
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.offset_keys import from_table, nested
@@ -16,25 +18,29 @@ from ledgermq.remoting.bodies.replication import (
 )
 from ledgermq.remoting.bodies.route import PEER_SECRET
 from ledgermq.remoting.connection import Sign
+from ledgermq.remoting.override import override
 
 from .master import SlaveServer
 from .slave import Follower, MasterAddress
 from .tables import TablesCopier, ahead_of, committed_at
 
 
-class Replication:
+class Replication(BrokerService):
     """Starts and stops the parts for the role of this broker."""
 
     def __init__(
         self,
         config: BrokerConfig,
         engine: Master,
+        registrar: Registrar,
         on_failure: Callable[[Exception], None],
         sign: Sign | None = None,
     ) -> None:
-        """Nothing happens before `start`; `on_failure`: the broker must stop; `sign` signs."""
+        """`on_failure` stops the broker; `sign` signs a slave's requests to its master."""
         self._config = config
         self._engine = engine
+        self._registrar = registrar
+        registrar.on_master = self.found_master
         self._on_failure = on_failure
         self._security = peer_security(config)
         self._sign = sign
@@ -42,15 +48,14 @@ class Replication:
         self.follower: Follower | None = None
         self._tables: TablesCopier | None = None
 
-    async def take_offsets(self, find_slaves: Callable[[], Awaitable[Collection[str]]]) -> None:
-        """Take over the offsets that clients committed at slaves while this master was away.
-
-        Call it before clients can connect. `find_slaves` returns the addresses from name servers.
-        """
+    @override
+    async def prepare(self) -> None:
+        """Take over the offsets that clients committed at slaves while this master was away."""
         engine = self._engine
         if self._config.is_slave or not engine.copies.had_slaves:
             return
-        committed = await committed_at(await find_slaves(), self._sign, self._security.client)
+        slaves = await self._registrar.slaves()
+        committed = await committed_at(slaves, self._sign, self._security.client)
         own = from_table(engine.node.offset_table().offset_table)
         moved = {
             # A slave may have messages that this master has lost.
@@ -59,11 +64,9 @@ class Replication:
         }
         await engine.node.take_offsets(nested(moved))
 
-    async def start(self, find_master: Callable[[], None]) -> None:
-        """Open haListenPort, or follow the master that name servers list.
-
-        `find_master`: register again; the answers lead to `found_master`.
-        """
+    @override
+    async def joined(self) -> None:
+        """Open haListenPort, or follow the master that name servers list."""
         node = self._engine.node
         if not isinstance(node, SlaveNode):
             config = self._config
@@ -80,7 +83,7 @@ class Replication:
         )
         follower = Follower(
             self._engine,
-            find_master=find_master,
+            find_master=self._registrar.changed,
             on_connected=tables.copy_soon,
             on_failure=self._on_failure,
             security=self._security,
@@ -90,7 +93,8 @@ class Replication:
         follower.start()
         tables.start()
 
-    def node_state(self) -> dict[str, str]:
+    @override
+    def status(self) -> dict[str, str]:
         """What slaves must know before they connect, for the broker's runtime information."""
         return {PEER_SECRET: self._config.peer_auth_mode} if self._security.secret else {}
 
@@ -138,6 +142,7 @@ class Replication:
                 # Consumers could not read them if the master died now.
                 self._tables.copy_soon()
 
+    @override
     async def close(self) -> None:
         """Stop replicating."""
         parts = (self.server, self._tables, self.follower)

@@ -1,7 +1,7 @@
-"""The interface of both storage engines: a log, and the queues and metadata built from it."""
+"""The interface of both kinds of broker: a log, and the queues and metadata built from it."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 
 from ledgermq.broker.interfaces import Arrivals
@@ -105,6 +105,25 @@ class Engine(ABC):
     def term(self) -> int:
         """The Raft term; 0 without a group."""
         return 0
+
+    @abstractmethod
+    def broker_id(self) -> int | None:
+        """Return the id to register at the name servers; None: do not register."""
+
+    def members(self) -> Iterable[str]:
+        """Return the ids of the group's members; none without a group."""
+        return ()
+
+    def can_commit(self) -> bool:
+        """Whether pending appends can be committed."""
+        return True
+
+    def unanswered_records(self) -> Iterable[bytes]:
+        """Return the records that an earlier leader may not have acknowledged."""
+        return ()
+
+    def address_changed(self) -> None:  # noqa: B027 - only a group has peers
+        """Send the peers the new address of this machine."""
 
     @abstractmethod
     def new_feed(self) -> Feed:

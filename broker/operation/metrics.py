@@ -59,7 +59,7 @@ class BrokerMetrics:
 
     Attributes:
         store_info: returns the current figures of the log.
-        node_state: of a group's node its figures in the group, see `Replica.node_state`.
+        node_state: returns the status of the broker's services.
     """
 
     config: BrokerConfig

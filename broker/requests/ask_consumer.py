@@ -1,4 +1,4 @@
-"""Requests of operators that the broker passes on to one consumer: 307 state, 309 one message.
+"""Requests of operators that the broker passes on to one consumer.
 
 The broker sends the request on the connection that the consumer opened, and returns the response.
 It leaves out the operator's signature, with which a consumer could send a request of another code.

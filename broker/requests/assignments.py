@@ -65,7 +65,7 @@ async def query(
     topics.refuse_internal(body.topic)
     stored = broker.node.query_offset(body.consumer_group, body.topic, topics.REQUEST_MODE_ID)
     queues = _assigned(
-        broker, body, sorted(await broker.find_queues(body.topic), key=_order), stored
+        broker, body, sorted(await broker.registrar.read_queues(body.topic), key=_order), stored
     )
     assignments = None
     if queues is not None:

@@ -1,8 +1,7 @@
 """The broker's components and shared state, as its request handlers see them."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from ledgermq.broker.config.fields import BrokerConfig
@@ -12,15 +11,15 @@ from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.services import BrokerService, Job, Services
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.order_locks import OrderLocks
-from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.replication import ReplicationInfo
-from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.message import peek_record
-from ledgermq.remoting.process.values import Address
+from ledgermq.remoting.override import override
 
 from .ack_batcher import AckBatcher
 from .answered_reset import AnsweredReset
@@ -35,48 +34,17 @@ from .user_changes import UserChanges
 from .user_sync import UserSync
 from .waiting_pops import WaitingPops
 
-# Takes the members to add, at most one, and the id of the one to remove.
-Advance = Callable[[dict[str, Address], str | None], tuple[str, str]]
 _CHECK_AGAIN_S = 1.0
+_EXPIRE_CLIENTS_S = 10.0
 
 
-@dataclass(frozen=True, kw_only=True)
-class Operations:
-    """The operations of the running process that admin requests use.
-
-    Attributes:
-        store_info: returns the statistics of the log.
-        node_state: returns the statistics of this node in its group, or of a master's slaves.
-        problems: returns the problems of a broker group, by the name of the statistic.
-        check_archive: tries the archive's bucket or folder; returns what fails, else "".
-        replication: returns the slaves of a master, or the master of a slave; None in a group.
-        nodes: returns the ids of the group's members; none for a master.
-        transfer: starts a leadership transfer to a member.
-        advance: runs the next step of a membership change, see `MemberChanges`; None for a master.
-        reaches_name_server: returns whether a name server responds to this node.
-        config_changed: is called after a change of the configuration.
-        routes_have_group_address: returns whether clients reach the leader at the group address.
-    """
-
-    store_info: Callable[[], Awaitable[StoreInfo]]
-    node_state: Callable[[], Mapping[str, str]]
-    problems: Callable[[], Mapping[str, str]]
-    check_archive: Callable[[], Awaitable[str]]
-    replication: Callable[[], ReplicationInfo | None]
-    nodes: Callable[[], Iterable[str]]
-    transfer: Callable[[str], None]
-    advance: Advance | None
-    reaches_name_server: Callable[[], Awaitable[bool]]
-    config_changed: Callable[[], None]
-    routes_have_group_address: Callable[[], bool] = lambda: False
-
-
-class Broker:
+class Broker(BrokerService):
     """The components of one broker, and the state that its request handlers share.
 
     Attributes:
         commit_offset: stores a consumer offset, on any node.
-        find_queues: returns the readable queues of a topic in the whole cluster.
+        services: all of this broker.
+        replication: returns a master's slaves, or a slave's master; None in a group.
         polling: the held pulls.
         waiting_pops: the held pops.
         waiting_notifications: the held requests that ask whether a pop would find a message.
@@ -88,6 +56,8 @@ class Broker:
         running_queries: the queries by key that are in progress.
     """
 
+    appends = True
+
     def __init__(
         self,
         config: BrokerConfig,
@@ -95,10 +65,9 @@ class Broker:
         delivery: DeliveryServices,
         clients: ClientTable[Connection],
         access: Access,
-        operations: Operations,
+        registrar: Registrar,
         *,
         commit_offset: Callable[[str, str, int, int], None],
-        find_queues: Callable[[str], Awaitable[Sequence[MessageQueue]]],
         other_groups: OtherGroups,
     ) -> None:
         self.config = config
@@ -111,9 +80,10 @@ class Broker:
         self.popped = delivery.popped
         self.clients = clients
         self.access = access
-        self.operations = operations
+        self.registrar = registrar
+        self.services = Services()
+        self.replication: Callable[[], ReplicationInfo] | None = None
         self.commit_offset = commit_offset
-        self.find_queues = find_queues
         self.polling = LongPolling()
         self.waiting_pops = WaitingPops()
         self.waiting_notifications = WaitingPops()
@@ -140,14 +110,26 @@ class Broker:
 
     # --- events -------------------------------------------------------------------------------
 
+    @override
+    def jobs(self) -> Iterable[Job]:
+        return [(_EXPIRE_CLIENTS_S, self.manager.expire)]
+
+    @override
     def lead(self, ready: bool) -> None:
-        """Start a leader's work, or release its state once this node stops accepting messages."""
         self.layouts.lead(ready)
-        if not ready:
+        if ready:
+            self.recent.take_over(self.engine.unanswered_records())
+        else:
             self.waiting_pops.wake_all()
             self.waiting_notifications.wake_all()
             self.locks.clear()
-            self.user_changes.stop_creating()
+
+    @override
+    async def close(self) -> None:
+        """Respond to the held pops."""
+        self.waiting_pops.close()
+        self.waiting_notifications.close()
+        await self.layouts.close()
 
     def topic_changed(self, name: str) -> None:
         """Apply a change of a topic: held requests may now reach a cut, or pass one."""

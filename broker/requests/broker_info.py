@@ -7,6 +7,7 @@ import asyncio
 
 import ledgermq
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.group.engine import Replica
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.retention_rules import disk_size, disk_used_ratio
 from ledgermq.broker.state.stats import StoreInfo
@@ -14,7 +15,6 @@ from ledgermq.remoting.bodies.registration import DataVersion
 from ledgermq.remoting.bodies.route import (
     ARCHIVE_ACCESS_PROBLEM,
     UNDELIVERED,
-    USERS_PROBLEM,
     KVTable,
 )
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
@@ -113,13 +113,11 @@ async def runtime_info(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The figures that clusterList and brokerStatus show."""
-    stored = _store_items(broker, await broker.operations.store_info())
+    stored = _store_items(broker, await read_store_info(broker.config, broker.engine))
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
-    table |= broker.operations.node_state()
-    if problem := broker.user_sync.problem:
-        table[USERS_PROBLEM] = problem
+    table |= broker.services.status()
     if RuntimeInfoRequest.of(command).check_archive:
-        table[ARCHIVE_ACCESS_PROBLEM] = await broker.operations.check_archive()
+        table[ARCHIVE_ACCESS_PROBLEM] = await _archive_problem(broker)
     return response(ResponseCode.SUCCESS, body=KVTable(table=dict(sorted(table.items()))).encode())
 
 
@@ -143,18 +141,27 @@ def stats_data(
 @serves(RequestCode.GET_BROKER_HA_STATUS)
 def slaves(broker: Broker, _connection: Connection, _command: RemotingCommand) -> RemotingCommand:
     """The slaves of a master, or the master of a slave."""
-    info = broker.operations.replication()
-    if info is None:
+    if broker.replication is None:
         raise PeerError(
             ResponseCode.REQUEST_CODE_NOT_SUPPORTED,
             "a broker group has no slaves; ledgermq's `mqadmin groupStatus` shows its nodes",
         )
-    return response(ResponseCode.SUCCESS, body=info.encode())
+    return response(ResponseCode.SUCCESS, body=broker.replication().encode())
+
+
+async def _archive_problem(broker: Broker) -> str:
+    """Try each operation on the archive; return what fails, else ""."""
+    if not isinstance(broker.engine, Replica) or broker.engine.archive_store is None:
+        return ""
+    # Imported here, so that other brokers need no memory for it.
+    from ledgermq.broker.archive.access_check import access_problem  # noqa: PLC0415
+
+    return await access_problem(broker.engine.archive_store, broker.config)
 
 
 def _broker_items(broker: Broker) -> dict[str, str]:
     boot_ms, now_ms = broker.stats.boot_ms, wall_ms()
-    return dict(broker.operations.problems()) | {
+    return {
         "bootTimestamp": str(boot_ms),
         "brokerActive": "true" if broker.node.ready else "false",
         "brokerVersion": str(VERSION),

@@ -1,4 +1,4 @@
-"""Request 25: an operator changes configuration keys of the running broker."""
+"""An operator changes configuration keys of the running broker."""
 
 import logging
 from collections.abc import Mapping
@@ -36,7 +36,7 @@ async def update_config(
     await _store(config, {item.key: item.value for item in items})
     given = [item.key for item in items if config.sources.get(FIELD_OF[item.key]) == COMMAND_LINE]
     config.change(values, _SOURCE)
-    broker.operations.config_changed()
+    broker.registrar.reconfigured()
     for item in items:
         log.info("configuration changed: %s=%s", item.key, item.value)
     if not given:

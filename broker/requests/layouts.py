@@ -1,4 +1,4 @@
-"""Layout changes of topics: 77020 to 77023; see `broker/layout/`."""
+"""Layout changes of topics; see `broker/layout/`."""
 
 from ledgermq.broker.state import layouts, topics
 from ledgermq.broker.state.features import Feature

@@ -1,4 +1,4 @@
-"""Notification requests (200054: is there a message to pop?) and polling information.
+"""Notification requests (is there a message to pop?) and polling information.
 
 A proxy serves many clients with one such request. Source: NotificationProcessor and
 PollingInfoProcessor of RocketMQ.

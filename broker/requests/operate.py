@@ -1,8 +1,6 @@
-"""Requests of operators about a whole broker.
+"""Requests of operators about a whole broker, and about its group's leader and members."""
 
-Upstream has none of the last three, which are about a group's leader and members.
-"""
-
+from ledgermq.broker.group.engine import Replica
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -41,12 +39,11 @@ def transfer_leadership(
 ) -> RemotingCommand:
     """Start a leadership transfer; if the target cannot take over, the leader stays."""
     target = TransferLeadershipRequest.of(command).node
-    nodes = sorted(broker.operations.nodes())
-    if target not in nodes:
-        known = ", ".join(nodes) or "none, this broker is a single master"
-        raise _invalid(f"the group has no node {target}. Its nodes: {known}")
+    group = _group(broker)
+    if target not in (nodes := sorted(group.members())):
+        raise _invalid(f"the group has no node {target}. Its nodes: {', '.join(nodes)}")
     if target != broker.config.dleger_self_id:
-        broker.operations.transfer(target)
+        group.transfer(target)
     return response(ResponseCode.SUCCESS)
 
 
@@ -55,9 +52,7 @@ def change_members(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Do the next step of a change; the operator's tool asks again until the end."""
-    advance = broker.operations.advance
-    if advance is None:
-        raise _invalid("this broker is a single master: it has no group")
+    group = _group(broker)
     header = ChangeMembersRequest.of(command)
     try:
         added = peers(header.add or "")
@@ -65,7 +60,7 @@ def change_members(
         raise _invalid(f"the member to add {e}") from e
     if len(added) > 1 or not (added or header.remove):
         raise _invalid("a change adds one member, removes one, or does both")
-    pending, members = advance(added, header.remove)
+    pending, members = group.member_changes.advance(added, header.remove)
     ext = ChangeMembersResponse(pending=pending, members=members).to_ext()
     return response(ResponseCode.SUCCESS, ext=ext)
 
@@ -75,9 +70,15 @@ async def reaches_name_server(
     broker: Broker, _connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The leader, which reaches no name server, asks whether this node reaches one."""
-    if await broker.operations.reaches_name_server():
+    if await broker.registrar.reaches_name_server():
         return response(ResponseCode.SUCCESS)
     raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "no name server responds to this node")
+
+
+def _group(broker: Broker) -> Replica:
+    if not isinstance(broker.engine, Replica):
+        raise _invalid("this broker is a single master: it has no group")
+    return broker.engine
 
 
 def _invalid(reason: str) -> PeerError:

@@ -1,4 +1,4 @@
-"""Pulls: 11 and 361, with filters and long polling. Every node serves committed messages.
+"""Pulls, with filters and long polling. Every node serves committed messages.
 
 Most pulls bypass the handler `pull`; see `pull_batcher`.
 """

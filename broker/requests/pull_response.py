@@ -64,7 +64,7 @@ def _next_broker_id(
     """The broker to pull from next: a slave for old messages, if `slaveReadEnable` is set."""
     config = broker.config
     if config.in_group:
-        if config.group_address and broker.operations.routes_have_group_address():
+        if config.group_address and broker.registrar.routes_have_group_address():
             return 0
         # Java's consumers commit offsets with a pull only to the node that they know as the leader.
         return broker.leader_hint.next_id(from_follower=not header.sys_flag & COMMIT_BIT)

@@ -59,7 +59,7 @@ def _answers(broker: Broker, connection: Connection, command: RemotingCommand) -
     """
     config = broker.config
     is_shared = config.has_group_address and config.group_address_socket_dir
-    if is_shared and command.language == "JAVA" and broker.operations.routes_have_group_address():
+    if is_shared and command.language == "JAVA" and broker.registrar.routes_have_group_address():
         port = config.group_place[1]
         return int(connection.local.rpartition(":")[2]) in {port, port - 2}
     return broker.node.leader_address is None

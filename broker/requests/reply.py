@@ -1,4 +1,4 @@
-"""Replies to request messages: 324 and 325 bring a reply, which the requester gets as.
+"""Replies to request messages, which the broker pushes to the requester.
 
 A request is an ordinary message that names its sender (REPLY_TO_CLIENT). Source:
 ReplyMessageProcessor of RocketMQ.

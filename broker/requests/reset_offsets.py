@@ -1,4 +1,4 @@
-"""Offsets for operators: 222 moves a group in time, 314 copies its offsets, 223 shows them.
+"""Offsets for operators: move a consumer group in time, copy its offsets, show them.
 
 A consumer keeps its offsets in memory, so the broker sends the new ones to the connected consumers
 (220). For a group without members upstream's tools set the offsets themselves (15).
@@ -126,7 +126,7 @@ async def _target(broker: Broker, header: InvokeResetOffsetRequest, queue_id: in
 async def status(
     broker: Broker, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
-    """The offsets that the members of a group have in memory, each asked with 221."""
+    """The offsets that the members of a group have in memory."""
     header = ConsumerStatusRequest.of(command)
     members = [
         (connection, member)

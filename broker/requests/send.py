@@ -1,4 +1,4 @@
-"""The handlers of sends: 10, 310 and 320, each also one-way.
+"""The handlers of sends and batches, each also one-way.
 
 They serve the sends that the batched path (`send_batcher.py`) leaves, and reject the invalid ones.
 The response is sent when the message is committed and dispatched. Until then no task waits: the

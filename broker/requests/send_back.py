@@ -1,4 +1,4 @@
-"""36: a consumer gives back a message that it could not process.
+"""A consumer gives back a message that it could not process.
 
 A copy is stored in the group's retry topic or, after too many failures, in its dead-letter topic.
 The copy for the retry topic is delivered after a delay that grows with the number of failures.

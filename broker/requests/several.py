@@ -1,4 +1,4 @@
-"""Requests that create or update several topics (request 18) or groups (request 225)."""
+"""Requests that create or update several topics or consumer groups."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar

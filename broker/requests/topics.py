@@ -43,7 +43,7 @@ class _Settings(NamedTuple):
 
 
 def features_of(command: RemotingCommand) -> Iterator[Feature]:
-    """Yield the features that a request 17 needs."""
+    """Yield the features that a topic's settings use."""
     changes = command.field("attributes") or ""
     if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
         yield Feature.PRIORITIES

@@ -1,4 +1,4 @@
-"""Transactions: request 37 ends one; request 39, a transaction check, asks for its outcome.
+"""Transactions: a producer ends one; a transaction check asks for its outcome.
 
 With access control, only producers that may send to the message's topic take part.
 """

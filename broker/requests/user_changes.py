@@ -119,15 +119,11 @@ class UserChanges:
             return [change.name for change in news]
 
     def create_missing(self, users: Iterable[User]) -> None:
-        """Create the users that do not exist, in the background, until `stop_creating`."""
-        self.stop_creating()
-        missing = [user for user in users if user.name not in self._store.users]
-        self._creating = asyncio.create_task(self._create(missing)) if missing else None
-
-    def stop_creating(self) -> None:
-        """Stop `create_missing`, because this node stops or no longer leads."""
+        """Create the users that do not exist, in the background, instead of earlier ones."""
         if self._creating is not None:
             self._creating.cancel()
+        missing = [user for user in users if user.name not in self._store.users]
+        self._creating = asyncio.create_task(self._create(missing)) if missing else None
 
     async def _create(self, users: list[User]) -> None:
         reported = ""

@@ -8,24 +8,28 @@ import asyncio
 import hmac
 import logging
 import secrets
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
 
+from ledgermq.broker.config.access import initial_users
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.services import BrokerService, Job
 from ledgermq.broker.state.user_records import UserRecord
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import ACCESS_KEY
 from ledgermq.remoting.acl.users import invalid
 from ledgermq.remoting.bodies.registration import retired_topic
+from ledgermq.remoting.bodies.route import USERS_PROBLEM
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.override import override
 
 from .user_changes import UserChanges
 
@@ -82,8 +86,10 @@ def _is_proved(command: RemotingCommand, secret: str, context: bytes) -> bool:
     return hmac.compare_digest(given, _proof(secret, context, command.body).encode())
 
 
-class UserSync:
-    """Pulls and serves changes of users. A broker without credentials does neither."""
+class UserSync(BrokerService):
+    """Pulls and serves changes of users, if the broker has credentials; creates initial users."""
+
+    appends = True
 
     def __init__(
         self,
@@ -116,14 +122,34 @@ class UserSync:
         """Why this broker does not get the changes of a registered one; else ""."""
         return next(filter(None, (source.problem for source in self._sources.values())), "")
 
-    def run(self) -> None:
+    @override
+    async def joined(self) -> None:
+        if self._config.is_slave:  # it never leads
+            self.lead(ready=True)
+
+    @override
+    def jobs(self) -> Iterable[Job]:
+        return [(INTERVAL_S, self._run)]
+
+    @override
+    def lead(self, ready: bool) -> None:
+        self._changes.create_missing(initial_users(self._config, self._access) if ready else ())
+        if ready:
+            self._run()
+
+    @override
+    def status(self) -> Mapping[str, str]:
+        return {USERS_PROBLEM: self.problem} if self.problem else {}
+
+    def _run(self) -> None:
         """Start a round in the background; a silent server delays no other one."""
         if self._access.own_keys is not None:
             self._start("", self._find_sources)
             self._pull_all()
 
+    @override
     async def close(self) -> None:
-        """Stop for good."""
+        self.lead(ready=False)
         self._is_closed = True
         for task in self._tasks.values():
             task.cancel()

@@ -257,6 +257,10 @@ class Master(Engine, TopicFiles):
         )
 
     @override
+    def broker_id(self) -> int:
+        return self._config.broker_id if self._config.is_slave else 0
+
+    @override
     def new_feed(self) -> Feed:
         return StandaloneFeed(self._log, self._threads, applied=lambda: self.dispatcher.applied)
 

@@ -13,12 +13,13 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
+from ledgermq.broker.address.service import GroupAddress
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
+from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.group.node import Node
-from ledgermq.broker.modes import GroupMode
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.client import RemotingClient
@@ -31,6 +32,8 @@ from tests.support import until
 from tests.support.access import RULES, write_rules
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
+
+T = TypeVar("T")
 
 HOST = "127.0.0.1"
 GROUP = "RaftNode00"
@@ -263,11 +266,15 @@ async def start_name_server(
     return server
 
 
+def service_of(app: BrokerApp, kind: type[T]) -> T:
+    """Return a broker's service of a class."""
+    return next(service for service in app.services if isinstance(service, kind))
+
+
 async def crash(app: BrokerApp) -> None:
     """End a node as `kill -9` does; release only what the operating system would release."""
     if app.log._closed:
         return  # already stopped
-    assert isinstance(app.mode, GroupMode)
     app.node.halt("crashed")
     for timer in [*app._timers.values(), app.requests.polling._timer]:
         if timer is not None:
@@ -278,7 +285,7 @@ async def crash(app: BrokerApp) -> None:
     log._cancel_work()
     tasks = [
         *app.registrar._tasks.values(),
-        app.mode.exports._task,
+        service_of(app, Exports)._task,
         app.replica._retaining,
         app.engine.index._task if app.engine.index else None,
         dispatcher._task,
@@ -303,8 +310,9 @@ async def cut_connections(app: BrokerApp) -> None:
             connection._transport.abort()
     await app._metrics.close()
     await app._listener.close()
-    if app._address:
-        await app._address.close()
+    if app.config.has_group_address:
+        await service_of(app, GroupAddress).close()
+    await app.requests.user_sync.close()
     await app.gate.close()
     await app.registrar._client.close()
     await app.requests.layouts.close()

@@ -18,7 +18,7 @@ from typing import Any, Self
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
-from ledgermq.broker.modes import MasterMode
+from ledgermq.broker.ha.replication import Replication
 from ledgermq.broker.standalone.engine import Master
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
@@ -27,7 +27,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
-from tests.support.brokers import HOST, cut_connections
+from tests.support.brokers import HOST, cut_connections, service_of
 from tests.support.disks import FaultyDisk
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
@@ -224,10 +224,10 @@ async def crash(app: StandaloneApp) -> None:
     for timer in [*app._timers.values(), app.requests.polling._timer]:
         if timer is not None:
             timer.cancel()
-    assert isinstance(app.mode, MasterMode)
-    if app.mode.copies.server is not None:
-        app.mode.copies.server._master.copies.held.clear()  # `close` must not wait for slaves
-    await app.mode.copies.close()
+    copies = service_of(app, Replication)
+    if copies.server is not None:
+        copies.server._master.copies.held.clear()  # `close` must not wait for slaves
+    await copies.close()
     await kill_master(master)
     for task in app.registrar._tasks.values():
         task.cancel()

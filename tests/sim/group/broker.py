@@ -10,7 +10,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
-from ledgermq.broker import app, modes
+from ledgermq.broker import app
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import ReplicaEvents
@@ -65,7 +65,7 @@ class SimBroker(app.BrokerApp):
     async def stop_serving(self) -> None:
         """Reject all requests and stop the delivery services, as after a SIGTERM."""
         self.gate.refuse()
-        await self._stop_services()
+        await self.services.close(only_appending=True)
 
     def _on_ready(self, ready: bool) -> None:
         self._checks.on_ready(ready)
@@ -119,8 +119,8 @@ def simulated_globals(group: "Group") -> Iterator[None]:
         (app, "replace_marker_folders", lambda _config: []),
         (app, "protect_passwords", lambda _config: None),
         (Access, "read", lambda _conf, enabled, users: Access(users=users)),
-        (modes, "refuse_other_node", lambda _config: None),
-        (modes, "disk_used_ratio", lambda *_folders: member().measure_disk()),
+        (app, "refuse_other_node", lambda _config: None),
+        (app, "disk_used_ratio", lambda *_folders: member().measure_disk()),
         (command, "_next_opaque", count(1)),
         (outbox, "_in_iteration", {}),
     ]

@@ -52,7 +52,7 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
         for pid, name in enumerate(group.peers, 2):
             show_process(proc, pid, "mqbroker", group.config(name).listen_port)
         await until(
-            lambda: group.apps["n0"].mode.waiting_for.startswith("n2"), what="only n2 missing"
+            lambda: group.apps["n0"].engine.waiting_for.startswith("n2"), what="only n2 missing"
         )
         name_server, first, _, third = await troubles()
         assert (name_server, third) == ("", "does not answer")

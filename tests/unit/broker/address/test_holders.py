@@ -61,13 +61,13 @@ async def test_a_taken_port_stops_the_start_but_a_stalled_node_does_not(
                 stalled.bind(name)
             stalled.listen()
             app = await group.start("n0")
-            assert "does not pass them on" in app._address_state()["groupAddressProblem"]
+            assert "does not pass them on" in app.services.status()["groupAddressProblem"]
             if folder != "kept":
                 shutil.rmtree(path.parent)
             if folder == "unusable":
                 path.parent.touch()
-        await until(lambda: "pass them" not in app._address_state().get("groupAddressProblem", ""))
-        assert ("groupAddressProblem" in app._address_state()) == (folder == "unusable")
+        await until(lambda: "pass them" not in app.services.status().get("groupAddressProblem", ""))
+        assert ("groupAddressProblem" in app.services.status()) == (folder == "unusable")
         assert await node_at(config.group_address) == "n0"
 
 
@@ -154,7 +154,7 @@ async def test_routes_have_the_leader_itself_while_it_cannot_take_the_address(tm
         assert table.member_group(GROUP).broker_addrs[0] == leader.config.address
         assert table.send_addresses(GROUP) == [], "write aliases would move keys"
         await until(leader.registrar.servers_without_group_address)
-        assert "groupAddressUnusedBy" not in leader._address_state()
+        assert "groupAddressUnusedBy" not in leader.services.status()
         runs.with_suffix(".ok").touch()
         await until(lambda: table.group_addresses(GROUP), what="the group address in the routes")
 

@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from ledgermq.broker.address import wake_up
+from ledgermq.broker.address.service import GroupAddress
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from tests.support import until
+from tests.support.brokers import service_of
 from tests.support.requests import pull_request
 
 from .group import QUEUES, Consumer, with_shared_socket
@@ -57,7 +59,7 @@ async def kill_leader(group):
 
 
 async def end_of_watch(leader):
-    work = leader._address._wake_up
+    work = service_of(leader, GroupAddress)._wake_up
     await until(lambda: not work._watching and not work._waking, what="the end of the watch")
 
 

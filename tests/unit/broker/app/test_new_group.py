@@ -28,6 +28,6 @@ async def test_log_routes_and_client_errors_name_the_missing_node(
                 await producer.send("T", b"x")
             await group.start("n2")
             leader = await group.leader()
-            assert leader.mode.waiting_for == ""
+            assert leader.engine.waiting_for == ""
             await until(lambda: 0 in shown(server), what="a registered leader")
             await producer.send("T", b"x")

@@ -401,7 +401,7 @@ async def test_master_keeps_users_in_a_private_file(tmp_path: Path) -> None:
 async def test_user_is_disabled_and_deleted_while_a_full_disk_refuses_sends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.modes.disk_used_ratio", lambda *_folders: 0.99)
+    monkeypatch.setattr("ledgermq.broker.app.disk_used_ratio", lambda *_folders: 0.99)
     async with Brokers(tmp_path, clean_resource_interval_ms=10, **WITH_USERS) as group:
         await set_up(group)
         leader = await group.leader()

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker import modes
+from ledgermq.broker import app as broker_app
 from ledgermq.broker.app import BrokerApp
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded, using
@@ -35,7 +35,7 @@ class Disk:
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     made = Disk()
-    monkeypatch.setattr(modes, "disk_used_ratio", made.measure)
+    monkeypatch.setattr(broker_app, "disk_used_ratio", made.measure)
     return made
 
 

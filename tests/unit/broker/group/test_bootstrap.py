@@ -49,7 +49,7 @@ async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
         for name in names:
             await group.start(name)
         table = group.name_servers[0].server.table
-        await until(group.apps[best].mode.problems, what="advice")
+        await until(lambda: group.apps[best].engine.advice.reports, what="advice")
         await until(lambda: group.apps[best].config.address in str(table.cluster_info()))
         findings = (await mqadmin("doctor", "-n", where, "--json")).json
     repairs = {finding["problem"]: finding["repair"] for finding in findings}

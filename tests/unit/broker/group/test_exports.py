@@ -17,7 +17,7 @@ def put(metadata: Metadata, name: str) -> None:
 async def test_changed_table_is_written_and_previous_version_kept(tmp_path: Path) -> None:
     metadata = Metadata()
     exports = Exports(tmp_path / "config", metadata)
-    exports.start()
+    await exports.joined()
     put(metadata, "T")
     metadata.apply(1, 3, encode_op(OffsetsPut({"g": {"T": {0: 9, 3: 1}}})))
     await exports.write()

@@ -54,7 +54,7 @@ async def test_doctor_names_a_node_whose_file_is_from_before_the_growth(tmp_path
         await group.same_metadata()
         await group.stop("n0")
         first = await start_with(group, "n0", 1)
-        await until(lambda: first.mode.problems() and first.mode.broker_id() is not None)
+        await until(lambda: first.engine.advice.reports and first.engine.broker_id() is not None)
         table = group.name_servers[0].server.table
         await until(lambda: first.config.address in str(table.cluster_info()))
         findings = (await mqadmin("doctor", "-n", await group.name_server(), "--json")).json

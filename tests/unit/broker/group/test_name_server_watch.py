@@ -8,8 +8,9 @@ import pytest
 
 from ledgermq.broker import app as broker_app
 from ledgermq.broker.group.name_server_watch import NameServerWatch
+from ledgermq.broker.group.supervisor import Supervisor
 from tests.support import until
-from tests.support.brokers import GROUP, Brokers
+from tests.support.brokers import GROUP, Brokers, service_of
 
 
 @pytest.mark.parametrize(
@@ -60,8 +61,7 @@ async def test_clients_find_a_leader_that_name_servers_reach(
         async def cut_off() -> bool:
             return False
 
-        assert leader.mode.name_servers is not None
-        leader.mode.name_servers._reaches = cut_off
+        service_of(leader, Supervisor).name_servers._reaches = cut_off
         new = await group.leader(other_than=leader)
         table = group.name_servers[0].server.table
         await until(lambda: table.member_group(GROUP).broker_addrs.get(0) == new.config.address)

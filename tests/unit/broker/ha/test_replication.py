@@ -8,13 +8,14 @@ from typing import Any
 
 import pytest
 
+from ledgermq.broker.ha.replication import Replication
 from ledgermq.remoting.bodies.replication import ReplicationInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.access import ADMIN, signed, write_rules
-from tests.support.brokers import HOST, start_name_server
+from tests.support.brokers import HOST, service_of, start_name_server
 from tests.support.ports import reserve_port
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
@@ -50,7 +51,7 @@ class Pair:
 
     async def tables(self) -> None:
         """Copy the tables now."""
-        replication = self.slave.app.mode.copies
+        replication = service_of(self.slave.app, Replication)
         assert replication is not None
         assert replication._tables is not None
         await replication._tables.copy(self.master.app.config.address)

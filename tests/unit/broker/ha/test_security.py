@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 
+from ledgermq.broker.ha.replication import Replication
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.tls.contexts import client_tls
 from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
-from tests.support.brokers import HOST, start_name_server
+from tests.support.brokers import HOST, service_of, start_name_server
 from tests.support.certificates import Authority
 
 from .test_replication import Pair
@@ -87,7 +88,7 @@ async def test_a_slave_of_another_program_is_refused(
 ) -> None:
     """It begins with its position, as a Java slave does."""
     await pair.master.restart(**secret(tmp_path))
-    replication = pair.master.app.mode.copies
+    replication = service_of(pair.master.app, Replication)
     assert replication is not None
     assert replication.server is not None
     reader, writer = await asyncio.open_connection(HOST, replication.server.port)

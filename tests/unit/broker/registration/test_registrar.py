@@ -48,11 +48,11 @@ async def test_every_name_server_lists_the_group(tmp_path: Path) -> None:
 async def test_only_a_ready_leader_registers_with_id_0(tmp_path: Path) -> None:
     async with Brokers(tmp_path, name_servers=1) as group:
         app = await group.leader()
-        assert app.mode.broker_id() == 0
+        assert app.engine.broker_id() == 0
         app.node.service.on(Event.LOSES)
-        assert app.mode.broker_id() == 1
+        assert app.engine.broker_id() == 1
         app.node.service = ServiceState()
-        assert app.mode.broker_id() is None
+        assert app.engine.broker_id() is None
         app.node.service.on(Event.SERVES)
 
 

@@ -1,6 +1,7 @@
 """Requests about the queues of consumers: 400 and 401."""
 
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -25,7 +26,9 @@ class AssignmentBench(Bench):
     def __init__(self) -> None:
         super().__init__()
         clients: ClientTable[Any] = ClientTable()
-        self.serve(assignments, clients=clients, find_queues=self.cluster_queues)
+        self.serve(
+            assignments, clients=clients, registrar=SimpleNamespace(read_queues=self.cluster_queues)
+        )
         self.node.write(TopicPut(topic("T")))
         self.node.write(GroupPut(SubscriptionGroupConfig(group_name="g")))
         for name in MEMBERS:

@@ -7,6 +7,7 @@ import pytest
 
 import ledgermq
 from ledgermq.broker.requests import broker_info
+from ledgermq.broker.services import Services
 from ledgermq.broker.state.stats import BrokerStats, StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
 from ledgermq.remoting.bodies.route import KVTable
@@ -15,7 +16,7 @@ from tests.unit.broker.fakes import Bench
 BOOT_MS = 1_700_000_000_000
 
 
-async def store_info() -> StoreInfo:
+async def store_info(*_: object) -> StoreInfo:
     return StoreInfo(48, 4711, 5, 6, 0.25, 8, (3 << 30, 1000))
 
 
@@ -24,11 +25,13 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], Bench]:
     def make(is_active: bool) -> Bench:
         bench = Bench()
         monkeypatch.setattr(broker_info, "wall_ms", lambda: BOOT_MS + 93_784_000)
+        monkeypatch.setattr(broker_info, "read_store_info", store_info)
         bench.serve(
             broker_info,
             node=SimpleNamespace(ready=is_active),
             stats=BrokerStats(lambda: 0, BOOT_MS),
-            operations=SimpleNamespace(store_info=store_info, node_state=dict, problems=dict),
+            engine=None,
+            services=Services(),
             delivery=SimpleNamespace(undelivered="open transactions"),
         )
         return bench

@@ -28,8 +28,8 @@ class ConfigBench(Bench):
         self.serve_config()
 
     def serve_config(self) -> None:
-        operations = SimpleNamespace(config_changed=lambda: None)
-        self.serve(change_config, config=self.config, operations=operations)
+        registrar = SimpleNamespace(reconfigured=lambda: None)
+        self.serve(change_config, config=self.config, registrar=registrar)
 
 
 @pytest.fixture

@@ -1,0 +1,88 @@
+"""Watches a broker group from one node: its members, their copies, and who should lead."""
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.services import BrokerService, Job
+from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR
+from ledgermq.remoting.override import override
+
+from .archive_figures import archive_figures
+from .engine import Replica
+from .missing_copies import MissingCopies
+from .name_server_watch import NameServerWatch
+
+log = logging.getLogger(__name__)
+
+_CHECK_S = 2.0
+_ASK_NAME_SERVERS_S = 1.0
+
+
+class Supervisor(BrokerService):
+    """Reports the group's problems; `on_waiting` gets the nodes for which a new group waits."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        engine: Replica,
+        registrar: Registrar,
+        on_waiting: Callable[[str], None],
+    ) -> None:
+        self._config = config
+        self._engine = engine
+        self._registrar = registrar
+        self._on_waiting = on_waiting
+        self._copies = MissingCopies(config.broker_name, engine.log)
+        self.name_servers = NameServerWatch(
+            engine.node,
+            engine.log,
+            reaches=registrar.reaches_name_server,
+            lets_reach=registrar.lets_reach_name_server,
+            is_preferred=config.dleger_self_id in config.preferred_leader_id,
+        )
+        self._waited_for = ""
+        self._was_removed = False
+        engine.node.on_address_problem = registrar.withhold_group_address
+
+    @override
+    def jobs(self) -> Iterable[Job]:
+        return (_CHECK_S, self._check), (_ASK_NAME_SERVERS_S, self._ask_name_servers)
+
+    @override
+    def status(self) -> Mapping[str, str]:
+        found = {WAITING_FOR: self._engine.waiting_for, MISSING_COPIES: self._copies.report}
+        found = {key: text for key, text in found.items() if text}
+        found |= self._engine.advice.reports | self._engine.node_state()
+        return found | archive_figures(self._engine, self._config)
+
+    @override
+    async def close(self) -> None:
+        await self.name_servers.close()
+
+    def _check(self) -> None:
+        engine, waiting_for = self._engine, self._engine.waiting_for
+        if not waiting_for:
+            self._copies.check()
+        engine.member_changes.record_stores()
+        if engine.advice.check():
+            self._registrar.changed()
+        if engine.log.members.is_removed != self._was_removed:
+            self._was_removed = not self._was_removed
+            self._registrar.changed()
+            if self._was_removed:
+                log.error(
+                    "the group has removed this node: stop it, or add it again (mqadmin addPeer)"
+                )
+        if waiting_for not in {"", self._waited_for}:
+            self._waited_for = waiting_for
+            self._on_waiting(
+                f"{self._config.broker_name} is waiting for {waiting_for} (a new group starts when"
+                " all its nodes are up; one that runs takes this node after mqadmin addPeer)"
+            )
+            self._registrar.changed()
+
+    def _ask_name_servers(self) -> None:
+        if self._config.namesrv_addr:
+            self.name_servers.check()
