@@ -41,7 +41,7 @@ from .requests.handlers import make_registry
 from .requests.transactions import ProducerChecks
 from .services import BrokerService, Job
 from .state.clients import ClientTable
-from .state.metadata import Change, ChangeKind
+from .state.parts.base import Change, ChangeKind
 
 if TYPE_CHECKING:
     from .standalone.engine import Master

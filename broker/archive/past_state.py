@@ -6,7 +6,10 @@ from itertools import pairwise
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.queues.queue_table import QueueRow
-from ledgermq.broker.state.metadata import ChangeKind, Metadata, TopicDelete, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.base import ChangeKind
+from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.message import peek_record

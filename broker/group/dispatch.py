@@ -20,7 +20,8 @@ from ledgermq.broker.queues.queue_batches import QueueBatches
 from ledgermq.broker.queues.queue_builder import QueueBuilder
 from ledgermq.broker.queues.queue_snapshot import Progress, decode_payload
 from ledgermq.broker.queues.queue_table import ConsumeQueues
-from ledgermq.broker.state.metadata import Change, ChangeKind, Metadata
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.parts.base import Change, ChangeKind
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry

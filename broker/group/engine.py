@@ -19,7 +19,8 @@ from ledgermq.broker.log.engine import Engine, EngineEvents
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
 from ledgermq.broker.state import features
-from ledgermq.broker.state.metadata import Change, ChangeKind, Metadata
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.parts.base import Change, ChangeKind
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.dledger.errors import DamagedError, DiskFullError

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ledgermq.broker.state import features
-from ledgermq.broker.state.metadata import MembersPut
-from ledgermq.broker.state.metadata_ops import decode_op
+from ledgermq.broker.state.metadata_format import decode_op
+from ledgermq.broker.state.parts.log import MembersPut
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.ids import NodeId

@@ -21,22 +21,15 @@ from ledgermq.broker.log.pending_appends import PendingAppends, awaited, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.state import features, topics
 from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveStop
-from ledgermq.broker.state.metadata import (
-    GroupCreate,
-    GroupDelete,
-    GroupPut,
-    LogBegin,
-    MembersPut,
-    Metadata,
-    Noop,
-    Op,
-    TopicCreate,
-    TopicDelete,
-    TopicPut,
-)
-from ledgermq.broker.state.metadata_dump import slices
-from ledgermq.broker.state.metadata_ops import ArchiveTrim, TimedTopicPut, TopicExpire, UserOp
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
+from ledgermq.broker.state.parts.archive import ArchiveTrim, TopicExpire
+from ledgermq.broker.state.parts.base import slices
+from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
+from ledgermq.broker.state.parts.log import LogBegin, MembersPut, Noop
+from ledgermq.broker.state.parts.topics import TimedTopicPut, TopicCreate, TopicDelete, TopicPut
+from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.dledger.ids import NodeId

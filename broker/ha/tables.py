@@ -21,16 +21,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
 from ledgermq.broker.standalone.slave_node import SlaveNode
-from ledgermq.broker.state.metadata import (
-    GroupDelete,
-    GroupPut,
-    Metadata,
-    OffsetsPut,
-    Op,
-    TopicDelete,
-    TopicPut,
-)
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, from_table, nested
+from ledgermq.broker.state.parts.groups import GroupDelete, GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.broker.state.topics import (
     POP_GROUP,
     SCHEDULE_GROUP,

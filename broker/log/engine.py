@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
 from ledgermq.broker.queues.queue_batches import QueueKey
-from ledgermq.broker.state.metadata import Change, Metadata
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.latency import Histogram
 

@@ -13,9 +13,9 @@ from ledgermq.broker.interfaces import (
 )
 from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.metadata_ops import UserOp
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
+from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.service import Service, ServiceState
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig

@@ -6,7 +6,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.queues.tags_codes import is_queued
 from ledgermq.broker.state import topics
-from ledgermq.broker.state.metadata import Op, encode_op
+from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import encode_entries

@@ -21,8 +21,9 @@ from ledgermq.broker.queues.consume_queue import unpack_units
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state import config_json, topics
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.metadata_ops import UserMerge, UserPut, decode_op
+from ledgermq.broker.state.metadata_format import decode_op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
+from ledgermq.broker.state.parts.users import UserMerge, UserPut
 from ledgermq.dledger.disk import OsDisk, ensure_folder, replace_file
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import NONE

@@ -20,7 +20,7 @@ from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.queues.queue_snapshot import encode_head, encode_queues
-from ledgermq.broker.state.metadata_dump import State, encode_state
+from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.disk import OsDisk, ensure_folder
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import Standing
@@ -109,11 +109,11 @@ async def _fill(config: BrokerConfig, java: JavaStore, report: Report) -> None:
             copy.restore_ends(tables.queues if first.pos else ())
             rows = sorted(await copy.finish_queues())
         offsets = tables.offsets(rows)
-        state = State(tables.topics, tables.groups, offsets, (0, 0, 0), (0, 0), "", 0, None)
-        content = b"".join([*encode_state(state), *encode_queues(copy.progress, rows)])
+        metadata = Metadata.imported(tables.topics, tables.groups, offsets)
+        content = b"".join([metadata.dump(), *encode_queues(copy.progress, rows)])
         progress = copy.close_log(hashlib.sha256(content).hexdigest())
-        state = state._replace(applied=(progress.index, progress.term))
-        payload = [encode_head(b"".join(encode_state(state))), *encode_queues(progress, rows)]
+        metadata.applied_index, metadata.applied_term = progress.index, progress.term
+        payload = [encode_head(metadata.dump()), *encode_queues(progress, rows)]
         snapshot = Snapshot(progress.index, progress.term, b"".join(payload), complete=True)
         SnapshotStore(target / "snapshot", _DISK).save(snapshot)
     except BaseException:

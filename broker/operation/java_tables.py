@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from ledgermq.broker.delivery.java_timer import read_java_timer, timer_offsets
 from ledgermq.broker.queues.queue_table import QueueRow
 from ledgermq.broker.state import topics
-from ledgermq.broker.state.metadata import Offsets
 from ledgermq.broker.state.offset_keys import from_table, nested
+from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
     DelayOffsetTable,

@@ -14,8 +14,9 @@ from ledgermq.broker.queues.queue_builder import QueueBuilder
 from ledgermq.broker.queues.queue_snapshot import Progress
 from ledgermq.broker.queues.queue_table import ConsumeQueues, QueueRow
 from ledgermq.broker.queues.tags_codes import TagsCodes
-from ledgermq.broker.state.metadata import Metadata, Noop, encode_op
-from ledgermq.broker.state.metadata_dump import State, encode_state
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.log import Noop
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DamagedError
@@ -62,9 +63,7 @@ class LogCopy:
         self._mark = QueueMark(
             config.dledger_dir / "queues", config.mapped_file_size_consume_queue, disk
         )
-        self._metadata = Metadata()
-        state = State(topics, [], {}, (0, 0, 0), (0, 0), "", 0, None)
-        self._metadata.restore(b"".join(encode_state(state)))
+        self._metadata = Metadata.imported(topics)
         self._builder = QueueBuilder(self._queues, self._metadata)
         self._builder.first_index = ledger.begin.index
         self._index: KeyIndex | None = None

@@ -216,7 +216,7 @@ class BrokerMetrics:
         )
 
     def _add_raft(self, figures: Figures, state: Mapping[str, str]) -> None:
-        if not state:
+        if NODE not in state:
             return
         node = {"node": state[NODE]}
         for name, meaning, value in (

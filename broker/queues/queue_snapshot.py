@@ -13,7 +13,8 @@ import msgspec
 
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES
 from ledgermq.broker.queues.queue_table import QueueRow
-from ledgermq.broker.state.metadata_dump import array_head, slices
+from ledgermq.broker.state.metadata_format import array_head
+from ledgermq.broker.state.parts.base import slices
 from ledgermq.remoting.errors import StorageError
 
 SNAPSHOT_VERSION: Final = 2

@@ -7,7 +7,7 @@ from functools import partial
 
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.features import Feature
-from ledgermq.broker.state.metadata_ops import UserDelete, UserMerge, UserPut
+from ledgermq.broker.state.parts.users import UserDelete, UserMerge, UserPut
 from ledgermq.broker.state.user_records import IS_SUPER, PASSWORD, UserRecord, Writes, creation
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.users import User, check_totals, invalid

@@ -12,23 +12,14 @@ from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.record_builder import RecordBuilder
-from ledgermq.broker.state.metadata import (
-    Change,
-    GroupCreate,
-    GroupDelete,
-    GroupPut,
-    Metadata,
-    Offsets,
-    OffsetsPut,
-    Op,
-    TopicCreate,
-    TopicDelete,
-    TopicPut,
-    encode_op,
-)
-from ledgermq.broker.state.metadata_ops import UserOp
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
+from ledgermq.broker.state.parts.base import Change, Offsets
+from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
+from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.service import Event
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import check_new_topic

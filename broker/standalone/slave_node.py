@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 
-from ledgermq.broker.state.metadata import GroupCreate, OffsetsPut, Op, TopicDelete
+from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
+from ledgermq.broker.state.parts.groups import GroupCreate, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import PeerError

@@ -9,7 +9,11 @@ from contextlib import suppress
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.queues.queue_table import QueueRow, folder_name
-from ledgermq.broker.state.metadata import Metadata, Offsets, OffsetsPut, Op, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
+from ledgermq.broker.state.parts.base import Offsets
+from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.topics import (
     LOG_POSITION_ID,
     PERM_RW,

@@ -14,8 +14,9 @@ import msgspec
 
 from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
-from ledgermq.broker.state.metadata import Metadata, Offsets
+from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.offset_keys import FlatOffsets, flat, nested, to_table
+from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.row_journal import RowJournal
 from ledgermq.broker.state.table_file import TableFile, metadata_files
 from ledgermq.dledger.disk import Disk, read_file

@@ -26,7 +26,7 @@ class TopicExpiry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
     Attributes:
         hours: its `reserve.time`, or `DEFAULT_HOURS`.
-        settings_index: see `Metadata.settings_index`.
+        settings_index: see `State.settings_index`.
         first_offsets: queue id -> first offset that has not expired. Never modified.
     """
 

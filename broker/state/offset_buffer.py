@@ -12,8 +12,9 @@ from typing import NamedTuple
 from ledgermq.broker.interfaces import AppendResult, OnDone
 from ledgermq.remoting.errors import PeerError
 
-from .metadata import Offsets, OffsetsPut
 from .offset_keys import FlatOffsets
+from .parts.base import Offsets
+from .parts.groups import OffsetsPut
 
 # Size of an offset in a record without its names: numbers and lengths.
 _OFFSET_BYTES = 32

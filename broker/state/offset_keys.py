@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from .metadata import Offsets
+from .parts.base import Offsets
 
 # (group, topic, queue id) -> next offset to read.
 FlatOffsets = dict[tuple[str, str, int], int]

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from ledgermq.broker.state.metadata import OffsetsPut
+from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.remoting.errors import PeerError
 from tests.support import until
 from tests.support.disks import fresh_folder

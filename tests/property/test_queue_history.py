@@ -9,7 +9,8 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from ledgermq.broker.state.metadata import OffsetsPut, TopicDelete
+from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from tests.support.disks import fresh_folder
 from tests.unit.broker.group.replicas import FakeLog, Replica, move_begin, put_topic

@@ -15,7 +15,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ledgermq.broker.standalone.tables import Tables
-from ledgermq.broker.state.metadata import GroupPut, Metadata, OffsetsPut, Op, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
+from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

@@ -15,7 +15,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import ReplicaEvents
 from ledgermq.broker.interfaces import Arrivals
-from ledgermq.broker.state.metadata import Change
+from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 from ledgermq.dledger.host import Host
 from ledgermq.remoting import clock, command, outbox

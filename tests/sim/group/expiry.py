@@ -12,8 +12,9 @@ from ledgermq.broker.archive.format import Directory
 from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.log import retention_rules
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.state.metadata import Metadata, encode_op
-from ledgermq.broker.state.metadata_ops import TopicExpire
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.archive import TopicExpire
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
 from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record

@@ -13,7 +13,7 @@ from ledgermq.broker.group import keeper
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log import retention_rules
 from ledgermq.broker.queues import queue_table
-from ledgermq.broker.state.metadata import Change, ChangeKind
+from ledgermq.broker.state.parts.base import Change, ChangeKind
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.raft import effects as fx
 from ledgermq.dledger.raft import events as ev

@@ -10,7 +10,7 @@ from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.group.engine import Replica, ReplicaEvents
 from ledgermq.broker.interfaces import Arrivals
-from ledgermq.broker.state.metadata import Change
+from ledgermq.broker.state.parts.base import Change
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 from ledgermq.remoting.errors import LedgerMQError

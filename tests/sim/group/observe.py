@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from ledgermq.broker.state.metadata import ChangeKind
+from ledgermq.broker.state.parts.base import ChangeKind
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 from ledgermq.dledger.raft import effects as fx
 from ledgermq.dledger.raft import events as ev

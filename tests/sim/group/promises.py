@@ -5,7 +5,10 @@ from typing import TYPE_CHECKING
 
 from ledgermq.broker.interfaces import AppendResult, Arrivals
 from ledgermq.broker.queues.pulls import PullResult, PullStatus
-from ledgermq.broker.state.metadata import GroupDelete, Offsets, OffsetsPut, Op, TopicDelete
+from ledgermq.broker.state.metadata_format import Op
+from ledgermq.broker.state.parts.base import Offsets
+from ledgermq.broker.state.parts.groups import GroupDelete, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.ids import NONE
 from tests.sim.invariants import ViolationError, require

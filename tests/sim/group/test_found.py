@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from ledgermq.broker.state.metadata import LogBegin
+from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.errors import PeerError, StorageError

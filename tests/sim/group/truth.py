@@ -8,7 +8,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ledgermq.broker.state.metadata import ChangeKind, Metadata, Op, decode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, decode_op
+from ledgermq.broker.state.parts.base import ChangeKind
 from ledgermq.broker.state.topics import INTERNAL_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
 from ledgermq.dledger.ids import NONE
 from ledgermq.dledger.store import entry

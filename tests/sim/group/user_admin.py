@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary
 
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.requests.user_changes import UserChanges
-from ledgermq.broker.state.metadata_ops import UserDelete, UserMerge, UserPut
+from ledgermq.broker.state.parts.users import UserDelete, UserMerge, UserPut
 from ledgermq.broker.state.user_records import DELETED, PASSWORD, Writes, creation
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Rule

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.queues.pulls import PullStatus
-from ledgermq.broker.state.metadata import LogBegin
+from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.errors import LedgerMQError, PeerError

@@ -13,19 +13,12 @@ from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.metadata import (
-    GroupCreate,
-    GroupDelete,
-    GroupPut,
-    Metadata,
-    Op,
-    TopicCreate,
-    TopicDelete,
-    TopicPut,
-    encode_op,
-)
-from ledgermq.broker.state.metadata_ops import UserOp
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
+from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
+from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
+from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

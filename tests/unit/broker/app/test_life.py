@@ -283,7 +283,7 @@ async def test_repeated_job_continues_after_an_error(tmp_path: Path) -> None:
 
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda *_: None)
-        app._every("test", 0.001, job)
+        app._repeat((0.001, job))
         await until(lambda: runs > 2)
         app._timers.pop("test").cancel()
         loop.set_exception_handler(None)

@@ -7,7 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from ledgermq.broker.state.metadata import GroupPut, OffsetsPut, TopicPut
+from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies import base
 from ledgermq.remoting.bodies.consumer import LockBatchBody

@@ -15,7 +15,10 @@ from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullResult
-from ledgermq.broker.state.metadata import LogBegin, Metadata, Op, TopicDelete, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
+from ledgermq.broker.state.parts.log import LogBegin
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import DamagedError

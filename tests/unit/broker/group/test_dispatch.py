@@ -14,7 +14,10 @@ from ledgermq.broker.group import dispatch, keeper
 from ledgermq.broker.group.dispatch import DispatchCallbacks, Dispatcher
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.queues.consume_queue import Unit
-from ledgermq.broker.state.metadata import LogBegin, Metadata, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.log import LogBegin
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.ids import NodeId, RaftConfig
 from ledgermq.dledger.member import ServerCallbacks, ServerConfig
@@ -75,7 +78,7 @@ async def test_a_java_log_gives_the_units_that_java_wrote(store: str, tmp_path: 
     for index, topic in enumerate(TOPICS):
         config = TopicConfig(topic_name=topic, read_queue_nums=4, write_queue_nums=4, perm=6)
         metadata.apply(index, 1, encode_op(TopicPut(config=config)))
-    metadata._created_at = dict.fromkeys(TOPICS, -1)
+    metadata.created_at = dict.fromkeys(TOPICS, -1)
     dispatcher = Dispatcher(log, tmp_path / "ours/consumequeue", 200, metadata)
     seen: list[int] = []
     arrived: dict[tuple[str, int], int] = {}

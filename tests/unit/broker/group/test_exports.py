@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.group.exports import Exports
-from ledgermq.broker.state.metadata import Metadata, OffsetsPut, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from tests.unit.broker.fakes import topic
 
 

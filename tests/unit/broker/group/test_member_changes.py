@@ -13,7 +13,10 @@ from ledgermq.broker.group.member_changes import (
     next_members,
 )
 from ledgermq.broker.group.node import Node
-from ledgermq.broker.state.metadata import MembersPut, Metadata, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.log import MembersPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.membership import Member, MemberList, Members, configured
 from ledgermq.remoting.errors import PeerError

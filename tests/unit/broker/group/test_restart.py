@@ -18,7 +18,10 @@ from ledgermq.broker.queues.queue_snapshot import (
     encode_queues,
 )
 from ledgermq.broker.queues.queue_table import ConsumeQueues
-from ledgermq.broker.state.metadata import Metadata, OffsetsPut, TopicDelete, TopicPut, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.snapshots import Snapshot

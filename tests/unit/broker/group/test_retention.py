@@ -8,7 +8,9 @@ import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.group.retention import Retention
-from ledgermq.broker.state.metadata import LogBegin, Metadata, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.log import LogBegin
 from tests.unit.broker.group.replicas import FIRST_MS, FakeLog, fill
 
 HOUR_MS = 3_600_000

@@ -18,7 +18,11 @@ from ledgermq.broker.queues.queue_snapshot import (
     encode_queues,
 )
 from ledgermq.broker.queues.queue_table import QueueRow
-from ledgermq.broker.state.metadata import LogBegin, Metadata, OffsetsPut, TopicDelete, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.broker.state.parts.log import LogBegin
+from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError, DiskFullError

@@ -9,7 +9,8 @@ import pytest
 
 from ledgermq.broker.requests import assignments
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.metadata import GroupPut, TopicPut
+from ledgermq.broker.state.parts.groups import GroupPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.bodies.stats import MessageQueue

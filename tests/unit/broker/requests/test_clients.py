@@ -12,7 +12,7 @@ from ledgermq.broker.interfaces import not_leader
 from ledgermq.broker.requests import client_manager, clients
 from ledgermq.broker.requests.client_manager import ClientManager
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.metadata import GroupPut
+from ledgermq.broker.state.parts.groups import GroupPut
 from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

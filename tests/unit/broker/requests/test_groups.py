@@ -7,7 +7,8 @@ import pytest
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.requests import groups
 from ledgermq.broker.state.clients import ClientTable
-from ledgermq.broker.state.metadata import GroupPut, OffsetsPut, TopicPut
+from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.consumer import (

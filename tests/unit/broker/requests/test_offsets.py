@@ -7,7 +7,8 @@ import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.requests import offsets
-from ledgermq.broker.state.metadata import GroupPut, TopicPut
+from ledgermq.broker.state.parts.groups import GroupPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from tests.unit.broker.fakes import BROKER, Bench, topic

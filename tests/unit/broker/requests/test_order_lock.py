@@ -4,8 +4,8 @@ import pytest
 
 from ledgermq.broker.requests import order_lock
 from ledgermq.broker.state import order_locks
-from ledgermq.broker.state.metadata import TopicPut
 from ledgermq.broker.state.order_locks import GONE_MS, LOCK_LIVE_MS, OrderLocks
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from tests.unit.broker.fakes import Bench, topic

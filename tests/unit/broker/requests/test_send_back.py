@@ -10,7 +10,8 @@ import pytest
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.requests import send_back
-from ledgermq.broker.state.metadata import GroupPut, TopicPut
+from ledgermq.broker.state.parts.groups import GroupPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

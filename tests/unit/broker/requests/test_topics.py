@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq.broker.requests import topics
-from ledgermq.broker.state.metadata import TopicPut
+from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.registration import (

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.standalone import tables
-from ledgermq.broker.state.metadata import GroupPut, OffsetsPut, TopicDelete, TopicPut
 from ledgermq.broker.state.offset_keys import nested
+from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DiskFullError
 from tests.support.disks import FaultyDisk, PowerCut

@@ -11,16 +11,10 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.standalone.tables import Tables
-from ledgermq.broker.state.metadata import (
-    GroupDelete,
-    GroupPut,
-    Metadata,
-    OffsetsPut,
-    Op,
-    TopicDelete,
-    TopicPut,
-    encode_op,
-)
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
+from ledgermq.broker.state.parts.groups import GroupDelete, GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import CallerError, DiskFullError, StorageError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig

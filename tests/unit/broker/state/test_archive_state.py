@@ -9,7 +9,8 @@ from ledgermq.broker.state.archive_state import (
     ArchiveStop,
     Gap,
 )
-from ledgermq.broker.state.metadata import Metadata, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
 
 START = ArchiveStart("g", "", (10, 1000), {})
 PUT = ArchivePut("g", "d", 10, 19, 2000, 5)

@@ -1,7 +1,9 @@
 """The replicated retention times of topics, and the bounds of what has expired."""
 
-from ledgermq.broker.state.metadata import Metadata, Op, TopicDelete, TopicPut, encode_op
-from ledgermq.broker.state.metadata_ops import ArchiveTrim, TimedTopicPut, TopicExpire
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op, encode_op
+from ledgermq.broker.state.parts.archive import ArchiveTrim, TopicExpire
+from ledgermq.broker.state.parts.topics import TimedTopicPut, TopicDelete, TopicPut
 from ledgermq.remoting.bodies.registration import TopicConfig
 
 

@@ -5,7 +5,9 @@ from itertools import permutations
 import pytest
 
 from ledgermq.broker.state.features import WORDS, Feature, require, require_all_in_use
-from ledgermq.broker.state.metadata import MembersPut, Metadata, encode_op
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.log import MembersPut
 from ledgermq.remoting.errors import PeerError
 
 

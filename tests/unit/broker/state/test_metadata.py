@@ -7,24 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.broker.state.metadata import (
-    PAYLOAD_VERSION,
-    Change,
-    ChangeKind,
-    GroupCreate,
-    GroupDelete,
-    GroupPut,
-    LogBegin,
-    Metadata,
-    MetadataError,
-    Noop,
-    OffsetsPut,
-    Op,
-    TopicCreate,
-    TopicDelete,
-    TopicPut,
-    encode_op,
-)
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import PAYLOAD_VERSION, Op, encode_op
+from ledgermq.broker.state.parts.base import Change, ChangeKind, MetadataError
+from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.log import LogBegin, Noop
+from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
     SubscriptionGroupConfig,

@@ -8,8 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from ledgermq.broker.interfaces import AppendResult
-from ledgermq.broker.state.metadata import Offsets, OffsetsPut
 from ledgermq.broker.state.offset_buffer import OffsetBuffer, OnDone
+from ledgermq.broker.state.parts.base import Offsets
+from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.remoting.errors import PeerError
 from tests.support import until
 

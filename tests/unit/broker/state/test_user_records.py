@@ -7,8 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ledgermq.broker.state import user_records, user_store
-from ledgermq.broker.state.metadata import Metadata, encode_op
-from ledgermq.broker.state.metadata_ops import UserMerge, UserPut
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import encode_op
+from ledgermq.broker.state.parts.users import UserMerge, UserPut
 from ledgermq.broker.state.user_records import (
     CONFIGURED,
     DELETED,

@@ -1,0 +1,111 @@
+"""The bytes of metadata records and dumps. No I/O.
+
+A record is a version byte and one operation. A dump is a version byte and an array of rows.
+"""
+
+from collections.abc import Iterator, Sequence
+from functools import reduce
+from operator import or_
+from typing import Any, Final
+
+import msgspec
+
+from .archive_state import ArchiveOp
+from .parts.archive import ArchivePart, ExpiryPart
+from .parts.base import MetadataError, Part, Tagged
+from .parts.groups import GroupPart, OffsetPart
+from .parts.log import Head, LogPart
+from .parts.topics import TopicPart
+from .parts.users import UserPart
+
+# In the order of their rows in a dump.
+PARTS: Final[tuple[Part, ...]] = (
+    LogPart(),
+    ArchivePart(),
+    ExpiryPart(),
+    TopicPart(),
+    GroupPart(),
+    UserPart(),
+    OffsetPart(),
+)
+
+# First byte of every payload. A node stops at an unknown version; its replica would differ.
+PAYLOAD_VERSION: Final = 1
+DUMP_VERSION: Final = 1
+# First byte of a MessagePack array whose length has four bytes.
+_ARRAY_32 = 0xDD
+
+Op = Tagged | ArchiveOp
+
+_encoder = msgspec.msgpack.Encoder()
+_decoder: msgspec.msgpack.Decoder[Op] = msgspec.msgpack.Decoder(
+    reduce(or_, (op for part in PARTS for op in part.OPS))
+)
+_AnyRow: Any = reduce(or_, (row for part in PARTS for row in part.ROWS))
+_rows_decoder: msgspec.msgpack.Decoder[list[Tagged]] = msgspec.msgpack.Decoder(list[_AnyRow])
+
+
+def encode_op(op: Op) -> bytes:
+    """Encode one operation."""
+    return bytes((PAYLOAD_VERSION,)) + _encoder.encode(op)
+
+
+def decode_op(index: int, payload: bytes) -> Op:
+    """Decode what `encode_op` wrote; error messages name the record's `index`.
+
+    Raises:
+        MetadataError: the payload is damaged, or from a newer program.
+    """
+    if not payload:
+        raise MetadataError(
+            f"metadata record {index} is empty. Restore this node's store from another peer"
+        )
+    if payload[0] != PAYLOAD_VERSION:
+        raise MetadataError(
+            f"metadata record {index} has version {payload[0]}; this program knows version"
+            f" {PAYLOAD_VERSION}. Install the newer ledgermq that the other peers run"
+        )
+    try:
+        return _decoder.decode(payload[1:])
+    except msgspec.DecodeError as e:
+        raise MetadataError(
+            f"metadata record {index} is damaged: {e}. Restore this node's store from another peer"
+        ) from e
+
+
+def encode_rows(rows: Sequence[Tagged]) -> Iterator[bytes]:
+    """Encode a dump row by row."""
+    yield bytes((DUMP_VERSION,)) + array_head(len(rows))
+    yield from map(_encoder.encode, rows)
+
+
+def decode_rows(data: bytes) -> list[Tagged]:
+    """Decode what `encode_rows` wrote.
+
+    Raises:
+        MetadataError: the data is damaged, or from a newer program.
+    """
+    if data[:1] != bytes((DUMP_VERSION,)):
+        raise MetadataError(
+            f"the snapshot's metadata has version {data[0] if data else 'none'}; this program knows"
+            f" version {DUMP_VERSION}. Install the newer ledgermq that wrote it"
+        )
+    try:
+        rows = _rows_decoder.decode(data[1:])
+    except (msgspec.DecodeError, ValueError) as e:
+        raise _damaged(str(e)) from e
+    if not rows or not isinstance(rows[0], Head):
+        raise _damaged("its head is missing")
+    return rows
+
+
+def array_head(length: int) -> bytes:
+    """The first bytes of a MessagePack array of `length` values."""
+    return bytes((_ARRAY_32,)) + length.to_bytes(4)
+
+
+def _damaged(what: str) -> MetadataError:
+    return MetadataError(
+        f"the snapshot's metadata is damaged: {what}. Move this node's store away and start it"
+        " again: the leader sends it a new one"
+    )

@@ -1,0 +1,128 @@
+"""The consumer groups and their offsets."""
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.override import override
+
+from .base import (
+    Change,
+    ChangeKind,
+    Entry,
+    Offsets,
+    Part,
+    State,
+    Tagged,
+    slices,
+)
+
+
+class GroupPut(Tagged, frozen=True, tag="group.put"):
+    """Create a consumer group or replace its settings."""
+
+    config: SubscriptionGroupConfig
+
+
+class GroupCreate(Tagged, frozen=True, tag="group.create"):
+    """Create a consumer group unless it exists."""
+
+    config: SubscriptionGroupConfig
+
+
+class GroupDelete(Tagged, frozen=True, tag="group.delete"):
+    """Delete a consumer group; its offsets only with `clean_offsets`."""
+
+    name: str
+    clean_offsets: bool
+
+
+class OffsetsPut(Tagged, frozen=True, tag="offsets"):
+    """Changed consumer offsets."""
+
+    offsets: Offsets
+
+
+class _Groups(Tagged, frozen=True, tag="groups"):
+    rows: list[SubscriptionGroupConfig]
+
+
+class _Offsets(Tagged, frozen=True, tag="offsets"):
+    group: str
+    topics: dict[str, dict[int, int]]
+
+
+class GroupPart(Part):
+    """The settings of the consumer groups."""
+
+    OPS = GroupPut, GroupCreate, GroupDelete
+    ROWS = (_Groups,)
+
+    @override
+    def apply(
+        self, state: State, op: GroupPut | GroupCreate | GroupDelete, entry: Entry
+    ) -> Change | None:
+        if isinstance(op, GroupDelete):
+            return _delete(state, op)
+        name = op.config.group_name
+        if isinstance(op, GroupCreate) and name in state.groups:
+            return None
+        state.groups[name] = op.config
+        state.group_version += 1
+        return Change(ChangeKind.GROUP_PUT, name)
+
+    @override
+    def dump(self, state: State, size: int) -> Iterator[Tagged]:
+        return map(_Groups, slices(list(state.groups.values()), size))
+
+    @override
+    def restore(self, state: State, rows: Sequence[_Groups]) -> None:
+        state.groups = {config.group_name: config for row in rows for config in row.rows}
+
+
+def _delete(state: State, op: GroupDelete) -> Change | None:
+    had_offsets = op.clean_offsets and state.offsets.pop(op.name, None) is not None
+    had_config = state.groups.pop(op.name, None) is not None
+    was_barred = state.forbidden.pop(op.name, None) is not None
+    if not had_config and not had_offsets and not was_barred:
+        return None
+    state.group_version += 1
+    return Change(ChangeKind.GROUP_DELETED, op.name)
+
+
+class OffsetPart(Part):
+    """Drops the offsets of a topic that was deleted after the leader received them."""
+
+    OPS = (OffsetsPut,)
+    ROWS = (_Offsets,)
+
+    @override
+    def apply(self, state: State, op: OffsetsPut, entry: Entry) -> Change | None:
+        changed = False
+        for group, topics in op.offsets.items():
+            known = state.offsets.get(group, {})
+            moved = {
+                topic: known.get(topic, {}) | queues
+                for topic, queues in topics.items()
+                if topic in state.topics and queues
+            }
+            if moved:
+                state.offsets[group] = known | moved
+                changed = True
+        if not changed:
+            return None
+        state.offset_version += 1
+        return Change(ChangeKind.OFFSETS)
+
+    @override
+    def dump(self, state: State, size: int) -> Iterator[Tagged]:
+        for group, topics in state.offsets.items():
+            rest = iter(topics.items())
+            while some := dict(islice(rest, size)):
+                yield _Offsets(group, some)
+
+    @override
+    def restore(self, state: State, rows: Sequence[_Offsets]) -> None:
+        state.offsets = {}
+        for row in rows:
+            state.offsets.setdefault(row.group, {}).update(row.topics)
