@@ -8,7 +8,7 @@ restored to the last day needs that object, even if a deposed leader deletes it.
 Only the group's own generation is listed: an ancestor may belong to a group that still runs.
 
 A missing object is never taken for an expired one. The sweep uploads it again if the local log has
-its entries, and reports it otherwise.
+its entries, and reports it otherwise. While the log has them, it finds a damaged object too.
 """
 
 import asyncio
@@ -31,8 +31,16 @@ from ledgermq.remoting.override import override
 
 from . import names
 from .expiry_rules import ExpiryRules, is_readable
-from .format import DamagedObjectError, Directory, Span, decode_directory, decode_snapshot
+from .format import (
+    DamagedObjectError,
+    DataObject,
+    Directory,
+    Span,
+    decode_directory,
+    decode_snapshot,
+)
 from .names import Kind, Name
+from .pieces import check_object
 from .repair import Repair
 from .store import PAGE, MissingError, ObjectStore, StoreError, list_all
 
@@ -59,6 +67,7 @@ class _Sweep:
         generation: the only one in which objects are deleted.
         directory: name of the next directory to read; "" after the last.
         end_index: the objects from this entry on are done, or are not committed yet.
+        first_unchecked: the data objects from this entry on are downloaded and checked.
         restore_index: the restore points that must stay need the entries from this one on.
         restore_state: the metadata of the oldest of these restore points.
         is_trimmed: whether the committed trim covers the last directory that was read.
@@ -70,6 +79,7 @@ class _Sweep:
     generation: str
     directory: str
     end_index: int
+    first_unchecked: int = 0
     restore_index: int = 0
     restore_state: Metadata = field(default_factory=Metadata)
     is_trimmed: bool = False
@@ -124,11 +134,13 @@ class Sweeper(LeaderTask):
         self._check_owner = check_owner
         self._repair = repair
         self._is_requested = asyncio.Event()
+        # A daily sweep downloads only the data objects that this node has not checked yet.
+        self._first_unchecked = 0
         self.problem = ""
         self.failures = self.sweeps = 0
 
     def run_soon(self) -> None:
-        """Sweep now, or after the running sweep."""
+        """Sweep now, or after the running sweep; it checks all data objects again."""
         self._is_requested.set()
 
     @override
@@ -145,12 +157,17 @@ class Sweeper(LeaderTask):
             with suppress(TimeoutError):
                 async with asyncio.timeout(hours * _HOUR_MS / 1000):
                     await self._is_requested.wait()
+            if self._is_requested.is_set():
+                self._first_unchecked = 0
             self._is_requested.clear()
             state, hours = self._metadata.archive, _PAUSE_HOURS
             if state is None or state.is_stopped:
                 continue
             if sweep is None or sweep.generation != state.generation:
-                sweep = _Sweep(state.generation, state.directory, state.next_index)
+                sweep = _Sweep(
+                    state.generation, state.directory, state.next_index, self._first_unchecked
+                )
+                self._first_unchecked = state.next_index
             try:
                 await self._continue(sweep)
             except (MissingError, DamagedObjectError) as e:
@@ -301,12 +318,26 @@ class Sweeper(LeaderTask):
         for kind in (Kind.DIRECTORY, Kind.DATA):
             await self._delete(sweep, kind, indexes, is_kept)
         for directory in batch.values():
-            await self._replace_lost(sweep, directory, unseen)
+            present = [d for d in directory.objects if d.name in kept and d.name not in unseen]
+            damaged = await self._damaged(sweep, directory.span, present)
+            await self._replace_lost(sweep, directory, unseen | damaged)
         sweep.directory, sweep.end_index = sweep.previous(oldest), indexes.start
         sweep.is_trimmed, sweep.expired = self._is_trimmed(oldest.span), expired
 
+    async def _damaged(self, sweep: _Sweep, span: Span, objects: list[DataObject]) -> set[str]:
+        """Download the data objects of a piece that could be repaired; return the damaged ones."""
+        found: set[str] = set()
+        if span.first_index < max(sweep.first_unchecked, self._node.log.begin.index):
+            return found
+        for data in (data for data in objects if data.name.startswith(f"{sweep.generation}/")):
+            try:
+                check_object(data, await self._store.get(data.name))
+            except (MissingError, DamagedObjectError):
+                found.add(data.name)
+        return found
+
     async def _replace_lost(self, sweep: _Sweep, directory: Directory, unseen: set[str]) -> None:
-        """Upload the data objects of a piece that the listing has lacked, or note their loss."""
+        """Upload the data objects of a piece that are missing or damaged, or note their loss."""
         lost = [data for data in directory.objects if data.name in unseen]
         if not lost:
             return

@@ -342,3 +342,17 @@ async def test_lost_data_that_the_log_lacks_is_reported(scene: Scene) -> None:
     assert f"lacks {lost}" in await scene.sweep()
     scene.store.objects[lost] = content
     assert await scene.sweep() == ""
+
+
+@pytest.mark.thorough
+async def test_damaged_data_that_the_log_has_is_uploaded_again(scene: Scene, monkeypatch) -> None:
+    monkeypatch.setattr(AgeClock, "expired_ms", lambda _self, _hours: 0)  # the log keeps its files
+    for _ in range(6):
+        await scene.group.send("Filler", bytes(15_000))
+    await uploaded(scene.group)
+    name = scene.names(Kind.DATA)[-1]
+    assert name.first_index >= scene.app.log.begin.index
+    content = scene.store.objects[str(name)]
+    scene.store.objects[str(name)] = b"x" + content[1:]
+    assert await scene.sweep() == ""
+    assert scene.store.objects[str(name)] == content
