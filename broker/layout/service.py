@@ -9,6 +9,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
+from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.bodies.layout import Hold, TopicLayout
 from ledgermq.remoting.clock import mono_ms
@@ -40,6 +41,7 @@ class Layouts:
         node: BrokerNode,
         config: BrokerConfig,
         clients: ClientTable[Connection],
+        locks: OrderLocks,
         others: OtherGroups,
     ) -> None:
         self.stored = LayoutStore(node, config.broker_name)
@@ -48,6 +50,9 @@ class Layouts:
         self._node = node
         self._config = config
         self._clients = clients
+        self._locks = locks
+        # The consumer groups and topics that are being recorded as unordered.
+        self._changing: set[tuple[str, str]] = set()
         self._discovery = Discovery(self.stored, others, self._has_keys)
         self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
         # Since when this node leads, on the clock of `mono_ms`.
@@ -81,6 +86,8 @@ class Layouts:
                 groups=lambda: self._node.metadata.groups,
                 connected=partial(self._connected_ordered_groups, topic),
                 knows_all_locks=self.knows_all_locks,
+                is_unordered=partial(self._is_unordered, topic),
+                on_unordered=partial(self._record_unordered, topic),
             )
             self._keepers[topic] = keeper, asyncio.get_running_loop().create_task(keeper.run())
 
@@ -127,11 +134,34 @@ class Layouts:
     def _connected_ordered_groups(self, topic: str) -> list[str]:
         return [g for g in self._clients.groups_of_topic(topic) if self._pulls_in_order(g, topic)]
 
+    def _is_unordered(self, topic: str, group: str) -> bool:
+        """Whether a consumer group has members that pull, none of which has an ordered lock."""
+        members, settings = (
+            self._clients.consumer_group(group),
+            self._node.metadata.groups.get(group),
+        )
+        if members is None or members.consume_type == "CONSUME_POP" or not self.knows_all_locks():
+            return False
+        self._locks.drop_expired(group, topic, mono_ms())
+        is_marked = settings is not None and settings.consume_message_orderly
+        return not is_marked and not self._locks.groups(topic).get(group)
+
+    async def _record_unordered(self, topic: str, group: str) -> None:
+        """A lock that arrives meanwhile waits for this, and then records the order again."""
+        if self._is_unordered(topic, group):
+            self._changing.add((group, topic))
+            try:
+                await self.record(group, topic, ordered=False)
+            finally:
+                self._changing.discard((group, topic))
+
     def is_recorded(self, group: str, topic: str, *, ordered: bool) -> bool:
         """Whether a lock of a consumer group on a topic changes nothing in the layout."""
         layout = self.stored.get(topic)
         return layout is None or (
-            group not in layout.presumed and (group in layout.passed) == ordered
+            group not in layout.presumed
+            and (group in layout.passed) == ordered
+            and (group, topic) not in self._changing
         )
 
     async def record(self, group: str, topic: str, *, ordered: bool) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Final
 
@@ -32,6 +32,9 @@ _READING_MS: Final = 60_000
 # A reset reaches the broker groups one by one, and Java consumers commit their old offsets for up
 # to 10 s more. So the offsets of a consumer group are not trusted for this long.
 REWIND_MS = 15_000
+# An ordered consumer locks its queues within 20 s. Java's and Go's unordered ones never say what
+# they are, so a consumer group counts as unordered when its members have had no lock for this long.
+UNLOCKED_MS = 25_000
 # Interval at which cuts without retained messages are removed.
 EXPIRY_MS = 60_000
 # The same problem is logged again after this time.
@@ -49,6 +52,8 @@ class TopicKeeper:
         connected: returns the ordered consumer groups with connected members, which may be pulling
             from a follower.
         knows_all_locks: returns whether every ordered consumer has locked its queues at this node.
+        is_unordered: returns whether a consumer group has members, and needs no order now.
+        on_unordered: records that in the layout.
     """
 
     def __init__(
@@ -60,6 +65,8 @@ class TopicKeeper:
         groups: Callable[[], Collection[str]],
         connected: Callable[[], Collection[str]],
         knows_all_locks: Callable[[], bool],
+        is_unordered: Callable[[str], bool],
+        on_unordered: Callable[[str], Awaitable[None]],
     ) -> None:
         self._topic = topic
         self._stored = stored
@@ -67,11 +74,15 @@ class TopicKeeper:
         self._groups = groups
         self._connected = connected
         self._knows_all_locks = knows_all_locks
+        self._is_unordered = is_unordered
+        self._on_unordered = on_unordered
         self._progress = Progress(topic, others)
         self._changed = asyncio.Event()
         # By consumer group, on the clock of `mono_ms`: its last held request, and its last rewind.
         self._read_ms: dict[str, int] = {}
         self._rewound_ms: dict[str, int] = {}
+        # Since when each waiting consumer group has had members without a lock.
+        self._unlocked_ms: dict[str, int] = {}
         self._holds: dict[str, Hold] = {}
         self._logged_ms: dict[str, int] = {}
         # The change that this node has last seen unsettled, and since when.
@@ -127,6 +138,7 @@ class TopicKeeper:
                 self._topic, lambda now: layouts.with_known_order(now, now.presumed, ordered=False)
             )
         await self._release(layout)
+        await self._release_unordered(layout)
         await self._remove_expired_cut(layout)
 
     # --- the change ---------------------------------------------------------------------------
@@ -188,6 +200,16 @@ class TopicKeeper:
             self._log_rarely(group, logging.INFO, hold.describe())
         if passed := {group: cut.number for group, cut in cuts.items() if group not in self._holds}:
             await self._stored.edit(self._topic, lambda now: self._with_passed(now, passed))
+
+    async def _release_unordered(self, layout: TopicLayout) -> None:
+        """Stop holding the consumer groups that were ordered once, and no longer are."""
+        now_ms = mono_ms()
+        unlocked = (g for g in self._holds if g in layout.passed and self._is_unordered(g))
+        self._unlocked_ms = {group: self._unlocked_ms.get(group, now_ms) for group in unlocked}
+        for group, since_ms in self._unlocked_ms.items():
+            if now_ms - since_ms >= UNLOCKED_MS:
+                log.info("consumer group %s no longer reads %s in order", group, self._topic)
+                await self._on_unordered(group)
 
     def _with_passed(self, layout: TopicLayout, passed: dict[str, int]) -> TopicLayout:
         """Return the layout with the cuts passed, except by groups that were just rewound."""

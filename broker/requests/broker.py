@@ -89,7 +89,7 @@ class Broker(BrokerService):
         self.waiting_notifications = WaitingPops()
         self.acks = AckBatcher(delivery.popped)
         self.locks = OrderLocks()
-        self.layouts = Layouts(engine.node, config, clients, other_groups)
+        self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_record)

@@ -84,6 +84,12 @@ class OrderLocks:
                 found[group] = found.get(group, False) or lock.is_ordered
         return found
 
+    def drop_expired(self, group: str, topic: str, now_ms: int) -> None:
+        """Remove a consumer group's expired locks on a topic, which `groups` would still count."""
+        for key in [k for k in self._locks if k[0] == group and k[1].topic == topic]:
+            if _is_expired(self._locks[key], now_ms):
+                del self._locks[key]
+
     def clear(self) -> None:
         """Release all locks; call it when this node stops leading."""
         self._locks.clear()

@@ -19,6 +19,7 @@ from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
 from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
 from ledgermq.broker.state.parts.users import UserOp
+from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -207,7 +208,7 @@ class Bench:
         """Serve the requests of a module in `broker/requests/`, for a broker of these fakes."""
         others = OtherGroups(BROKER, None, None)
         defaults = {
-            "layouts": Layouts(self.node, BROKER, ClientTable(), others),
+            "layouts": Layouts(self.node, BROKER, ClientTable(), OrderLocks(), others),
             "config": BROKER,
             "metadata": self.metadata,
             "node": self.node,

@@ -11,6 +11,7 @@ import pytest
 from ledgermq import Consumer
 from ledgermq.broker.layout import progress, service, topic_keeper
 from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.state import order_locks
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
 from ledgermq.client.admin.session import Session
 from ledgermq.client.routing import instance
@@ -421,5 +422,23 @@ async def test_a_group_that_is_no_longer_ordered_stops_waiting(tmp_path: Path) -
         (await both.a.leader()).requests.locks.clear()
         await both.lock("A", unordered=True)
         assert await both.pulled("A", 1) == [b"new"]
+        await both.lock("A")
+        assert await both.pulled("A", 1) == []
+
+
+async def test_a_group_whose_members_no_longer_lock_stops_waiting(
+    tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(service, "RELOCK_MS", 0)
+    monkeypatch.setattr(topic_keeper, "UNLOCKED_MS", 0)
+    async with pair(tmp_path) as both:
+        await both.lock("A")
+        await both.done("A", heartbeat("CG"))
+        await spread(both)
+        assert await both.pulled("A", 1, **WAITS) == []
+        with monkeypatch.context() as patch:  # the ordered consumer was killed
+            patch.setattr(order_locks, "_is_expired", lambda _lock, _now_ms: True)
+            assert await both.released("A", 1) == [b"new"]
+        assert await waits_for(both, "A") == []
         await both.lock("A")
         assert await both.pulled("A", 1) == []
