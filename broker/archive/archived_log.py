@@ -59,7 +59,7 @@ class Contents(NamedTuple):
 class Record(NamedTuple):
     """The record of an entry."""
 
-    index: int
+    log_index: int
     term: int
     data: bytes
 
@@ -160,7 +160,7 @@ class ArchivedLog:
         for _, data in await self.read((await self.contents(segment, topic)).blocks):
             if may_have(bytes(data)):
                 for record in records_in(data):
-                    if segment.first <= record.index <= segment.last:
+                    if segment.first <= record.log_index <= segment.last:
                         yield record
 
 

@@ -120,7 +120,7 @@ async def index_before(log: ArchivedLog, until_ms: int) -> int:
         return last_index(log)
     for record in records_in(memoryview(await log.entries(segment))):
         if peek_record(record.data).store_timestamp_ms >= until_ms:
-            return record.index - 1
+            return record.log_index - 1
     return segment.last
 
 
@@ -128,7 +128,7 @@ async def deletions(log: ArchivedLog, segment: Segment, topic: str) -> list[tupl
     """Return index and store time of the records in a segment that delete a topic."""
     payload = encode_op(TopicDelete(name=topic))
     return [
-        (record.index, peek_record(record.data).store_timestamp_ms)
+        (record.log_index, peek_record(record.data).store_timestamp_ms)
         async for record in log.records(segment, INTERNAL_TOPIC, lambda data: payload in data)
         if read_stored(record.data).body == payload
     ]

@@ -134,7 +134,7 @@ class PastTopic:
         end, known = block.first_offset + block.count, self.queues.get(block.queue_id)
         if known is None:
             [(_, entries)] = await self._log.read([located])
-            end -= sum(record.index > self.state.index for record in records_in(entries))
+            end -= sum(record.log_index > self.state.index for record in records_in(entries))
             known = range(0)
             wanted = snapshot_ends.get(block.queue_id, 0)
         else:

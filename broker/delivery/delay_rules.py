@@ -19,7 +19,7 @@ from typing import Final
 
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.log.stored_message import copy_to
+from ledgermq.broker.log.stored_message import Stored, copy_to
 from ledgermq.broker.state.topics import (
     INTERNAL_TOPIC,
     RECALL_TOPIC,
@@ -221,6 +221,13 @@ class DelayRules:
         copy.prepared_transaction_offset = pack_source(topic, queue_id, offset)
         copy.sys_flag &= ~SysFlag.TRANSACTION_MASK
         return copy
+
+    def due_ms(self, stored: Stored) -> int:
+        """Return when a waiting message is due, ms since 1970; 0 if it needs no delivery."""
+        offset, _, store_ms, message = stored
+        properties = decode_properties(message.properties)
+        found = self._times(message.topic, message.queue_id, offset, properties, store_ms)
+        return found[1] if found else 0
 
     def _times(
         self, topic: str, queue_id: int, offset: int, properties: Mapping[str, str], store_ms: int

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec import structs
 
+from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
@@ -22,7 +23,6 @@ from ledgermq.broker.state.topics import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPI
 from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
-from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey, unpack_source
@@ -36,6 +36,8 @@ DELAY_TOPICS: Final = frozenset({SCHEDULE_TOPIC, WHEEL_TOPIC, TIMER_TOPIC})
 _PAUSE_MS: Final = 20
 # Maximum number of messages that are read from a queue and delivered with one append.
 _MAX_BATCH: Final = 512
+# `describe` reads at most so many messages.
+_MAX_DESCRIBED: Final = 10_000
 # Maximum sleep, because an operator may set the clock in the meantime.
 _MAX_SLEEP_MS: Final = 1000
 # This long after a recall, the first message of each queue is checked; later recalls share that.
@@ -93,11 +95,30 @@ class DelayedMessages(LeaderService):
         """Whether this node delivers, and no message waits."""
         return self._is_ready.is_set() and not self._wake_ms
 
-    @property
-    @override
-    def waiting(self) -> str:
-        count = sum(self._reader.max_offset(*q) - self._queues.offset(q) for q in self._wake_ms)
-        return f"up to {count} {self.state}" if count > 0 else self.state
+    async def describe(self) -> str:
+        """Return the number and the last due time of the waiting messages, for operators.
+
+        Recalled messages do not count. Of a long queue, only the newest messages are read.
+        """
+        count, last_ms, is_exact = 0, 0, True
+        queues = list(self._wake_ms)
+        await self._recalls.read()
+        for queue in queues:
+            first, end = self._queues.offset(queue), self._reader.max_offset(*queue)
+            offset = max(first, end - max(_MAX_DESCRIBED // len(queues), 1))
+            count, is_exact = count + offset - first, is_exact and offset == first
+            while offset < end and (
+                found := await self._queues.read_from(queue, offset, _MAX_BATCH)
+            ):
+                waiting = [s for s in found if not self._recalls.has(s.message.properties)]
+                count += len(waiting)
+                last_ms = max([last_ms, *(self._rules.due_ms(s) for s in waiting)])
+                offset = found[-1].offset + 1
+                await asyncio.sleep(0)
+        if not last_ms:
+            return self.state  # some are moving to another queue, or will be dropped
+        due = f"{self.state}, the last due at {time_text(last_ms)}"
+        return f"{count} {due}" if is_exact else f"up to {count} {due} or later"
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Schedule the queues that have new delayed messages."""

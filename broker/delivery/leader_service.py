@@ -54,11 +54,6 @@ class LeaderService(LeaderTask):
         """Whether the service has recovered its state, and no message waits in it."""
 
     @property
-    def waiting(self) -> str:
-        """Names what waits in a service that is not idle, for operators."""
-        return self.state
-
-    @property
     def is_ready(self) -> bool:
         """Whether `ready` would return at once."""
         return self._is_ready.is_set()

@@ -114,7 +114,13 @@ class DeliveryServices(BrokerService):
     @property
     def undelivered(self) -> str:
         """Names what waits to be delivered, as in "delayed messages, open transactions"."""
-        return ", ".join(service.waiting for service in self.all if not service.is_idle)
+        return ", ".join(service.state for service in self.all if not service.is_idle)
+
+    async def describe_undelivered(self) -> str:
+        """Like `undelivered`, with the number and the last due time of the delayed messages."""
+        busy = [service for service in self.all if not service.is_idle]
+        texts = [await self.delayed.describe() if s is self.delayed else s.state for s in busy]
+        return "; ".join(texts)
 
     @override
     def lead(self, ready: bool) -> None:

@@ -116,7 +116,10 @@ async def runtime_info(
     stored = _store_items(broker, await read_store_info(broker.config, broker.engine))
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.services.status()
-    if RuntimeInfoRequest.of(command).check_archive:
+    header = RuntimeInfoRequest.of(command)
+    if header.read_delayed and table[UNDELIVERED]:
+        table[UNDELIVERED] = await broker.delivery.describe_undelivered()
+    if header.check_archive:
         table[ARCHIVE_ACCESS_PROBLEM] = await _archive_problem(broker)
     return response(ResponseCode.SUCCESS, body=KVTable(table=dict(sorted(table.items()))).encode())
 

@@ -30,6 +30,7 @@ _SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "allocateMQ": ("topic_use", "Show which consumer would get which queues"),
         "updateTopic": ("topic_change", "Create a topic or change it"),
         "spreadTopic": ("topic_spread", "Change a topic's groups or queues, with keys in order"),
+        "cutStatus": ("topic_cuts", "Show cuts, who waits at them, what blocks a retirement"),
         "updateTopicList": ("settings_files", "Create or change the topics in a file"),
         "updateTopicPerm": ("topic_settings", "Change who may use a topic"),
         "updateOrderConf": ("topic_settings", "Change the queues of an ordered topic"),

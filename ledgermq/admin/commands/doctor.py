@@ -12,6 +12,8 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.move.cuts import TopicCuts, topic_cuts
+from ledgermq.admin.move.facts import Broker
 from ledgermq.client.admin.session import LEADER_ID, RUNTIME_INFO_TIMEOUT_MS, Session, Unreachable
 from ledgermq.client.errors import AdminError
 from ledgermq.client.subscription import RETRY_PREFIX
@@ -39,7 +41,7 @@ from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
 
-from . import doctor_archive
+from . import doctor_archive, doctor_layouts
 from .connections import consumers_of
 from .doctor_finding import Finding
 from .doctor_users import StoredUser, differences, stored_users
@@ -69,6 +71,7 @@ class Facts:
         vip: brokers whose port for old clients does not answer.
         archive_access: brokers that cannot use their archive, with the cause.
         routes: of the topics to check; None for a topic that is not there.
+        cuts: the layouts and cuts of all topics.
         consumers: by group and client id.
         users: by cluster, broker address and name; of each broker that stores its own.
         now_ms: this machine's time, ms since 1970, when the brokers answered.
@@ -81,6 +84,7 @@ class Facts:
     vip: Mapping[str, LedgerMQError] = field(default_factory=dict)
     archive_access: Mapping[str, str] = field(default_factory=dict)
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
+    cuts: Mapping[str, TopicCuts] = field(default_factory=dict)
     consumers: dict[str, dict[str, ConsumerRunningInfo]] = field(default_factory=dict)
     users: dict[str, dict[str, dict[str, StoredUser]]] = field(default_factory=dict)
     now_ms: int = 0
@@ -446,6 +450,12 @@ def topics(facts: Facts) -> Iterator[Finding]:
                     )
 
 
+def layouts(facts: Facts) -> Iterator[Finding]:
+    """Broker groups that topics wait for, and topics whose groups do not know each other."""
+    names = [broker.broker_name for broker in facts.groups()]
+    yield from doctor_layouts.findings(facts.cuts, names, facts.command)
+
+
 def consumer_groups(facts: Facts) -> Iterator[Finding]:
     """Consumers of one group that subscribe differently, queues that none of them reads."""
     for group, clients in facts.consumers.items():
@@ -499,6 +509,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     machines,
     users,
     topics,
+    layouts,
     consumer_groups,
 )
 
@@ -551,6 +562,7 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     facts.vip = await _silent_vip_ports(session, facts.figures)
     facts.archive_access = await doctor_archive.access_problems(session, facts.figures)
     await _add_users(session, facts)
+    await _add_cuts(session, facts)
     if topic is not None:
         await _add_route(session, facts, topic.strip())
     try:
@@ -574,6 +586,18 @@ async def _add_users(session: Session, facts: Facts) -> None:
                 address = broker.broker_addrs[broker_id]
                 if (stored := await stored_users(session, address)) is not None:
                     facts.users.setdefault(broker.cluster, {})[address] = stored
+
+
+async def _add_cuts(session: Session, facts: Facts) -> None:
+    leaders = {}
+    for group in facts.groups():
+        stats = facts.answers(group).get(LEADER_ID, {})
+        if Broker(group.broker_name, group.cluster, "", stats=stats).is_own:
+            leaders[group.broker_name] = group.broker_addrs[LEADER_ID]
+    try:
+        facts.cuts = await topic_cuts(session, leaders)
+    except AdminError as e:
+        output.warn(f"the layouts of topics were not checked: {e}")
 
 
 async def _add_route(session: Session, facts: Facts, topic: str) -> None:

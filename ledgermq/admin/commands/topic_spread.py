@@ -9,6 +9,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move import placement
 from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers
+from ledgermq.admin.move.cuts import waiting_groups
 from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.failover import despite_failover
 from ledgermq.admin.move.moving import is_ordered, stage, switch_producers
@@ -16,10 +17,8 @@ from ledgermq.admin.move.options import ORDERED, TIMEOUT, YES, confirm, refusal_
 from ledgermq.admin.move.placement import Move, open_queues
 from ledgermq.admin.options import CLUSTER, TOPIC
 from ledgermq.client.admin.group_queries import connections_of
-from ledgermq.client.admin.layouts import holds_at
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.layout import Hold
 
 _MAX_QUEUES = 65_536
 
@@ -119,10 +118,8 @@ async def _spread(session: Session, move: Move, *, is_strict: bool) -> None:
 
 async def _report_holds(common: CommonOptions, session: Session, move: Move) -> list[str]:
     """Name the consumer groups that must finish the old queues first, and return them."""
-    holds: dict[str, Hold] = {}
-    for name in move.queues:
-        holds |= {h.consumer_group: h for h in (await holds_at(session, move.topic, name)).holds}
-    for group, hold in sorted(holds.items()):
+    holds = {h.consumer_group: h for h in await waiting_groups(session, move.topic, move.queues)}
+    for group, hold in holds.items():
         common.progress(hold.describe())
         if not await connections_of(session, group):
             output.warn(f"the consumer group {group} has no consumer; no other one waits for it")

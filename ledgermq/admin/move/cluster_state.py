@@ -31,6 +31,7 @@ from ledgermq.remoting.bodies.stats import (
 )
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.headers.broker import RuntimeInfoRequest
 from ledgermq.remoting.headers.namesrv import KVNamespaceRequest
 from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
@@ -162,9 +163,11 @@ async def leading_brokers(session: Session) -> list[Broker]:
     return found
 
 
-async def runtime_stats(session: Session, address: str) -> dict[str, str]:
+async def runtime_stats(
+    session: Session, address: str, header: RuntimeInfoRequest | None = None
+) -> dict[str, str]:
     """Return the runtime information of a broker (request 28)."""
-    response = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO)
+    response = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO, header)
     return KVTable.decode(response.body).table
 
 
@@ -180,11 +183,16 @@ async def topic_table(session: Session, address: str) -> TopicTable:
     return TopicTable.decode(response.body)
 
 
+async def system_topics(session: Session, address: str) -> set[str]:
+    """Return the topics that a broker manages itself (request 305)."""
+    response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
+    return set(TopicList.decode(response.body).topic_list)
+
+
 async def with_details(session: Session, broker: Broker) -> Broker:
     """Add a broker's configuration, topics, consumer groups and backlog."""
     address = broker.address
-    response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
-    system = {*TopicList.decode(response.body).topic_list, broker.cluster, broker.name}
+    system = {*await system_topics(session, address), broker.cluster, broker.name}
     topics = await topic_table(session, address)
     response = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
     groups = SubscriptionGroupTable.decode(response.body).subscription_group_table
@@ -251,7 +259,7 @@ async def _progress(
 async def remaining(session: Session, broker: Broker) -> Remaining:
     """Return what a broker must still deliver."""
     address = broker.address
-    known = await runtime_stats(session, address)
+    known = await runtime_stats(session, address, RuntimeInfoRequest(read_delayed=True))
     stored = known.get("msgPutTotalTodayNow", "")
     if broker.is_own:
         if known.get("brokerActive") == "false":  # it would report nothing as undelivered

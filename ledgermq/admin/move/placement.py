@@ -28,12 +28,17 @@ class Move(NamedTuple):
         return self.settings.topic_name
 
     def describe(self) -> str:
-        """Return the queues as in "RaftNode00 (8 queues), RaftNode01 (8 queues)"."""
-        return ", ".join(
-            f"{name} ({count} {'queue' if count == 1 else 'queues'})"
-            for name, count in sorted(self.queues.items())
-            if count
-        )
+        """Return the queues as text."""
+        return describe_queues(self.queues)
+
+
+def describe_queues(queues: Mapping[str, int]) -> str:
+    """Return write queues as in "RaftNode00 (8 queues), RaftNode01 (8 queues)"."""
+    return ", ".join(
+        f"{name} ({count} {'queue' if count == 1 else 'queues'})"
+        for name, count in sorted(queues.items())
+        if count
+    )
 
 
 def open_queues(topic: TopicConfig | None) -> int:

@@ -82,9 +82,15 @@ class BrokerConfigResponse(Header):
 
 
 class RuntimeInfoRequest(Header):
-    """Code 28; upstream has no fields. `check_archive`: the node tries its archive first."""
+    """Code 28; upstream has no fields.
+
+    Attributes:
+        check_archive: the node tries its archive first.
+        read_delayed: it reads its delayed messages, to name their number and last due time.
+    """
 
     check_archive: bool = False
+    read_delayed: bool = False
 
 
 class ViewBrokerStatsRequest(Header):

@@ -2,11 +2,14 @@
 
 import asyncio
 import shutil
+import time
+from datetime import datetime
 
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reject, SimpleConsumer
 from ledgermq.admin.move import draining, moving, options
+from ledgermq.broker.layout import discovery
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, NoLeader
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.producer.send_request import send_request as encoded_send
@@ -416,7 +419,10 @@ async def test_a_recalled_message_does_not_delay_a_retirement(shop, shown, monke
     monkeypatch.setattr("ledgermq.broker.delivery.delayed._DROP_RECALLED_MS", 0)
     sent = await shop.producer.send("T", "reminder", delay=86_400)
     retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
-    await until(lambda: "it still holds up to 1 delayed messages" in shown, what="progress")
+    line = await until(lambda: next((x for x in shown if "delayed" in x), None), what="progress")
+    text, _, due = line.rpartition(" ")
+    assert text == "it still holds 1 delayed messages, the last due at"
+    assert 86_000 < datetime.fromisoformat(due).timestamp() - time.time() <= 86_400
     await shop.producer.recall(sent)
     await until(retiring.done, what="the end of the command")
     await retiring
@@ -455,3 +461,41 @@ async def test_the_layout_of_a_new_topic_omits_a_retired_group(shop):
     await shop.admin.create_topic("New")
     await shop.groups[GROUP].stop()
     assert (await shop.producer.send("New", "x", key="k")).queue.broker_name == SECOND
+
+
+@pytest.mark.thorough
+async def test_cut_status_and_doctor_show_who_waits_for_what(shop):
+    assert (await shop.run("cutStatus")).lines[0].startswith("No topic has a cut")
+    await shop.run(f"updateSubGroup -c {CLUSTER} -g stock -o true")
+    await shop.join("stock")
+    await shop.groups[GROUP].send("T")
+    await shop.run(f"spreadTopic -t T -b {SECOND}")
+    assert (await shop.run(f"cutStatus -b {GROUP}")).lines == [
+        f"T: {SECOND} (2 queues)",
+        f"  cut 1 at the offsets {GROUP} 1,0; {SECOND} 0,0",
+        f"  consumer group stock waits at cut 1 of topic T for queue 0 of {GROUP}: its offset is 0"
+        " of 1; it has no consumer",
+        f"The retirement of {GROUP} waits:",
+        "  1 messages are not read by stock, in T",
+        "  it accepts sends until retireGroup closes it",
+    ]
+    assert "topic" not in (await shop.run("doctor", code=None)).out
+    await shop.groups[GROUP].stop()
+    assert f"  {GROUP} is down" in (await shop.run("cutStatus -t T")).lines
+    [hold] = (await shop.run("cutStatus --json")).json["topics"]["T"]["waiting"]
+    assert hold["consumerGroup"] == "stock"
+    found = (await shop.run("doctor", code=1)).out
+    assert f"the broker group {GROUP} is down" in found
+    assert "topics: T; waiting consumer groups: stock" in found
+    await shop.run(f"retireGroup -b {GROUP} --lost")
+    assert "is down" not in (await shop.run("doctor", code=None)).out
+
+
+@pytest.mark.thorough
+async def test_doctor_names_a_topic_without_a_layout(shop, monkeypatch):
+    monkeypatch.setattr(discovery.Discovery, "_record", lambda *_: asyncio.sleep(0))
+    await shop.groups[SECOND].create_topic("T", 2)
+    repair = f"spreadTopic -t T -b {GROUP},{SECOND}"
+    assert repair in (await shop.run("doctor", code=1)).out
+    await shop.run(repair)
+    assert repair not in (await shop.run("doctor", code=None)).out
