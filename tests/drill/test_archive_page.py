@@ -12,7 +12,6 @@ pytestmark = pytest.mark.slow
 def test_a_restore_brings_a_deleted_topic_back(reader: Reader) -> None:
     reader.install()
     page = ROOT / "docs" / "archive.md"
-    mistake, restore = (reader.type(block, page.name) for block in blocks_of(page))
-    assert "delete topic [Orders]" in mistake
-    assert ": intact" in restore
-    assert "order 1" in restore
+    [shown] = (reader.type(block, page.name) for block in blocks_of(page))
+    assert "Orders is restored, with 1 messages" in shown
+    assert "order 1" in shown
