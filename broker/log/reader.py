@@ -360,6 +360,15 @@ class MessageReader:
         """
         return await self._source.read_record(physical_offset)
 
+    async def read_queued_record(self, physical_offset: int) -> bytes | None:
+        """Do the same as `read_record`, but return None if its topic was deleted since."""
+        if (record := await self.read_record(physical_offset)) is None:
+            return None
+        peek = peek_record(record)
+        queue = self.queue(peek.topic.decode(), peek.queue_id)
+        units = await self._units(queue, peek.queue_offset, 1)
+        return record if units and units[0].physical_offset == physical_offset else None
+
     async def find_record(self, physical_offset: int) -> bytes | None:
         """Do the same as `read_record`, but also look in the archive."""
         record = await self.read_record(physical_offset)

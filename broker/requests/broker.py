@@ -92,7 +92,7 @@ class Broker(BrokerService):
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendResponses(config)
-        self.recent = RecentSends(engine.reader.read_record)
+        self.recent = RecentSends(engine.reader.read_queued_record)
         self.appender = SendAppender(engine.node, self.answers, self.recent, self.layouts)
         self.new_topics = TopicCreation(engine.node, config)
         self.user_changes = UserChanges(engine.node, access)

@@ -106,6 +106,16 @@ async def test_one_message_sent_many_times_is_stored_each_time(tmp_path, message
         assert len(await pull_all(group, "T")) == 100
 
 
+async def test_a_message_of_a_deleted_topic_is_stored_again(tmp_path):
+    async with Brokers(tmp_path) as group:
+        await group.create_topic("T")
+        await lose_answer(group, send())
+        await group.delete_topic("T")
+        await group.create_topic("T")
+        assert (await group.ask(await group.leader(), send())).code == 0
+        assert len(await pull_all(group, "T")) == 1
+
+
 async def test_client_that_unregistered_has_read_its_answers(tmp_path):
     async with Brokers(tmp_path) as group:
         await group.create_topic("T")
