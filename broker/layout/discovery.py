@@ -82,20 +82,21 @@ class Discovery:
         me, route = self._stored.broker_name, (await self._others.route(topic)).queue_datas
         if all(one.broker_name != me for one in route):
             raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"its route lacks {me}")
-        queues = {one.broker_name: one.write_queue_nums for one in route if one.perm & PERM_WRITE}
-        known = self._stored.get(topic) or TopicLayout()
-        if not queues.get(me) or layouts.with_groups(known, queues) is known:
-            return
+        queues = {q.broker_name: q.write_queue_nums for q in route if q.perm & PERM_WRITE}
         others = [name for name, count in queues.items() if count and name != me]
-        # Java brokers get no layout: `ledgermq move` makes one when it takes them out.
-        if all([await self._tell(name, LayoutChange(topic=topic)) for name in others]):
-            # This group comes last, so that its next leader repeats an interrupted attempt.
-            for name in others:
-                await self._tell(name, LayoutChange(topic=topic, queues=known.queues | queues))
-            await self._stored.add_groups(topic, queues)
+        if not queues.get(me) or not others:
+            return
+        known = {name: await self._tell(name, LayoutChange(topic=topic)) for name in others}
+        if None in known.values():
+            return  # Java brokers get no layout: `ledgermq move` makes one when it takes them out
+        for name, layout in known.items():
+            if layout and layouts.with_groups(layout, queues) is not layout:
+                await self._tell(name, LayoutChange(topic=topic, queues=queues))
+        await self._stored.add_groups(topic, queues)
 
-    async def _tell(self, broker_name: str, change: LayoutChange) -> bool:
-        """Return whether the broker supports layouts."""
+    async def _tell(self, broker_name: str, change: LayoutChange) -> TopicLayout | None:
+        """Return the broker's layout; None if it does not support layouts."""
         command = request(RequestCode.CHANGE_LAYOUT, body=change.encode())
         unknown = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
-        return (await self._others.ask(broker_name, command, {unknown})).code != unknown
+        answer = await self._others.ask(broker_name, command, {unknown})
+        return None if answer.code == unknown else TopicLayout.decode(answer.body)

@@ -6,9 +6,8 @@ docs/internals/architecture.md, "Layouts and cuts".
 
 import asyncio
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 
-from ledgermq.client.errors import AdminError
+from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.bodies.layout import (
     HoldList,
@@ -93,9 +92,13 @@ async def first_layout(session: Session, names: Collection[str], queues: int) ->
         return None
     used = dict.fromkeys(names, queues)
     for name in names:
-        with suppress(TopicMissingError):
+        try:
             await session.route(retired_topic(name))
-            del used[name]
+        except TopicMissingError:
+            continue
+        except ClientError:  # the leaders find the layout themselves
+            return None
+        del used[name]
     return layout_text(used)
 
 

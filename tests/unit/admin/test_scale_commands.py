@@ -499,3 +499,14 @@ async def test_doctor_names_a_topic_without_a_layout(shop, monkeypatch):
     assert repair in (await shop.run("doctor", code=1)).out
     await shop.run(repair)
     assert repair not in (await shop.run("doctor", code=None)).out
+
+
+@pytest.mark.thorough
+async def test_a_group_that_returns_with_a_topic_tells_the_others(shop):
+    await shop.admin.create_topic("Wide", queues=2)
+    await shop.groups[SECOND].stop()
+    await shop.admin.delete_topic("Wide")
+    await shop.create("Wide")
+    await shop.groups[SECOND].start()
+    topics = (await shop.metadata(GROUP)).topics
+    assert (await until(lambda: topics["Wide"].layout)).queues == {GROUP: 2, SECOND: 2}
