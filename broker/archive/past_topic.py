@@ -121,8 +121,8 @@ class PastTopic:
         raise MissingError(
             self._log.archive.place,
             located.name,
-            f"the object is missing, and has messages of {self.topic}. Put back a copy. To restore"
-            f" only the later ones: --since {time_text(self._end_ms(name.last_index) + 1)}",
+            f"the object is missing, and has messages of {self.topic}. With --since"
+            f" {time_text(self._end_ms(name.last_index) + 1)} only later ones are restored",
         )
 
     def _end_ms(self, index: int) -> int:

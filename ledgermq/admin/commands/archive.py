@@ -17,7 +17,7 @@ from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import group_prefix
 from ledgermq.broker.archive.open_store import open_store
 from ledgermq.broker.archive.restore_points import possible_times, time_text
-from ledgermq.broker.archive.store import StoreError
+from ledgermq.broker.archive.store import MissingError, StoreError
 from ledgermq.broker.archive.verify import Verified, Verifier
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
@@ -191,6 +191,8 @@ def store_errors() -> Iterator[None]:
     """Turn the errors of a bucket or folder into those that a command reports."""
     try:
         yield
+    except MissingError as e:
+        raise CallerError(f"{e}. Put back a copy; mqadmin verifyArchive lists all losses") from e
     except StoreError as e:
         raise CallerError(str(e)) from e
 

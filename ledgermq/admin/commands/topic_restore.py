@@ -18,7 +18,7 @@ from ledgermq.admin.restore import archives, source
 from ledgermq.admin.restore.filling import Filling
 from ledgermq.admin.restore.plan import Part, Queue, make_plan, named_groups
 from ledgermq.admin.restore.target import Target
-from ledgermq.broker.archive.past_state import PastState
+from ledgermq.broker.archive.past_state import PastState, last_index
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.operation.past_offsets import past_offsets
@@ -98,7 +98,9 @@ async def restore_topic(
         with store_errors():
             logs = await archives.open_logs(configs, only, generations)
             if until_ms is None:
-                moment = await source.before_deletion(logs, topic, reach.expired_ms(0))
+                moment = await source.before_deletion(
+                    logs, topic, max(reach.expired_ms(0), since_ms)
+                )
             else:
                 moment = await source.at_time(logs, until_ms)
             event = "" if until_ms else "its deletion at "
@@ -156,11 +158,10 @@ async def _sources(
 ) -> dict[str, PastTopic]:
     """Return the topic at each group that had it; `is_chosen`: the operator has named these."""
     found = {}
-    for name, state in sorted(moment.states.items()):
-        if topic not in state.metadata.topics:
-            continue
-        if _is_retired(name, state):
-            output.warn(f"{name} had retired by then, so its messages are left out")
+    states = {n: state for n, state in moment.states.items() if topic in state.metadata.topics}
+    for name, state in sorted(states.items()):
+        if _had_left(name, states, topic):
+            output.warn(f"{name} had retired by then, so its consumed messages are left out")
             continue
         if name not in brokers and not _is_retired(name, await source.at_end(state.log)):
             raise AdminError(
@@ -186,6 +187,19 @@ async def _sources(
 
 def _is_retired(name: str, state: PastState) -> bool:
     return retired_topic(name) in state.metadata.topics
+
+
+def _had_left(name: str, states: Mapping[str, PastState], topic: str) -> bool:
+    """Whether a group's retirement had ended; it may have a backlog long after it is closed."""
+    state = states[name]
+    if not _is_retired(name, state):
+        return False
+    if state.metadata.topics[topic].has_priorities:  # no cut tells, but it was still running
+        return state.index >= last_index(state.log)
+    others = {
+        n: Part(s.metadata.topics[topic], {}) for n, s in states.items() if not _is_retired(n, s)
+    }
+    return not others or name not in named_groups(others)
 
 
 def _require_all_groups(found: Mapping[str, PastTopic], brokers: Mapping[str, Broker]) -> None:

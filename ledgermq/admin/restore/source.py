@@ -69,6 +69,8 @@ async def before_deletion(logs: Mapping[str, ArchivedLog], topic: str, expired_m
     for name, segment in segments:
         if last and segment.name.detail < last.time_ms - _ONE_DELETION_MS:
             break
+        if last and last.broker == name:
+            continue
         new = await _deletions_in(name, logs[name], segment, topic, expired_ms)
         found += new
         for deletion in new:

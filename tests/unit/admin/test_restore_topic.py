@@ -1,13 +1,18 @@
 """restoreTopic with two real broker groups and a folder as their archive."""
 
 import asyncio
+import os
 import shutil
+import subprocess
+import sys
 import zlib
 from contextlib import AsyncExitStack
+from pathlib import Path
 
 import pytest
 
 from ledgermq import Admin, Producer, SimpleConsumer, TransactionProducer
+from ledgermq.admin.commands import topic_restore
 from ledgermq.admin.move import draining
 from ledgermq.admin.restore import copies, target
 from ledgermq.broker.archive import uploader
@@ -17,10 +22,13 @@ from ledgermq.broker.operation import backup
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import SysFlag
+from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded
 from tests.support.brokers import Brokers, pull_all
+from tests.support.certificates import Authority
 from tests.support.requests import send_request
+from tests.support.users import ROOT, WITH_USERS
 
 from .conftest import CLUSTER, GROUP, SECOND
 from .test_scale_commands import KEYS, Shop
@@ -319,3 +327,76 @@ async def test_a_group_that_is_down_is_not_left_out_silently(shop):
     assert f"{SECOND} had T" in (await shop.run("restoreTopic -t T", code=1)).err
     await shop.run(f"restoreTopic -t T -b {GROUP}")
     assert await stored(shop) == {key: found for key, found in before.items() if key[0] == GROUP}
+
+
+@thorough
+async def test_expired_objects_and_those_before_since_are_left_out(shop, tmp_path, monkeypatch):
+    group = shop.groups[GROUP]
+    await fill(shop, 100)
+    monkeypatch.setattr(uploader, "SNAPSHOT_MS", 0)
+    await group.stop()  # saves a snapshot after the object that is lost
+    await group.start()
+    await until(lambda: len([*tmp_path.glob(f"archive/*/{GROUP}/*/snapshot/*")]) > 1)
+    before, time = await stored(shop), await now()
+    await shop.admin.delete_topic("T")
+    await uploaded(shop.groups[GROUP])
+    objects = sorted(tmp_path.glob(f"archive/*/{GROUP}/*/data/*"))
+    next(path for path in objects if b"%2000d" % 0 in path.read_bytes()).unlink()
+    refusal = (await shop.run("restoreTopic -t T", code=1)).err
+    since = refusal.split("--since ")[1].split()[0]
+    assert "are left out" in (await shop.run(f"restoreTopic -t T --since {since} --as A")).err
+    monkeypatch.setattr(topic_restore, "_HOUR_MS", 0)
+    assert "are left out" in (await shop.run(f"restoreTopic -t T --until {time} --as B")).err
+    for name in "AB":
+        for queue, messages in (await stored(shop, name)).items():
+            assert 0 < len(messages) < len(before[queue])
+            assert messages == before[queue][-len(messages) :]
+
+
+@thorough
+async def test_it_works_with_users_and_tls(tmp_path):
+    (tmp_path / "archive").mkdir()
+    keys = Authority(tmp_path).keys("enforcing")
+    (tmp_path / "tls").write_text("".join(f"{key}={value}\n" for key, value in keys.items()))
+    more = ARCHIVED | WITH_USERS | {"tiered_store_file_path": tmp_path / "archive"}
+    async with Brokers(tmp_path, name_servers=1, tls=TlsSettings(keys), **more) as group:
+        env = {"NAMESRV_ADDR": await group.name_server(), "LEDGERMQ_TLS_FILE": f"{tmp_path}/tls"}
+        leader = await group.leader()
+        await until(lambda: ROOT.access_key in leader.metadata.users, what="the first user")
+        root = env | {
+            "LEDGERMQ_ACCESS_KEY": ROOT.access_key,
+            "LEDGERMQ_SECRET_KEY": ROOT.secret_key,
+        }
+
+        async def run(line, variables=root, code=0):
+            words = [Path(sys.executable).with_name("mqadmin"), *line.split()]
+            options = {"env": os.environ | variables, "capture_output": True, "text": True}
+            result = await asyncio.to_thread(subprocess.run, words, input="", **options)
+            assert result.returncode == code, result.stderr
+            return result.stdout
+
+        await run(f"updateTopic -c {CLUSTER} -t T")
+        await until(lambda: group.name_servers[0].server.table.route("T"))
+        await run("sendMessage -t T -p order")
+        await run(f"deleteTopic -c {CLUSTER} -t T")
+        await run("restoreTopic -t T", env, code=1)
+        assert "with 1 messages" in await run("restoreTopic -t T --offsets")
+        assert "1 of them were there already" in await run("restoreTopic -t T")
+
+
+@thorough
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_the_backlog_of_a_retiring_group_is_restored(shop, is_finished):
+    await shop.send(0)
+    retiring = asyncio.create_task(shop.run(f"retireGroup -b {GROUP}"))
+    topics = (await shop.metadata(GROUP)).topics
+    await until(lambda: f"%RETIRED%{GROUP}" in topics, what="the mark")
+    await shop.send(1)
+    if is_finished:
+        await shop.consume("stock", 2)
+        await retiring
+    await shop.admin.delete_topic("T")
+    await retiring
+    await shop.run("restoreTopic -t T")
+    wanted = [1] if is_finished else [0, 1]
+    assert await shop.consume("late", len(wanted)) == [wanted] * KEYS
