@@ -5,16 +5,21 @@ HATCH_BUILD_NO_HOOKS=true pip install .    pure Python
 python hatch_build.py                      the twins beside their sources, for tests; needs cython
 """
 
+import hashlib
+import os
+import platform
 import shutil
 import sys
 import tempfile
 import textwrap
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parent
+_CACHE = ROOT / "build" / "compiled"
 
 
 class CompileError(Exception):
@@ -30,18 +35,42 @@ class CompileError(Exception):
 
 
 def build(into: Path) -> list[Path]:
-    """Compile every module of compiled/; the files that were made, in `into`.
+    """Compile every module of compiled/, unless build/ has the result; return the files in `into`.
 
     Raises:
         CompileError: no compiler, no headers, or the compilation failed.
     """
+    sources = sorted((ROOT / "ledgermq" / "compiled").glob("*.p[xy][dx]"))
+    cached = _CACHE / _checksum(sources)
+    if cached.is_dir():
+        return [Path(shutil.copy(path, into)) for path in sorted(cached.iterdir())]
+    made = _build(sources, into)
+    with suppress(OSError):  # the checkout may be read-only
+        shutil.rmtree(_CACHE, ignore_errors=True)
+        _CACHE.mkdir(parents=True)
+        part = Path(tempfile.mkdtemp(dir=_CACHE))
+        for path in made:
+            shutil.copy(path, part)
+        part.rename(cached)
+    return made
+
+
+def _checksum(sources: list[Path]) -> str:
+    """Identify everything that the compiled modules depend on."""
+    machine = sys.version, sys.abiflags, platform.platform()
+    options = [os.environ.get(name) for name in ("CC", "CFLAGS", "LDFLAGS")]
+    files = [(path.name, path.read_bytes()) for path in (*sources, Path(__file__))]
+    return hashlib.sha256(repr((machine, options, files)).encode()).hexdigest()[:16]
+
+
+def _build(sources: list[Path], into: Path) -> list[Path]:
     with tempfile.TemporaryDirectory() as temporary:
         # In a copy, so that the C files stay out of the source tree.
         package = Path(temporary) / "ledgermq" / "compiled"
         package.mkdir(parents=True)
         (package.parent / "__init__.py").touch()
         (package / "__init__.py").touch()
-        for source in sorted((ROOT / "ledgermq" / "compiled").glob("*.p[xy][dx]")):
+        for source in sources:
             shutil.copy(source, package)
         # A failure of any kind, in Cython, setuptools or the compiler, leaves the pure functions.
         try:

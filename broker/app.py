@@ -7,26 +7,26 @@ from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, cast
 
+from ledgermq.base.net.tls.contexts import client_tls, server_tls
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
+from ledgermq.process.metrics import MetricsServer
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.process.metrics import MetricsServer
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import client_tls, server_tls
 
 from .config.access import protect_passwords, read_access
 from .config.fields import BrokerConfig
 from .config.machine import refuse_other_node, replace_marker_folders
 from .delivery.retries import retry_owners
 from .delivery.services import DeliveryServices
+from .gate.forward import Gate
 from .group.dispatch import Dispatcher
-from .group.engine import Replica, ReplicaEvents
+from .group.engine import GroupEngine, GroupEvents
 from .group.exports import Exports
-from .group.forward import Gate
-from .group.hand_over import HandOver, wait_for
+from .group.leadership_transfer import LeadershipTransfer, wait_for
 from .group.supervisor import Supervisor
 from .interfaces import Arrivals
 from .layout.other_groups import OtherGroups
@@ -35,16 +35,16 @@ from .log.engine import Engine
 from .log.retention_rules import disk_used_ratio
 from .operation.metrics import BrokerMetrics
 from .registration import Registrar
-from .requests.broker import Broker
-from .requests.broker_info import read_store_info
+from .requests.admin.broker_info import read_store_info
+from .requests.context import RequestContext
 from .requests.handlers import make_registry
-from .requests.transactions import ProducerChecks
+from .requests.send.transactions import ProducerChecks
 from .services import BrokerService, Job
 from .state.clients import ClientTable
 from .state.parts.base import Change, ChangeKind
 
 if TYPE_CHECKING:
-    from .standalone.engine import Master
+    from .standalone.engine import StandaloneEngine
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +110,7 @@ class BrokerApp:
             knows_consumers=config.has_group_address,
         )
         self.registrar = Registrar(config, engine, tls=self._tls, sign=self.access.sign)
-        self.requests = Broker(
+        self.requests = RequestContext(
             config,
             engine,
             self.delivery,
@@ -133,7 +133,7 @@ class BrokerApp:
 
     def _open_engine(self, host: Host | None, *, bootstrap: bool, force: bool) -> Engine:
         config = self.config
-        events = ReplicaEvents(
+        events = GroupEvents(
             on_role=self._on_role,
             on_ready=self._on_ready,
             on_applied=self._on_applied,
@@ -149,17 +149,17 @@ class BrokerApp:
 
         if config.in_group:
             refuse_other_node(config)
-            return Replica(
+            return GroupEngine(
                 config, events, host, bootstrap=bootstrap, force=force, disk_used_ratio=measure
             )
-        from .standalone.engine import Master  # noqa: PLC0415
+        from .standalone.engine import StandaloneEngine  # noqa: PLC0415
 
-        return Master(config, events, host, disk_used_ratio=measure)
+        return StandaloneEngine(config, events, host, disk_used_ratio=measure)
 
     def _services_of_kind(self, on_waiting: Callable[[str], None]) -> Iterator[BrokerService]:
         """Yield what only some brokers need; the others save the memory of these imports."""
         config, engine = self.config, self.engine
-        if isinstance(engine, Replica):
+        if isinstance(engine, GroupEngine):
             yield Exports(config.store_path_root_dir / "config", self.metadata)
             if config.has_group_address:
                 from .address.service import GroupAddress  # noqa: PLC0415
@@ -169,7 +169,7 @@ class BrokerApp:
         else:
             from .ha.replication import Replication  # noqa: PLC0415
 
-            master = cast("Master", engine)
+            master = cast("StandaloneEngine", engine)
             copies = Replication(config, master, self.registrar, self._fail, self.access.sign)
             self.requests.replication, self._send_to_slaves = copies.info, copies.grown
             yield copies
@@ -189,9 +189,9 @@ class BrokerApp:
         )
 
     @property
-    def replica(self) -> Replica:
+    def replica(self) -> GroupEngine:
         """The engine of a group's node."""
-        if not isinstance(self.engine, Replica):
+        if not isinstance(self.engine, GroupEngine):
             raise TypeError("this broker has no group")
         return self.engine
 
@@ -277,9 +277,11 @@ class BrokerApp:
 
         No acknowledged message is lost.
         """
-        if not self.failed.done() and isinstance(self.engine, Replica):
+        if not self.failed.done() and isinstance(self.engine, GroupEngine):
             languages = self.clients.producer_languages
-            await HandOver(self.node, self.log, self.gate, self.registrar, languages).run()
+            await LeadershipTransfer(
+                self.node, self.log, self.gate, self.registrar, languages
+            ).run()
         await self.registrar.close()
         # Clients that are told to go away connect again at once.
         await self._listener.stop_listening()

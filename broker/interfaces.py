@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 # New messages: (topic, queue id) -> their tags codes.
 Arrivals = dict[tuple[str, int], list[int]]

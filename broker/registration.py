@@ -13,7 +13,13 @@ from contextlib import aclosing, suppress
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ledgermq.remoting.addresses import is_loopback, join_address, split_address
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.addresses import is_loopback, join_address, split_address
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import Tasks, cancel_all, wait_up_to
 from ledgermq.remoting.bodies.registration import (
     DataVersion,
     RegisterBrokerBody,
@@ -23,26 +29,22 @@ from ledgermq.remoting.bodies.registration import (
 )
 from ledgermq.remoting.bodies.route import ClusterInfo, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue
-from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Connection, Sign
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.broker import (
     RegisterBrokerRequest,
     RegisterBrokerResponse,
     UnregisterBrokerRequest,
 )
 from ledgermq.remoting.headers.namesrv import KVConfigRequest, RouteRequest
-from ledgermq.remoting.in_turn import ask_in_turn
-from ledgermq.remoting.iteration_limit import IterationLimit
-from ledgermq.remoting.tls.contexts import ClientTls
+from ledgermq.remoting.hedged_requests import ask_in_turn
+from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_INHERIT, PERM_READ, PERM_WRITE
 
 from .config.fields import BrokerConfig
 from .config.own_address import has_ip
 from .log.engine import Engine
-from .state import topics
 
 log = logging.getLogger(__name__)
 
@@ -81,8 +83,8 @@ class Registrar:
         self._limit = IterationLimit()
         self._changed: dict[str, asyncio.Event] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._departures: set[asyncio.Task[None]] = set()
-        self._failing: set[str] = set()
+        self._departures = Tasks()
+        self._once = LogOnce(log)
         # The id with which this node is registered at each name server.
         self._registered: dict[str, int] = {}
         # Whether each name server's routes had the group address at the last registration.
@@ -129,9 +131,7 @@ class Registrar:
         loop = asyncio.get_running_loop()
         for server in self._changed.keys() - set(self._config.namesrv_addr):
             del self._changed[server]
-            departure = loop.create_task(self._leave(server, self._tasks.pop(server)))
-            self._departures.add(departure)
-            departure.add_done_callback(self._departures.discard)
+            self._departures.start(self._leave(server, self._tasks.pop(server)))
         for server in self._config.namesrv_addr:
             if server not in self._changed:
                 self._changed[server] = asyncio.Event()
@@ -139,9 +139,8 @@ class Registrar:
 
     async def _leave(self, server: str, task: asyncio.Task[None]) -> None:
         """Unregister at a name server that the configuration does not have."""
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        self._failing.discard(server)
+        await cancel_all(task)
+        self._once.reset(server.__eq__)
         # Also without a response to the last registration, which may have arrived.
         broker_id = self._registered.pop(server, self._engine.broker_id())
         if broker_id is not None:
@@ -154,10 +153,7 @@ class Registrar:
                 await asyncio.sleep(_RETRY_S)
                 continue
             period_s = self._config.register_name_server_period_ms / 1000
-            # Not wait_for: before Python 3.12 it can lose a cancellation at the time of the event.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(period_s):
-                    await event.wait()
+            await wait_up_to(period_s, event.wait())
             await asyncio.sleep(_GATHER_S)
             event.clear()
 
@@ -199,8 +195,8 @@ class Registrar:
         self._routes_to_group[server] = bool(master.lmq_group_address)
         if broker_id and master.master_addr and master.ha_server_addr:
             self.on_master(master.master_addr, master.ha_server_addr)
-        if server in self._failing:
-            self._failing.discard(server)
+        if server in self._once.logged_ms:
+            self._once.reset(server.__eq__)
             log.info("registered at name server %s again", server)
         return True
 
@@ -212,19 +208,17 @@ class Registrar:
         return bool(own and far and is_loopback(own[0]) and not has_ip(far[0]))
 
     def _failed(self, server: str, reason: str) -> None:
-        if server not in self._failing:
-            self._failing.add(server)
-            log.warning("cannot register at name server %s: %s", server, reason)
+        self._once.warning("cannot register at name server %s: %s", server, reason, key=server)
 
     async def _request(self, broker_id: int) -> RemotingCommand:
         mask = self._config.broker_permission
         if retired_topic(self._config.broker_name) in self._metadata.topics:
-            mask &= ~topics.PERM_WRITE
+            mask &= ~PERM_WRITE
         wrapper = TopicConfigSerializeWrapper(
             topic_config_table={
                 name: _masked(config, mask)
                 for name, config in self._metadata.topics.items()
-                if name != topics.INTERNAL_TOPIC
+                if name != INTERNAL_TOPIC
             },
             data_version=self._version(broker_id),
         )
@@ -367,7 +361,7 @@ class Registrar:
         return [
             MessageQueue(topic=topic, broker_name=data.broker_name, queue_id=queue_id)
             for data in known
-            if data.perm & topics.PERM_READ
+            if data.perm & PERM_READ
             for queue_id in range(data.read_queue_nums)
         ]
 
@@ -405,7 +399,7 @@ def _only_here(address: str) -> str:
 
 def _masked(config: TopicConfig, mask: int) -> TopicConfig:
     """The topic without its layout, and without the permissions that brokerPermission lacks."""
-    perm = config.perm & (mask | topics.PERM_INHERIT)
+    perm = config.perm & (mask | PERM_INHERIT)
     if perm == config.perm and config.stored_layout is UNSET:
         return config
     return replace(config, perm=perm, stored_layout=UNSET)

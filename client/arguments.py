@@ -5,7 +5,7 @@ from datetime import timedelta
 from numbers import Number
 from typing import Any
 
-from ledgermq.remoting.addresses import is_ip, split_name_servers, without_brackets
+from ledgermq.base.net.addresses import is_ip, split_name_servers, without_brackets
 
 from .errors import InvalidArgument, WrongType
 

@@ -1,6 +1,6 @@
 """What a handler can raise to decide about its message."""
 
-from ledgermq.remoting.errors import PicklableException
+from ledgermq.base.errors import PicklableException
 
 from .arguments import Seconds, to_seconds
 from .errors import InvalidArgument

@@ -1,7 +1,7 @@
 """Errors of producers and consumers; each message names the cause and the next step."""
 
+from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import CallerError, LedgerMQError, PeerError
 
 
 class ClientError(LedgerMQError):

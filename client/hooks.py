@@ -6,8 +6,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from types import TracebackType
 from typing import Any
 
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.logger import get_logger
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .decisions import Reject, Retry

@@ -5,7 +5,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from itertools import count
 
-from ledgermq.remoting.clock import wall_ms
+from ledgermq.base.clock import wall_ms
 from ledgermq.remoting.message import UniqueIdMaker
 
 _clients = count()

@@ -7,7 +7,7 @@ from datetime import datetime
 from math import ceil
 from typing import Any
 
-from ledgermq.remoting.errors import CallerError, PeerError
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.message import (
     BatchItem,
     Message,

@@ -4,13 +4,13 @@ from collections.abc import Mapping
 
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.message import java_hash
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .errors import InvalidArgument, WrongType
 from .outgoing import check_topic
 
 ALL = "*"
 TAG, SQL = "TAG", "SQL92"
-RETRY_PREFIX = "%RETRY%"
 
 
 class Subscription:

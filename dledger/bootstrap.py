@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from ledgermq.remoting.addresses import join_address
+from ledgermq.base.net.addresses import join_address
 
 from .errors import CallerError
 from .ids import NONE, NodeId

@@ -15,8 +15,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from ledgermq.base.flush import flush_folder, flush_to_disk
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.flush import flush_folder, flush_to_disk
 
 _RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 # A Java broker locks the first byte of its file `lock` by fcntl, and does not notice flock. An OFD

@@ -3,7 +3,7 @@
 import errno
 from typing import Final
 
-from ledgermq.remoting.errors import CallerError, LedgerMQError, StorageError
+from ledgermq.base.errors import CallerError, LedgerMQError, StorageError
 
 
 class InvariantError(StorageError):

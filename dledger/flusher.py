@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
-from ledgermq.remoting.errors import StorageError
+from ledgermq.base.errors import StorageError
 
 from .group_commit import GroupCommit
 from .host import Host

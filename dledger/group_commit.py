@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from ledgermq.remoting.errors import StorageError
-from ledgermq.remoting.latency import Histogram
+from ledgermq.base.errors import StorageError
+from ledgermq.base.latency import Histogram
 
 from .host import Host
 from .worker import OnEnd

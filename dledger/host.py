@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
-from ledgermq.remoting.clock import lease_ms, wall_ms
+from ledgermq.base.clock import lease_ms, wall_ms
 
 from .disk import Disk, OsDisk
 from .worker import Worker

@@ -9,8 +9,8 @@ leader and cut the entry off.
 import logging
 from collections.abc import Callable, Iterator, Sequence
 
-from ledgermq.remoting.addresses import join_address
-from ledgermq.remoting.errors import StorageError
+from ledgermq.base.errors import StorageError
+from ledgermq.base.net.addresses import join_address
 
 from .errors import DamagedError, DiskFullError
 from .ids import NodeId, Standing

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ledgermq.remoting.addresses import join_address
+from ledgermq.base.net.addresses import join_address
 
 from .ids import NONE, NodeId, Standing
 

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from ledgermq.remoting.addresses import join_address, split_address
+from ledgermq.base.net.addresses import join_address, split_address
+from ledgermq.base.tasks import Tasks
 
 from .clocks import Clocks
 from .host import Host
@@ -84,7 +85,7 @@ class Peers:
         self._inviting: dict[NodeId, MemberList] = {}
         # The newest list of a member with a certificate, which vouches for the hosts in it.
         self._vouched: Members = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = Tasks()
         self._control: dict[NodeId, OutgoingLink] = {}
         self._data: dict[NodeId, OutgoingLink] = {}
         # Where clients reach each member, as the member reported.
@@ -143,9 +144,7 @@ class Peers:
 
     def _disconnect(self, peer: NodeId) -> None:
         for links in (self._control, self._data):
-            closing = asyncio.get_running_loop().create_task(links.pop(peer).close())
-            self._closing.add(closing)
-            closing.add_done_callback(self._closing.discard)
+            self._closing.start(links.pop(peer).close())
         for channel in Channel:
             self._server.drop_peer(peer, channel)
         self._callbacks.on_data_down(peer)

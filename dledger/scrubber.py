@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from concurrent.futures import Executor
 
-from ledgermq.remoting.errors import StorageError
+from ledgermq.base.errors import StorageError
 
 from .store.ledger import Ledger
 

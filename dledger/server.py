@@ -12,9 +12,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
+from ledgermq.base.errors import StorageError
+from ledgermq.base.latency import CommitTimer
 from ledgermq.compiled import IS_COMPILED
-from ledgermq.remoting.errors import StorageError
-from ledgermq.remoting.latency import CommitTimer
 
 from . import steady
 from .bootstrap import LogComparison, LogEnd

@@ -6,7 +6,7 @@ piece.
 
 from dataclasses import dataclass
 
-from ledgermq.remoting.errors import FrameError
+from ledgermq.base.errors import FrameError
 
 from .ids import NodeId
 from .raft.messages import InstallSnapshot, InstallSnapshotReply

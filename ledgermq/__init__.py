@@ -24,6 +24,7 @@ __version__ = "0.1.0"
 # Imported on first use: brokers and command line tools do not need the client.
 if TYPE_CHECKING:
     from ledgermq import errors, sync
+    from ledgermq.base.errors import LedgerMQError
     from ledgermq.client.admin.admin import Admin, GroupMember, QueueLag, TopicSettings
     from ledgermq.client.admin.dead_letters import DeadLetter
     from ledgermq.client.admin.users import UserSettings
@@ -57,7 +58,6 @@ if TYPE_CHECKING:
     from ledgermq.client.result import MessageQueue, SendResult, SendStatus, Transaction
     from ledgermq.client.stats import ConsumerStats, ProducerStats
     from ledgermq.remoting.acl.rules import Rule
-    from ledgermq.remoting.errors import LedgerMQError
     from ledgermq.remoting.message import Message, MessageExt
 
 __all__ = [
@@ -115,7 +115,7 @@ _MODULES = {
     "DeadLetter": "client.admin.dead_letters",
     "GroupMember": "client.admin.admin",
     "Hooks": "client.hooks",
-    "LedgerMQError": "remoting.errors",
+    "LedgerMQError": "base.errors",
     "Message": "remoting.message",
     "MessageExt": "remoting.message",
     "MessageQueue": "client.result",

@@ -4,16 +4,16 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.net.addresses import join_address
+from ledgermq.base.net.tls.contexts import server_tls
+from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.addresses import join_address
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.process.metrics import Figures, MetricsServer
-from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import server_tls
 
 from . import processors
 from .config import NamesrvConfig

@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ledgermq.remoting.override import override
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.configuration import OnePortConfig
-from ledgermq.remoting.process.keys import key
-from ledgermq.remoting.process.paths import path_of
-from ledgermq.remoting.process.properties import COMMAND_LINE
-from ledgermq.remoting.process.reading import ConfigReader, Reading
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import key
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.config.properties import COMMAND_LINE
+from ledgermq.base.override import override
+from ledgermq.process.configuration import OnePortConfig
+from ledgermq.process.reading import ConfigReader, Reading
 
 _POOLS = "one event loop serves every request"
 _JAVA_IO = "asyncio manages the sockets"

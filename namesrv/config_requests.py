@@ -2,14 +2,14 @@
 
 import logging
 
+from ledgermq.base.config.keys import fields_of, keys_of
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.config.properties import Property, decode, parse
+from ledgermq.base.errors import CallerError, PeerError
+from ledgermq.process.property_file import store_changes
+from ledgermq.process.restrictions import why_refused
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
-from ledgermq.remoting.errors import CallerError, PeerError
-from ledgermq.remoting.process.keys import fields_of, keys_of
-from ledgermq.remoting.process.paths import path_of
-from ledgermq.remoting.process.properties import Property, decode, parse
-from ledgermq.remoting.process.property_file import store_changes
-from ledgermq.remoting.process.restrictions import why_refused
 
 from .config import INERT, NamesrvConfig
 from .state import NameServer

@@ -9,9 +9,9 @@ from collections.abc import Awaitable
 from enum import Flag, auto
 from functools import partial
 
+from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.single_flight import SingleFlight
 from ledgermq.remoting.bodies.route import TopicRouteData
-from ledgermq.remoting.iteration_limit import IterationLimit
-from ledgermq.remoting.single_flight import SingleFlight
 
 from .group_addresses import use_group_addresses
 from .route_table import RouteTable

@@ -12,11 +12,10 @@ import aiofiles
 import aiofiles.os
 import msgspec
 
+from ledgermq.base.errors import CallerError, PeerError
+from ledgermq.base.flush import flush_to_disk, replace_durably
 from ledgermq.remoting import fastjson
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.durable_names import replace_durably
-from ledgermq.remoting.errors import CallerError, PeerError
-from ledgermq.remoting.flush import flush_to_disk
 
 ORDER_TOPIC_NAMESPACE = "ORDER_TOPIC_CONFIG"
 MAX_TEXT_BYTES = 65_536

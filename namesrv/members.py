@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
 
-LEADER_ID = 0
 DEFAULT_EXPIRY_MS = 120_000
 
 

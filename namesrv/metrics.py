@@ -1,9 +1,8 @@
 """The figures of a name server for Prometheus."""
 
+from ledgermq.process.metrics import Figures
 from ledgermq.remoting.bodies.route import ClusterInfo
-from ledgermq.remoting.process.metrics import Figures
-
-from .members import LEADER_ID
+from ledgermq.remoting.names import LEADER_ID
 
 
 def figures_of(address: str, info: ClusterInfo, topics: int, connections: int) -> Figures:

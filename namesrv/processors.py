@@ -10,7 +10,9 @@ import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from ledgermq.remoting.addresses import split_address
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import split_address
 from ledgermq.remoting.bodies.registration import DataVersion, RegisterBrokerBody
 from ledgermq.remoting.bodies.route import (
     ALIAS_LANGUAGES,
@@ -21,11 +23,9 @@ from ledgermq.remoting.bodies.route import (
     TopicList,
     TopicRouteData,
 )
-from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers import broker as broker_headers
 from ledgermq.remoting.headers import namesrv as headers
 from ledgermq.remoting.headers import topic as topic_headers

@@ -15,15 +15,15 @@ stale leader must not replace the current one.
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.registration import DataVersion
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
-from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.names import LEADER_ID, PERM_RW, PERM_WRITE
 
 from .group_addresses import GroupAddresses
-from .members import DEFAULT_EXPIRY_MS, LEADER_ID, Member, RegisterOutcome, Registration
-from .write_aliases import PERM_WRITE, send_addresses
+from .members import DEFAULT_EXPIRY_MS, Member, RegisterOutcome, Registration
+from .write_aliases import send_addresses
 
-PERM_READ_WRITE = 6
 # Bits of a topic's topicSysFlag.
 FLAG_UNIT = 1
 FLAG_UNIT_SUB = 2
@@ -235,7 +235,7 @@ class RouteTable:
 
     def add_write_perm(self, broker_name: str) -> int:
         """Make every topic of a group readable and writable; return their number."""
-        return self._change_perm(broker_name, lambda _: PERM_READ_WRITE)
+        return self._change_perm(broker_name, lambda _: PERM_RW)
 
     def delete_topic(self, topic: str, cluster: str = "") -> bool:
         """Delete a topic, or its part in one cluster; return False if there was none.

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from weakref import WeakKeyDictionary
 
-from ledgermq.remoting.clock import mono_ms
+from ledgermq.base.clock import mono_ms
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 

@@ -20,8 +20,8 @@ group several times, and each alias once.
 from collections.abc import Callable, Mapping, Sequence
 
 from ledgermq.remoting.bodies.route import BrokerData, QueueData, TopicRouteData
+from ledgermq.remoting.names import DEFAULT_TOPIC, PERM_WRITE
 
-PERM_WRITE = 2
 # Between the name of the group and a number; no topic has it in its name.
 ALIAS_SIGN = "@"
 # Number of sends that go to the group itself for each send to one of its aliases.
@@ -31,8 +31,6 @@ _DIRECT = 6
 _MAX_GROUPS = 16
 # Brokers without aliases are weighted as if they had this many, so that they get the same share.
 _USUAL_ALIASES = 2
-# Clients take the route of this topic for one that does not exist yet.
-DEFAULT_TOPIC = "TBW102"
 
 
 def send_addresses(

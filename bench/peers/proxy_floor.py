@@ -13,6 +13,7 @@ from functools import partial
 
 import uvloop
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.producer.send_request import send_request
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.config import ProxyConfig
@@ -21,7 +22,6 @@ from ledgermq.proxy.messages import outgoing
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.outbox import Outbox

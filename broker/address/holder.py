@@ -9,8 +9,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from subprocess import DEVNULL, PIPE, STDOUT
 
+from ledgermq.base.override import override
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.bodies.route import LOAD_BALANCER
-from ledgermq.remoting.override import override
 
 log = logging.getLogger(__name__)
 
@@ -110,9 +111,7 @@ class CommandHolder(Holder):
                 is_last_try = self._is_closed
                 is_released = await self._run("down") or is_last_try
                 pause_s = 0 if is_released else _RETRY_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._changed.wait()
+            await wait_up_to(pause_s, self._changed.wait())
 
     async def _run(self, action: str) -> bool:
         """Run the command; return whether it has succeeded."""
@@ -145,9 +144,7 @@ async def _failure_of(words: list[str]) -> str:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
         # Bounded: a command that runs as another user survives the signal.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_KILL_S):
-                await process.wait()
+        await wait_up_to(_KILL_S, process.wait())
         return f"did not finish within {_TIMEOUT_S:.0f} s"
     text = " ".join(output.decode(errors="replace").split())
     return f"ended with exit code {code}: {text or 'no output'}" if code else ""

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Callable, Iterable
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Sign
-from ledgermq.remoting.errors import LedgerMQError
-from ledgermq.remoting.tls.contexts import ClientTls
 
 TIMEOUT_MS = 1000
 

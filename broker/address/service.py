@@ -3,11 +3,14 @@
 import asyncio
 from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.override import override
 from ledgermq.broker.group.node import Node
-from ledgermq.broker.requests.broker import Broker
+from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.clients import INHERITED_MS
-from ledgermq.remoting.addresses import without_brackets
 from ledgermq.remoting.bodies.known_consumers import KnownConsumers
 from ledgermq.remoting.bodies.route import (
     ADDRESS_HOLDER,
@@ -16,10 +19,7 @@ from ledgermq.remoting.bodies.route import (
     GROUP_ADDRESS,
 )
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import LedgerMQError
-from ledgermq.remoting.override import override
 from ledgermq.remoting.server import RemotingServer
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .holder import CommandHolder, Holder
 from .other_nodes import OtherNodes
@@ -34,7 +34,7 @@ class GroupAddress(BrokerService):
     """The components of a node that exist only with a group address."""
 
     def __init__(
-        self, broker: Broker, node: Node, server: RemotingServer, tls: ClientTls | None
+        self, broker: RequestContext, node: Node, server: RemotingServer, tls: ClientTls | None
     ) -> None:
         """Prepare the parts.
 

@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, chdir, contextmanager, suppress
 from pathlib import Path
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.acceptor import Acceptor
+from ledgermq.base.net.listening import EVERY_ADDRESS, cannot_listen
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.remoting.acceptor import Acceptor
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.listening import EVERY_ADDRESS, cannot_listen
-from ledgermq.remoting.override import override
 
 from .holder import Holder
 

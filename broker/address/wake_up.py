@@ -11,19 +11,20 @@ from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 
-from ledgermq.broker.requests.broker import Broker
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.single_flight import SingleFlight
+from ledgermq.base.tasks import Tasks
+from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.clients import HeartbeatChange
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.known_consumers import HeldPulls
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.client import (
     ConsumerRunningInfoRequest,
     NotifyConsumerIdsChangedRequest,
 )
-from ledgermq.remoting.single_flight import SingleFlight
 
 from .other_nodes import TIMEOUT_MS, OtherNodes
 from .stalls import REPORT_INTERVAL_S, Verdict, judge, may_wake, queues_of
@@ -49,13 +50,13 @@ _Held = dict[str, set[tuple[str, int]]]
 class WakeUp:
     """Watches the consumers of a leader for 30 s after a failover or the loss of a follower."""
 
-    def __init__(self, broker: Broker, others: OtherNodes) -> None:
+    def __init__(self, broker: RequestContext, others: OtherNodes) -> None:
         self._broker = broker
         self._clients = broker.clients
         self._others = others
         self._held = SingleFlight(self._held_pulls)
         self._reports = asyncio.Semaphore(_MAX_REPORTS)
-        self._watching: set[asyncio.Task[None]] = set()
+        self._watching = Tasks()
         # A new watch does not interrupt these: their consumers may be without queues.
         self._waking: dict[tuple[str, str], asyncio.Task[None]] = {}
 
@@ -77,9 +78,7 @@ class WakeUp:
         return tasks
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        task = asyncio.create_task(work)
-        self._watching.add(task)
-        task.add_done_callback(self._watching.discard)
+        self._watching.start(work)
 
     async def _notify_all(self) -> None:
         for pause_s in _NOTIFY_PAUSES_S:

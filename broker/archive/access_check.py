@@ -5,9 +5,9 @@ import os
 import secrets
 from collections.abc import Awaitable, Callable
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.machine import Findings
-from ledgermq.remoting.errors import CallerError
 
 from .folder_store import UnmarkedError
 from .names import group_prefix

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from ledgermq.remoting.checksum import crc32
+from ledgermq.base.checksum import crc32
 
 from .coverage import Coverage
 from .format import Block, DataObject, Directory

@@ -5,10 +5,11 @@ import logging
 import sqlite3
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import cancel_all, wait_up_to
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.state.archive_state import ArchiveState
 from ledgermq.broker.state.metadata import Metadata
@@ -49,7 +50,7 @@ class CatalogKeeper:
         self._catalog: Catalog | None = None
         self._is_wanted = asyncio.Event()
         self._has_advanced = asyncio.Event()
-        self._logged = ""
+        self._once = LogOnce(log)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def call(self, function: Callable[[Catalog], T]) -> T:
@@ -107,9 +108,7 @@ class CatalogKeeper:
 
     async def close(self) -> None:
         """Stop the rounds, and close the file."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(*self._tasks)
         await asyncio.get_running_loop().run_in_executor(self._thread, self._close)
         self._thread.shutdown(wait=True)
 
@@ -120,9 +119,7 @@ class CatalogKeeper:
                 await self._round(head)
             self._announce()
             await asyncio.sleep(_MIN_PAUSE_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_ROUND_S):
-                    await self._is_wanted.wait()
+            await wait_up_to(_ROUND_S, self._is_wanted.wait())
 
     async def _round(self, head: ArchiveState) -> None:
         """Read the directories in all holes, newest first, and remove expired pieces."""
@@ -135,10 +132,10 @@ class CatalogKeeper:
                 self._announce()
         except ArchiveReadError as e:
             self.problems[""] = e.remark
-        problem = next(iter(self.problems.values()), "")
-        if problem and problem != self._logged:
-            log.warning("the catalog of the archive is incomplete: %s", problem)
-        self._logged = problem
+        if problem := next(iter(self.problems.values()), ""):
+            self._once.warning("the catalog of the archive is incomplete: %s", problem)
+        else:
+            self._once.reset()
 
     async def _step(self, head: ArchiveState, expired_pos: int) -> bool:
         """Work on the newest hole that has not failed in this round; False: there is none."""

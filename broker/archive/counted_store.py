@@ -1,6 +1,6 @@
 """Counts the requests to an `ObjectStore`; clouds charge for them."""
 
-from ledgermq.remoting.override import override
+from ledgermq.base.override import override
 
 from .store import PAGE, Listed, ObjectStore
 

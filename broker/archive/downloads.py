@@ -6,6 +6,8 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sized
 from typing import Any, Final, TypeVar, cast
 
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.log.history import ArchiveReadError
 
 from .format import DamagedObjectError
@@ -37,7 +39,7 @@ class Downloads:
         self._cached_bytes = 0
         self._pending: dict[Key, asyncio.Task[Any]] = {}
         self._running = asyncio.Semaphore(MAX_RUNNING)
-        self._logged = ""
+        self._once = LogOnce(log, again_ms=60_000)
 
     def __contains__(self, key: Key) -> bool:
         """Whether a value is in the cache, or its download has started."""
@@ -69,9 +71,7 @@ class Downloads:
     async def close(self) -> None:
         """Cancel all downloads."""
         tasks = list(self._pending.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(*tasks)
 
     def _start(self, key: Key, download: Callable[[], Awaitable[Sized]]) -> None:
         self._pending[key] = asyncio.get_running_loop().create_task(self._run(key, download))
@@ -83,9 +83,7 @@ class Downloads:
                 value = await download()
         except (StoreError, DamagedObjectError) as e:
             asyncio.get_running_loop().call_later(_FAILED_S, self._pending.pop, key)
-            if e.name != self._logged:
-                self._logged = e.name
-                log.warning("old messages cannot be read: %s", e)
+            self._once.warning("old messages cannot be read: %s", e, key=e.name)
             return f"old messages cannot be read: {e}"
         del self._pending[key]
         self._cache[key] = value

@@ -22,8 +22,8 @@ from pathlib import Path
 from threading import Thread
 from typing import BinaryIO, TypeVar
 
-from ledgermq.remoting.flush import flush_folder, flush_to_disk
-from ledgermq.remoting.override import override
+from ledgermq.base.flush import flush_folder, flush_to_disk
+from ledgermq.base.override import override
 
 from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError
 

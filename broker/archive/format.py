@@ -8,9 +8,9 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.dledger.store.entry import Buffer
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import LedgerMQError
 
 from .names import Kind, Name, manifest_name, parse_name
 

@@ -5,7 +5,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from ledgermq.remoting.errors import CallerError
+from ledgermq.base.errors import CallerError
 
 from .folder_store import UnmarkedError
 from .format import Directory, Manifest, Tail, decode_directory, decode_manifest, decode_tail

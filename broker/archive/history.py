@@ -5,14 +5,23 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from ledgermq.base.override import override
 from ledgermq.broker.log.history import ArchiveReadError, History, OldMessages
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult, PullStatus, select_matches, units_to_scan
-from ledgermq.broker.state import topics
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import (
+    HALF_TOPIC,
+    INTERNAL_TOPIC,
+    OP_HALF_TOPIC,
+    POP_TOPIC,
+    RECALL_TOPIC,
+    SCHEDULE_TOPIC,
+    TIMER_TOPIC,
+    WHEEL_TOPIC,
+)
 
 from .catalog import Query, Run
 from .lookup import Lookup
@@ -22,8 +31,8 @@ from .store import ObjectStore
 # not find the originals again.
 _LOCAL_TOPICS: Final = frozenset(
     {
-        topics.INTERNAL_TOPIC, topics.SCHEDULE_TOPIC, topics.TIMER_TOPIC, topics.WHEEL_TOPIC,
-        topics.RECALL_TOPIC, topics.HALF_TOPIC, topics.OP_HALF_TOPIC, topics.POP_TOPIC,
+        INTERNAL_TOPIC, SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC,
+        RECALL_TOPIC, HALF_TOPIC, OP_HALF_TOPIC, POP_TOPIC,
     }
 )  # fmt: skip
 # The pull that passes the middle of a run reads ahead: one run, or several small ones.

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
+from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.log.record_head import HEAD_BYTES, store_time_ms
 from ledgermq.compiled import IS_COMPILED
 from ledgermq.dledger.server import LogServer
@@ -12,7 +13,6 @@ from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry import Buffer
 from ledgermq.dledger.store.entry_batch import EntryBatch
 from ledgermq.dledger.store.ledger import Ledger
-from ledgermq.remoting.errors import LedgerMQError, StorageError
 
 from .format import Encoded, Mark, Span, Tail, encode_tail
 from .names import Name

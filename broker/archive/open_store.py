@@ -4,13 +4,13 @@ import os
 import re
 from functools import partial
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.archive_keys import (
     ACCESS_KEY_VARIABLE,
     SECRET_KEY_VARIABLE,
     ArchiveKeys,
 )
 from ledgermq.remoting.acl.credentials import Credentials, read_keys
-from ledgermq.remoting.errors import CallerError
 
 from .folder_store import FolderStore
 from .store import ObjectStore

@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.log.stored_message import read_stored
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.queues.queue_table import QueueRow
@@ -10,9 +11,8 @@ from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.base import ChangeKind
 from ledgermq.broker.state.parts.topics import TopicDelete
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
-from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.message import peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .archived_log import ArchivedLog, Segment, records_in
 from .format import DamagedObjectError, decode_snapshot

@@ -4,9 +4,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import NamedTuple
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
-from ledgermq.remoting.errors import CallerError
 
 from .archived_log import ArchivedLog, Contents, Located, Segment, records_in
 from .names import Kind, parse_name

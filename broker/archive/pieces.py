@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ledgermq.base.checksum import crc32
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry import Buffer
-from ledgermq.remoting.checksum import crc32
 
 from .format import (
     Block,

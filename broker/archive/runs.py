@@ -3,10 +3,10 @@
 from array import array
 from bisect import bisect_left
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record
 
 from .catalog import Run

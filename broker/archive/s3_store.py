@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 
 import obstore.store
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.override import override
 from ledgermq.broker.config.archive_keys import ArchiveKeys
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.override import override
 
 from .s3_errors import explain, is_beyond_end
 from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError

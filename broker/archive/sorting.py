@@ -10,11 +10,11 @@ from dataclasses import astuple, dataclass
 from itertools import accumulate, groupby
 from typing import Final, NamedTuple
 
+from ledgermq.base.checksum import crc32
 from ledgermq.broker.queues.tags_codes import is_queued
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry import Buffer
-from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.message.record import peek_record
 
 from .format import Block

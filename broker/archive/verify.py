@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.remoting.errors import CallerError
 
 from .expiry_rules import is_readable
 from .format import Block, DamagedObjectError, DataObject, Directory, Manifest, decode_snapshot

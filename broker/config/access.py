@@ -2,9 +2,9 @@
 
 import logging
 
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.acl.access import Access, secret_warning
 from ledgermq.remoting.acl.users import User, user_of
-from ledgermq.remoting.errors import CallerError, PeerError
 
 from .fields import BrokerConfig
 

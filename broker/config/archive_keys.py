@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.keys import key
-from ledgermq.remoting.process.paths import path_of
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import key
+from ledgermq.base.config.paths import path_of
 
 TIERED_STORE_CLASS = "org.apache.rocketmq.tieredstore.TieredMessageStore"
 ACCESS_KEY_VARIABLE = "LEDGERMQ_OBJECT_STORE_ACCESS_KEY"

@@ -4,13 +4,13 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 
-from ledgermq.remoting.addresses import is_host, is_loopback, split_address
-from ledgermq.remoting.listening import EVERY_ADDRESS
-from ledgermq.remoting.process.configuration import closest_key
-from ledgermq.remoting.process.metrics import open_to_all
-from ledgermq.remoting.process.paths import VARIABLE
-from ledgermq.remoting.process.reading import NOT_SET, Place, Setting
-from ledgermq.remoting.process.values import Address, typing_hint
+from ledgermq.base.config.paths import VARIABLE
+from ledgermq.base.config.values import Address, typing_hint
+from ledgermq.base.net.addresses import is_host, is_loopback, split_address
+from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.process.configuration import closest_key
+from ledgermq.process.metrics import open_to_all
+from ledgermq.process.reading import NOT_SET, Place, Setting
 
 from .archive_keys import TIERED_STORE_CLASS
 from .fields import BrokerConfig

@@ -5,15 +5,15 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
-from ledgermq.remoting.addresses import is_loopback, join_address, split_address
-from ledgermq.remoting.listening import EVERY_ADDRESS
-from ledgermq.remoting.override import override
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.configuration import ServerConfig
-from ledgermq.remoting.process.paths import path_of
-from ledgermq.remoting.process.properties import DEFAULT, NO_EFFECT
-from ledgermq.remoting.process.restrictions import RESTRICTIONS
-from ledgermq.remoting.process.user_keys import OPTIONAL_READERS
+from ledgermq.base.config import values as v
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.config.properties import DEFAULT, NO_EFFECT
+from ledgermq.base.net.addresses import is_loopback, join_address, split_address
+from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.base.override import override
+from ledgermq.process.configuration import ServerConfig
+from ledgermq.process.restrictions import RESTRICTIONS
+from ledgermq.process.user_keys import OPTIONAL_READERS
 
 from . import archive_keys
 from .archive_keys import ArchiveKeys

@@ -2,7 +2,7 @@
 
 A key with an effect is a field of `BrokerConfig`. A key that RocketMQ knows, or that a published
 configuration has, and that no broker here uses is in `INERT`; if it limits anybody, in
-`ledgermq.remoting.process.restrictions`. docs/config.md is generated from all three.
+`ledgermq.process.restrictions`. docs/config.md is generated from all three.
 """
 
 from typing import TypedDict

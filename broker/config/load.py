@@ -7,10 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import Literal
 
-from ledgermq.remoting.listening import EVERY_ADDRESS
-from ledgermq.remoting.process.keys import fields_of, keys_of
-from ledgermq.remoting.process.properties import may_be_secret
-from ledgermq.remoting.process.reading import ConfigReader, Reading, Setting
+from ledgermq.base.config.keys import fields_of, keys_of
+from ledgermq.base.config.properties import may_be_secret
+from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.process.reading import ConfigReader, Reading, Setting
 
 from .checks import check_combinations, check_kind, suspicious_values, unusable_values
 from .fields import BrokerConfig

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
+from ledgermq.base.config.keys import keys_of
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.listening import is_closing, port_trouble
+from ledgermq.base.net.tls.certificates import warn_of_end
 from ledgermq.dledger.disk import OsDisk
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.listening import is_closing, port_trouble
-from ledgermq.remoting.process.keys import keys_of
-from ledgermq.remoting.process.port_users import users_of
-from ledgermq.remoting.process.reading import NOT_SET, Place
-from ledgermq.remoting.tls.certificates import warn_of_end
+from ledgermq.process.port_users import users_of
+from ledgermq.process.reading import NOT_SET, Place
 
 from .access import read_access
 from .checks import listeners

@@ -4,7 +4,7 @@ import socket
 from collections.abc import Iterable
 from contextlib import suppress
 
-from ledgermq.remoting.addresses import is_loopback, join_address, split_address
+from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 
 # Addresses for documentation; the routing table tells how they would be reached.
 _ELSEWHERE = ("192.0.2.1", "2001:db8::1")

@@ -1,9 +1,9 @@
 """What the other nodes of a group, or the slaves of a master, must prove."""
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.tls.contexts import client_tls, server_tls
+from ledgermq.base.net.tls.shared_secret import SharedSecret
 from ledgermq.dledger.rpc.security import PeerSecurity
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.tls.contexts import client_tls, server_tls
-from ledgermq.remoting.tls.shared_secret import SharedSecret
 
 from .fields import BrokerConfig
 

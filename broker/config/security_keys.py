@@ -5,12 +5,12 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import key
+from ledgermq.base.config.paths import path_of
+from ledgermq.process.user_keys import UserKeys, initial_user
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.keys import key
-from ledgermq.remoting.process.paths import path_of
-from ledgermq.remoting.process.user_keys import UserKeys, initial_user
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 
 
@@ -43,7 +43,7 @@ class SecurityKeys(UserKeys):
         " logged, while the nodes of a running group get theirs one by one", ours=True,
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(
-        "proxyProtocolTrustedAddresses", v.balancers, NO_BALANCERS,
+        "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,
         "Load balancers that may name the client in a PROXY protocol header, as"
         " `10.0.0.5;10.0.1.*`", ours=True,
     )  # fmt: skip

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from ledgermq.remoting.addresses import is_ip, is_loopback, join_address
+from ledgermq.base.net.addresses import is_ip, is_loopback, join_address
 from ledgermq.remoting.message.ids import pack_host
 
 from .own_address import has_ip

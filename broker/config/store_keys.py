@@ -5,9 +5,9 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.keys import key
-from ledgermq.remoting.process.paths import path_of
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import key
+from ledgermq.base.config.paths import path_of
 
 from .inert_keys import Inert
 

@@ -9,7 +9,7 @@ earlier. A new leader does not know which messages were stored before the steps 
 from collections.abc import Callable
 from typing import Final
 
-from ledgermq.remoting.clock import lease_ms
+from ledgermq.base.clock import lease_ms
 
 # Smaller differences between the clocks add up until they count as a step.
 _STEP_MS: Final = 500

@@ -17,21 +17,21 @@ No message waits in a queue for more than half of `fileReservedTime`, so retenti
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ledgermq.base.errors import PeerError, shortened
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import Stored, copy_to
-from ledgermq.broker.state.topics import (
+from ledgermq.broker.state.topics import WHEEL_SPANS
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.message.properties import PropertyName, decode_properties
+from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import (
     INTERNAL_TOPIC,
     RECALL_TOPIC,
     SCHEDULE_TOPIC,
     TIMER_TOPIC,
-    WHEEL_SPANS,
     WHEEL_TOPIC,
 )
-from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, shortened
-from ledgermq.remoting.message.properties import PropertyName, decode_properties
-from ledgermq.remoting.message.types import SysFlag
 
 from .java_timer import NO_JAVA_TIMER, JavaTimer
 

@@ -14,15 +14,16 @@ from typing import Final
 
 from msgspec import structs
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
-from ledgermq.broker.state.topics import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC, queue_now
-from ledgermq.remoting.clock import mono_ms
+from ledgermq.broker.state.topics import queue_now
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.names import SCHEDULE_TOPIC, TIMER_TOPIC, WHEEL_TOPIC
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey, unpack_source

@@ -9,9 +9,10 @@ from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import Stored, copy_to
-from ledgermq.broker.state.topics import HALF_TOPIC, OP_HALF_TOPIC, is_retry
+from ledgermq.broker.state.topics import is_retry
 from ledgermq.remoting.message.properties import PropertyName, decode_properties, whole_number
 from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import HALF_TOPIC, OP_HALF_TOPIC
 
 HALVES: Final = (HALF_TOPIC, 0)
 END_MARKERS: Final = (OP_HALF_TOPIC, 0)

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.key_index.index_view import Feed
 from ledgermq.broker.log.node import BrokerNode
@@ -22,7 +23,6 @@ from ledgermq.broker.log.stored_message import Stored, unpack_messages
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.broker.state.topics import LOG_POSITION_ID
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 
 from .delay_rules import QueueKey

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 import msgspec
 from sortedcontainers import SortedKeyList
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 from .ordered_leases import OrderedLease
 

@@ -14,12 +14,12 @@ from typing import Final
 
 import msgspec
 
+from ledgermq.base.override import override
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
-from ledgermq.broker.state.topics import POP_GROUP, REVIVE_PREFIX
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import POP_GROUP, REVIVE_PREFIX
 
 from .delay_rules import QueueKey
 from .internal_queues import InternalQueues, NotStoredError

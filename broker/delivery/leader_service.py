@@ -3,14 +3,14 @@
 import asyncio
 import logging
 from abc import abstractmethod
-from contextlib import suppress
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.override import override
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
-from ledgermq.remoting.override import override
 
 log = logging.getLogger(__name__)
 
@@ -102,9 +102,7 @@ class LeaderService(LeaderTask):
 
     async def _wait_for_change(self, timeout_ms: float | None) -> None:
         """Wait until `_changed` is set, or until the timeout; None: no timeout."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
-                await self._changed.wait()
+        await wait_up_to(None if timeout_ms is None else timeout_ms / 1000, self._changed.wait())
 
     @override
     async def _run(self) -> None:

@@ -8,11 +8,11 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 from ledgermq.remoting.message.types import SysFlag
 

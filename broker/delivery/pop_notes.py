@@ -9,17 +9,17 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OnWritten, OutgoingRecord, not_leader
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.names import POP_TOPIC
 
 from .internal_queues import InternalQueues, NotStoredError
 from .invisible import Invisible, InvisibleTable, Note, Popped
 
-_QUEUE: Final = (topics.POP_TOPIC, 0)
+_QUEUE: Final = (POP_TOPIC, 0)
 _NO_HOST: Final = bytes(8)
 # Limits of one append.
 _MAX_NOTES: Final = 1000

@@ -14,13 +14,14 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.interfaces import Arrivals, OnWritten, OutgoingRecord, not_leader
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import POP_GROUP, POP_TOPIC
 
 from .clock_steps import ClockSteps
 from .internal_queues import InternalQueues
@@ -40,7 +41,7 @@ from .pop_notes import PopNotes
 from .pop_offsets import PopOffsets
 from .redelivery import Redelivery
 
-_COUNTED_POS: Final = (topics.POP_GROUP, topics.POP_TOPIC, topics.LOG_POSITION_ID)
+_COUNTED_POS: Final = (POP_GROUP, POP_TOPIC, topics.LOG_POSITION_ID)
 _MAX_WRITES: Final = 10_000
 # A note this far from the end of the log is rewritten, so a new leader never has much to read.
 _OLD_BYTES: Final = 128 << 20

@@ -14,8 +14,8 @@ from itertools import takewhile
 from typing import Final
 
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state.topics import RECALL_TOPIC
 from ledgermq.remoting.message.properties import decode_properties, whole_number
+from ledgermq.remoting.names import RECALL_TOPIC
 
 from .delay_rules import RECALLS, TIMER_OUT, recall_key
 from .internal_queues import InternalQueues

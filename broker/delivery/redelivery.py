@@ -12,12 +12,12 @@ from typing import Final
 
 from msgspec import structs
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.history import ArchiveSlowError
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.features import Feature
-from ledgermq.remoting.errors import PeerError
 
 from .internal_queues import InternalQueues, NotStoredError
 from .invisible import GroupQueue, Invisible, InvisibleTable

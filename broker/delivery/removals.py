@@ -12,8 +12,9 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
 from ledgermq.broker.log.engine import Engine
-from ledgermq.remoting.errors import LedgerMQError
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +45,7 @@ class Removals:
         # Bytes of the latest removals that freed almost nothing, and the end of the pause.
         self._futile_bytes = 0
         self._resume_s = -math.inf
-        self._problem = ""
+        self._once = LogOnce(log)
         engine.gauge.rescue_bytes = int(_RESCUED * file_bytes)
 
     async def prepare(self, pos: int) -> bool:
@@ -59,12 +60,12 @@ class Removals:
         try:
             is_done = await self._store_again(pos)
         except LedgerMQError as e:
-            if str(e) != self._problem:
-                log.warning("an old log file stays until its messages are stored again: %s", e)
-            self._problem, is_done = str(e), False
+            self._once.warning("an old log file stays until its messages are stored again: %s", e)
+            is_done = False
         self._copied_bytes += self._engine.end_pos - end_pos
         if is_done:
-            self._problem, self._done_pos = "", max(self._done_pos, pos)
+            self._once.reset()
+            self._done_pos = max(self._done_pos, pos)
         return is_done
 
     def _has_copied(self, share: float) -> bool:

@@ -22,6 +22,7 @@ from ledgermq.remoting.message import (
     join_properties,
 )
 from ledgermq.remoting.message.priority import PRIORITY, level_of
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .invisible import GroupQueue, Popped
 
@@ -116,14 +117,14 @@ def retry_owners(retry: str, groups: Container[str], known_topics: Container[str
 
 def _readers(retry: str) -> dict[str, str | None]:
     """Map each group that uses this retry topic to the topic it pops; None: it sends back."""
-    name = retry.removeprefix(topics.RETRY_PREFIX)
+    name = retry.removeprefix(RETRY_PREFIX)
     popping = {name[:at]: name[at + 1 :] for at, char in enumerate(name) if char == "_"}
     return {**popping, name: None}
 
 
 def _owner(retry: str, properties: Mapping[str, str]) -> str | None:
     """Return the group for which a message was stored in a retry topic; None: unknown."""
-    name = retry.removeprefix(topics.RETRY_PREFIX)
+    name = retry.removeprefix(RETRY_PREFIX)
     origin = properties.get(PropertyName.RETRY_TOPIC)
     if origin is None:
         return None

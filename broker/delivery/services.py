@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import Callable, Container
 from operator import itemgetter
 
+from ledgermq.base.clock import lease_ms
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord, not_leader
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.services import BrokerService
-from ledgermq.broker.state.topics import (
+from ledgermq.remoting.names import (
     HALF_TOPIC,
     POP_GROUP,
     POP_TOPIC,
@@ -16,8 +18,6 @@ from ledgermq.broker.state.topics import (
     SCHEDULE_TOPIC,
     TRANSACTION_GROUP,
 )
-from ledgermq.remoting.clock import lease_ms
-from ledgermq.remoting.override import override
 
 from .clock_steps import ClockSteps
 from .delay_rules import DelayRules, QueueKey

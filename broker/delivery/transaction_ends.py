@@ -9,12 +9,12 @@ from collections import deque
 from collections.abc import Callable, Container, Sequence
 from typing import Final, NamedTuple
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state.topics import queue_now
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
 
 from .half_messages import HALVES, committed, transaction_key

@@ -14,15 +14,16 @@ from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import copy_to, read_stored
-from ledgermq.broker.state.topics import CHECK_MAX_TIME_TOPIC, new_one_queue_topic
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.broker.state.topics import new_one_queue_topic
 from ledgermq.remoting.message.properties import PropertyName, decode_properties
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC
 
 from .clock_steps import ClockSteps
 from .half_messages import HALVES

@@ -14,6 +14,8 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base.errors import LedgerMQError, StorageError
+from ledgermq.base.override import override
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.queues.queue_batches import QueueBatches
@@ -22,13 +24,11 @@ from ledgermq.broker.queues.queue_snapshot import Progress, decode_payload
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change, ChangeKind
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import LedgerMQError, StorageError
 from ledgermq.remoting.message.record import RecordPeek, decode_record, peek_record
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .keeper import Keeper
 from .queue_mark import QueueMark

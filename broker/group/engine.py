@@ -9,6 +9,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from ledgermq.base.errors import CallerError, LedgerMQError
+from ledgermq.base.override import override
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
@@ -45,8 +48,6 @@ from ledgermq.remoting.bodies.route import (
     TERM,
     UNREACHABLE,
 )
-from ledgermq.remoting.errors import CallerError, LedgerMQError
-from ledgermq.remoting.override import override
 
 from .dispatch import DispatchCallbacks, Dispatcher
 from .feed import GroupFeed
@@ -61,8 +62,9 @@ from .unanswered import UnansweredRecords
 if TYPE_CHECKING:
     from ledgermq.broker.archive.counted_store import CountedStore
     from ledgermq.broker.archive.history import ArchiveHistory
-    from ledgermq.broker.archive.sweeper import Sweeper
-    from ledgermq.broker.archive.uploader import Uploader
+
+    from .archiving.sweeper import Sweeper
+    from .archiving.uploader import Uploader
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +75,7 @@ _NEXT_REMOVAL_S = 0.5
 
 
 @dataclass(frozen=True, kw_only=True)
-class ReplicaEvents(EngineEvents):
+class GroupEvents(EngineEvents):
     """Callbacks of a replica.
 
     Attributes:
@@ -85,7 +87,7 @@ class ReplicaEvents(EngineEvents):
     on_transfer_ended: Callable[[str], None]
 
 
-class Replica(Engine):
+class GroupEngine(Engine):
     """Metadata, queues and log of one node, wired together.
 
     Attributes:
@@ -101,7 +103,7 @@ class Replica(Engine):
     def __init__(
         self,
         config: BrokerConfig,
-        events: ReplicaEvents,
+        events: GroupEvents,
         host: Host | None = None,
         *,
         bootstrap: bool = False,
@@ -194,7 +196,7 @@ class Replica(Engine):
     def _make_uploader(self) -> "Uploader | None":
         if self.archive_store is None:
             return None
-        from ledgermq.broker.archive.uploader import Uploader  # noqa: PLC0415
+        from .archiving.uploader import Uploader  # noqa: PLC0415
 
         return Uploader(
             self.node,
@@ -207,7 +209,7 @@ class Replica(Engine):
     def _make_sweeper(self) -> "Sweeper | None":
         if self.archive_store is None or self.uploader is None:
             return None
-        from ledgermq.broker.archive.sweeper import Sweeper  # noqa: PLC0415
+        from .archiving.sweeper import Sweeper  # noqa: PLC0415
 
         return Sweeper(
             self.node,
@@ -432,9 +434,7 @@ class Replica(Engine):
             await self._history.close()
         if self._progress_check is not None:
             self._progress_check.cancel()
-        if self._retaining is not None:
-            self._retaining.cancel()
-            await asyncio.gather(self._retaining, return_exceptions=True)
+        await cancel_all(self._retaining)
         if self.index is not None:
             await asyncio.gather(*filter(None, [self._index_reset]), return_exceptions=True)
             await self.index.close()

@@ -4,12 +4,13 @@ import asyncio
 import logging
 from pathlib import Path
 
+from ledgermq.base.override import override
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.table_file import metadata_files
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DiskFullError, StorageError
-from ledgermq.remoting.override import override
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +45,5 @@ class Exports(BrokerService):
     async def close(self) -> None:
         """Write a last time and stop."""
         if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+            await cancel_all(self._task)
             await self.write()

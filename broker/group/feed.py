@@ -3,12 +3,12 @@
 import struct
 from collections.abc import Callable
 
+from ledgermq.base.override import override
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import ITERATION_BYTES, RecordKeys, read_entry_keys
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import EntryBatch
-from ledgermq.remoting.override import override
 
 _CHUNK_BYTES = 512 << 10
 _KEYS_BYTES = 256 << 10

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.log.keeper_base import KeeperBase
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_queues
@@ -14,7 +15,6 @@ from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import LedgerMQError
 
 from .queue_mark import QueueMark
 from .record_check import GroupCheck

@@ -7,19 +7,19 @@ member that it replaces is removed, in two steps. So voters change one at a time
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from ledgermq.base.config.values import Address
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import join_address
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata_format import decode_op
 from ledgermq.broker.state.parts.log import MembersPut
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.membership import Member, MemberList, Members, is_no_majority
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import decode_record, peek_record
-from ledgermq.remoting.process.values import Address
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .node import Node
 

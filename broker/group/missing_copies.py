@@ -3,8 +3,8 @@
 import logging
 from collections.abc import Callable, Collection
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.clock import mono_ms
 
 log = logging.getLogger(__name__)
 

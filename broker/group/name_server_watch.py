@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.server import LogServer
@@ -77,6 +78,4 @@ class NameServerWatch:
 
     async def close(self) -> None:
         """Cancel the running check."""
-        if self._checking is not None:
-            self._checking.cancel()
-            await asyncio.gather(self._checking, return_exceptions=True)
+        await cancel_all(self._checking)

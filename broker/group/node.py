@@ -8,6 +8,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.own_address import seen_from_here
 from ledgermq.broker.interfaces import (
@@ -39,9 +41,7 @@ from ledgermq.dledger.server import LogServer
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.types import SysFlag
-from ledgermq.remoting.override import override
 
 from .dispatch import Dispatcher
 

@@ -2,13 +2,13 @@
 
 import asyncio
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues.queue_builder import QueueBuilder
 from ledgermq.broker.queues.queue_snapshot import QueueSnapshot
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.record import peek_record
 
 _CHUNK_BYTES = 256 << 10

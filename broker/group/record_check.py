@@ -3,15 +3,15 @@
 import struct
 from collections.abc import Sequence
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import MAGIC_V1, peek_record
 from ledgermq.remoting.message.types import SysFlag
-from ledgermq.remoting.override import override
 
 # Magic, size, index, pos, CRC and length of the body.
 _ENTRY_HEAD = struct.Struct(">iiq8xq8xIi")

@@ -14,6 +14,7 @@ import math
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
 from ledgermq.broker.log.retention_rules import (
@@ -27,7 +28,6 @@ from ledgermq.broker.state.archive_state import ArchiveGap
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record
 
 log = logging.getLogger(__name__)

@@ -2,16 +2,16 @@
 
 from collections.abc import Callable, Sequence
 
+from ledgermq.base.errors import PeerError, StorageError
+from ledgermq.base.override import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, StorageError
 from ledgermq.remoting.message.record import peek_record
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .record_check import GroupCheck
 

@@ -3,14 +3,14 @@
 import logging
 from collections.abc import Callable, Iterable, Mapping
 
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.services import BrokerService, Job
 from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR
-from ledgermq.remoting.override import override
 
-from .archive_figures import archive_figures
-from .engine import Replica
+from .archiving.status import archive_figures
+from .engine import GroupEngine
 from .missing_copies import MissingCopies
 from .name_server_watch import NameServerWatch
 
@@ -26,7 +26,7 @@ class Supervisor(BrokerService):
     def __init__(
         self,
         config: BrokerConfig,
-        engine: Replica,
+        engine: GroupEngine,
         registrar: Registrar,
         on_waiting: Callable[[str], None],
     ) -> None:

@@ -10,13 +10,13 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record
 
 from .node import Node

@@ -3,10 +3,10 @@
 from collections import deque
 from collections.abc import Iterator
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 # A leader reports a commit to the followers a moment before it answers the senders. Commits that it
 # reported within `_ANSWERING_MS` before its death count as unanswered, at most `_COMMITS` of them.

@@ -9,7 +9,7 @@ import asyncio
 import secrets
 from typing import Final, Literal
 
-from ledgermq.remoting.tls.shared_secret import SharedSecret
+from ledgermq.base.net.tls.shared_secret import SharedSecret
 
 from .protocol import ReplicationError
 

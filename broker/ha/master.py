@@ -4,7 +4,11 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from ledgermq.broker.standalone.engine import Master
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.listening import Listener, listen, stop_listening
+from ledgermq.base.net.tls.gate import TlsGate
+from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import (
     NO_SECRET,
     OTHER_SECRET,
@@ -12,9 +16,6 @@ from ledgermq.dledger.rpc.security import (
     StrangerError,
     names_host,
 )
-from ledgermq.remoting.errors import LedgerMQError
-from ledgermq.remoting.listening import Listener, listen, stop_listening
-from ledgermq.remoting.tls.gate import TlsGate
 
 from .greeting import GREETING, greet_slave
 from .protocol import (
@@ -37,7 +38,9 @@ _LAST_COPIES_S = 2.0
 class SlaveServer:
     """Listens on haListenPort."""
 
-    def __init__(self, master: Master, host: str, port: int, security: PeerSecurity) -> None:
+    def __init__(
+        self, master: StandaloneEngine, host: str, port: int, security: PeerSecurity
+    ) -> None:
         """Nothing is open before `start`; port 0 selects a free one."""
         self._master = master
         self._security = security
@@ -45,7 +48,7 @@ class SlaveServer:
         self._host = host
         self.port = port
         self._servers: list[Listener] = []
-        self._serving: set[asyncio.Task[None]] = set()
+        self._serving = Tasks()
         # Replaced whenever the log has grown, or a slave has more of it.
         self._grown = asyncio.Event()
         self._copied = asyncio.Event()
@@ -78,9 +81,7 @@ class SlaveServer:
         self._grown = asyncio.Event()
 
     def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.get_running_loop().create_task(self._serve(reader, writer))
-        self._serving.add(task)
-        task.add_done_callback(self._serving.discard)
+        self._serving.start(self._serve(reader, writer))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         host, port, *_ = writer.get_extra_info("peername") or ("?", 0)
@@ -102,9 +103,7 @@ class SlaveServer:
         finally:
             self._master.copies.lost(slave)
             self._copied.set()
-            if sending is not None:
-                sending.cancel()
-                await asyncio.gather(sending, return_exceptions=True)
+            await cancel_all(sending)
             writer.close()
 
     async def _greet(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> int:
@@ -170,9 +169,7 @@ class SlaveServer:
                     self._copied.clear()
                     await self._copied.wait()
         serving = list(self._serving)
-        for task in serving:
-            task.cancel()
-        await asyncio.gather(*serving, return_exceptions=True)
+        await cancel_all(*serving)
 
 
 async def _position(reader: asyncio.StreamReader) -> int:

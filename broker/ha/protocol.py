@@ -12,8 +12,8 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.dledger.errors import CallerError
-from ledgermq.remoting.errors import LedgerMQError
 
 HEARTBEAT_S: Final = 5.0
 SILENCE_S: Final = 20.0

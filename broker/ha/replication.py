@@ -2,13 +2,14 @@
 
 from collections.abc import Callable
 
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.closing import close_all
 from ledgermq.broker.registration import Registrar
 from ledgermq.broker.services import BrokerService
-from ledgermq.broker.standalone.engine import Master
+from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.offset_keys import from_table, nested
 from ledgermq.remoting.bodies.replication import (
@@ -18,7 +19,6 @@ from ledgermq.remoting.bodies.replication import (
 )
 from ledgermq.remoting.bodies.route import PEER_SECRET
 from ledgermq.remoting.connection import Sign
-from ledgermq.remoting.override import override
 
 from .master import SlaveServer
 from .slave import Follower, MasterAddress
@@ -31,7 +31,7 @@ class Replication(BrokerService):
     def __init__(
         self,
         config: BrokerConfig,
-        engine: Master,
+        engine: StandaloneEngine,
         registrar: Registrar,
         on_failure: Callable[[Exception], None],
         sign: Sign | None = None,

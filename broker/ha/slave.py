@@ -6,18 +6,20 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.dial import dial
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.log.record_head import START
-from ledgermq.broker.standalone.engine import Master
+from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.rpc.security import NO_SECRET, OTHER_SECRET, PeerSecurity
-from ledgermq.remoting.addresses import split_address
 from ledgermq.remoting.bodies.route import PEER_SECRET, KVTable
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Sign
-from ledgermq.remoting.dial import dial
-from ledgermq.remoting.errors import LedgerMQError
 
 from .greeting import greet_master
 from .incoming import Bounds, IncomingLog, overlap_begin
@@ -54,7 +56,7 @@ class Follower:
 
     def __init__(
         self,
-        slave: Master,
+        slave: StandaloneEngine,
         *,
         find_master: Callable[[], None],
         on_connected: Callable[[], None],
@@ -82,7 +84,7 @@ class Follower:
         self._client = RemotingClient(sign=sign, tls=security.client)
         self._writer: asyncio.StreamWriter | None = None
         self._found = asyncio.Event()
-        self._told = ""
+        self._once = LogOnce(log)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -120,9 +122,7 @@ class Follower:
                     self._tell("no name server lists a master with this slave's brokerName")
 
     def _tell(self, what: str) -> None:
-        if what != self._told:
-            self._told = what
-            log.warning("%s; trying again", what)
+        self._once.warning("%s; trying again", what)
 
     async def _follow(self, master: MasterAddress) -> None:
         slave = self._slave
@@ -145,7 +145,7 @@ class Follower:
                 await self._greet(reader, writer, info.get(PEER_SECRET))
             writer.write(encode_position(incoming.asked))
             log.info("following the master at %s from byte %d on", master.slaves, own.end)
-            self._told = ""
+            self._once.reset()
             self._on_connected()
             await self._copy(reader, writer, incoming)
         finally:
@@ -225,9 +225,7 @@ class Follower:
 
     async def close(self) -> None:
         """Stop copying."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all(self._task)
         await self._client.close()
 
 

@@ -17,21 +17,18 @@ Source: SlaveSynchronize of RocketMQ.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import cancel_all, wait_up_to
 from ledgermq.broker.standalone.slave_node import SlaveNode
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, from_table, nested
 from ledgermq.broker.state.parts.groups import GroupDelete, GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
-from ledgermq.broker.state.topics import (
-    POP_GROUP,
-    SCHEDULE_GROUP,
-    SCHEDULE_TOPIC,
-    TRANSACTION_GROUP,
-)
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
@@ -44,10 +41,9 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Sign
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from ledgermq.remoting.message.properties import whole_number
-from ledgermq.remoting.tls.contexts import ClientTls
+from ledgermq.remoting.names import POP_GROUP, SCHEDULE_GROUP, SCHEDULE_TOPIC, TRANSACTION_GROUP
 
 log = logging.getLogger(__name__)
 
@@ -171,7 +167,7 @@ class TablesCopier:
         self._client = RemotingClient(sign=sign, tls=tls)
         self._task: asyncio.Task[None] | None = None
         self._due = asyncio.Event()
-        self._failing = False
+        self._once = LogOnce(log)
         # The end of the master's log and its offsets, from a time that this log has not reached.
         self._early: tuple[int, FlatOffsets] = 0, {}
 
@@ -189,17 +185,11 @@ class TablesCopier:
             if address is not None:
                 try:
                     await self.copy(address)
-                    self._failing = False
+                    self._once.reset()
                 except LedgerMQError as e:
-                    if not self._failing:
-                        log.warning(
-                            "topics, groups and offsets of the master are not copied: %s", e
-                        )
-                    self._failing = True
+                    self._once.warning("the master's tables are not copied: %s", e, key="")
             self._node.save()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S):
-                    await self._due.wait()
+            await wait_up_to(INTERVAL_S, self._due.wait())
             self._due.clear()
 
     async def copy(self, address: str) -> None:
@@ -264,7 +254,5 @@ class TablesCopier:
 
     async def close(self) -> None:
         """Stop copying."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all(self._task)
         await self._client.close()

@@ -23,9 +23,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DamagedError, DiskFullError
-from ledgermq.remoting.errors import StorageError
 
 HEADER_BYTES = 40
 SLOT_BYTES = 4

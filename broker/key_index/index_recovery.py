@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DamagedError, DiskFullError
-from ledgermq.remoting.errors import StorageError
 
 from .index_file import Header, IndexFile, Shape
 

@@ -6,10 +6,12 @@ A query first waits, up to a limit, until all records are indexed that were visi
 import asyncio
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import NamedTuple, Protocol
 
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import cancel_all, wait_up_to
 
 from .key_index import Found, KeyIndex
 from .record_keys import ITERATION_BYTES, Place, RecordKeys, read_keys
@@ -114,7 +116,7 @@ class IndexView:
         self._is_urgent = asyncio.Event()
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self._flushed_s = 0.0
-        self._problem = ""
+        self._once = LogOnce(log)
         # Whether the task waits for new records or for a flush, so that others may put keys.
         self._is_idle = False
         self._task: asyncio.Task[None] | None = None
@@ -224,9 +226,7 @@ class IndexView:
 
     async def _stop_task(self) -> None:
         task, self._task = self._task, None
-        if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+        await cancel_all(task)
 
     # --- the task -----------------------------------------------------------------------------
 
@@ -238,11 +238,9 @@ class IndexView:
                     await self._find_missing_file()
                     is_checked = True
                 await self._step()
-                self._problem = ""
+                self._once.reset()
             except (LedgerMQError, OSError) as e:
-                if str(e) != self._problem:
-                    self._problem = str(e)
-                    log.warning("keys cannot be indexed at present; retrying: %s", e)
+                self._once.warning("keys cannot be indexed at present; retrying: %s", e)
                 await asyncio.sleep(_RETRY_S)
 
     async def _find_missing_file(self) -> None:
@@ -311,12 +309,8 @@ class IndexView:
         if not self._waiters:
             self._is_urgent.clear()
         with self._idle():
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_FLUSH_S if self.index.waiting else None):
-                    await self._has_records.wait()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_GATHER_S):
-                    await self._is_urgent.wait()
+            await wait_up_to(_FLUSH_S if self.index.waiting else None, self._has_records.wait())
+            await wait_up_to(_GATHER_S, self._is_urgent.wait())
 
     @contextmanager
     def _idle(self) -> Iterator[None]:

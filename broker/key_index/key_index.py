@@ -13,10 +13,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk, ensure_folder
 from ledgermq.dledger.errors import DamagedError, DiskFullError
 from ledgermq.dledger.host import finish_in_thread
-from ledgermq.remoting.errors import StorageError
 
 from .index_builder import IndexBuilder
 from .index_file import Header, IndexFile, Search, Shape

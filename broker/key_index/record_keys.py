@@ -4,7 +4,6 @@ import struct
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import IS_COMPILED, twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.properties import (
@@ -16,6 +15,7 @@ from ledgermq.remoting.message.properties import (
 )
 from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
 from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 # Bytes of records whose keys are read within a few milliseconds.
 ITERATION_BYTES = 1 << 20 if IS_COMPILED else 256 << 10

@@ -8,12 +8,12 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.state import layouts
-from ledgermq.broker.state.topics import PERM_WRITE
 from ledgermq.remoting.bodies.layout import LayoutChange, TopicLayout
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.names import PERM_WRITE
 
 from .other_groups import OtherGroups
 from .store import LayoutStore

@@ -3,16 +3,16 @@
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.remoting.bodies.route import ClusterInfo, TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Sign
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.namesrv import RouteRequest
-from ledgermq.remoting.in_turn import ask_in_turn
-from ledgermq.remoting.tls.contexts import ClientTls
+from ledgermq.remoting.hedged_requests import ask_in_turn
 
 _TIMEOUT_MS = 1000
 

@@ -3,12 +3,12 @@
 It uses only requests that Java brokers serve too (14 and 202), so the old queues may be theirs.
 """
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.layout import Cut, Hold
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.offset import QueryConsumerOffsetRequest, QueryConsumerOffsetResponse
 from ledgermq.remoting.headers.topic import TopicRequest
 

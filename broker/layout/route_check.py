@@ -9,13 +9,14 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from ledgermq.broker.state.topics import PERM_WRITE
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.tasks import cancel_all
 from ledgermq.remoting.bodies.layout import TopicLayout, layout_mark
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import PERM_WRITE
 
 from .other_groups import OtherGroups
 
@@ -64,6 +65,4 @@ class RouteCheck:
     async def close(self) -> None:
         """Stop the checks."""
         tasks = list(self._checks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(*tasks)

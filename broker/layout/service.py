@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Mapping
 from functools import partial
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
@@ -12,7 +13,6 @@ from ledgermq.broker.state.offset_keys import FlatOffsets, nested
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.bodies.layout import Hold, TopicLayout
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.connection import Connection
 
 from .discovery import Discovery

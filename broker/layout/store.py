@@ -7,13 +7,13 @@ from functools import partial
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.features import Feature
 from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import PeerError
 
 # Clients of RocketMQ request their routes every 30 s, with a timeout of 3 s.
 SETTLE_MS = 33_000

@@ -3,17 +3,18 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import Hold, LayoutChange, Phase, TopicLayout
-from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError
 
 from . import store
 from .other_groups import OtherGroups
@@ -84,7 +85,7 @@ class TopicKeeper:
         # Since when each waiting consumer group has had members without a lock.
         self._unlocked_ms: dict[str, int] = {}
         self._holds: dict[str, Hold] = {}
-        self._logged_ms: dict[str, int] = {}
+        self._once = LogOnce(log, _LOG_AGAIN_MS)
         # The change that this node has last seen unsettled, and since when.
         self._settling = (0, 0)
         self._expiry_ms = mono_ms()
@@ -111,14 +112,12 @@ class TopicKeeper:
             try:
                 await self._round(layout)
             except LedgerMQError as e:
-                self._log_rarely("", logging.WARNING, f"layout of topic {self._topic}: {e}")
+                self._once.warning("layout of topic %s: %s", self._topic, e, key="")
                 failures += 1
                 await asyncio.sleep(_RETRY_S if failures < _QUICK_RETRIES else _WATCH_S)
                 continue
             failures = 0
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._pause_s(layout)):
-                    await self._changed.wait()
+            await wait_up_to(self._pause_s(layout), self._changed.wait())
 
     def _pause_s(self, layout: TopicLayout) -> float:
         if self._holds:
@@ -197,7 +196,7 @@ class TopicKeeper:
         )
         self._holds = {hold.consumer_group: hold for hold in found if hold}
         for group, hold in self._holds.items():
-            self._log_rarely(group, logging.INFO, hold.describe())
+            self._once.log(logging.INFO, "%s", hold.describe(), key=group)
         if passed := {group: cut.number for group, cut in cuts.items() if group not in self._holds}:
             await self._stored.edit(self._topic, lambda now: self._with_passed(now, passed))
 
@@ -228,12 +227,3 @@ class TopicKeeper:
             )
         else:
             self._expiry_ms = mono_ms()
-
-    def _log_rarely(self, subject: str, level: int, text: str) -> None:
-        now_ms = mono_ms()
-        self._logged_ms = {
-            s: at for s, at in self._logged_ms.items() if now_ms - at < _LOG_AGAIN_MS
-        }
-        if subject not in self._logged_ms:
-            self._logged_ms[subject] = now_ms
-            log.log(level, "%s", text)

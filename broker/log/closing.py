@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError
 
 
 async def close_all(steps: Iterable[Callable[[], Awaitable[None]]]) -> None:

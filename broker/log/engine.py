@@ -4,13 +4,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 
+from ledgermq.base.latency import Histogram
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
 from ledgermq.broker.queues.queue_batches import QueueKey
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.remoting.latency import Histogram
 
 from .node import BrokerNode
 from .reader import MessageReader

@@ -3,10 +3,10 @@
 from collections.abc import Collection
 from typing import Protocol
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullResult
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 
 class ArchiveReadError(PeerError):

@@ -4,10 +4,11 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import LedgerMQError
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +23,7 @@ class KeeperBase(ABC):
         """Wait for `interval_s` before each round; after `on_failure` the node must stop."""
         self._interval_s = interval_s
         self._on_failure = on_failure
-        self._told_full = False
+        self._once = LogOnce(log)
         self._stopping = False
         self._wake = asyncio.Event()
         # Held while files are written, synced or removed.
@@ -36,20 +37,16 @@ class KeeperBase(ABC):
                 self._wake.clear()
             try:
                 await self._round()
-                self._told_full = False
+                self._once.reset()
             except DiskFullError as e:
-                if not self._told_full:
-                    log.error("queue units wait in memory: %s", e)
-                self._told_full = True
+                self._once.error("queue units wait in memory: %s", e, key="")
             except (LedgerMQError, OSError) as e:
                 self._fail(e)
                 return
 
     async def _pause(self, seconds: float) -> None:
         """Wait, but no longer than until `stop`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._wake.wait()
+        await wait_up_to(seconds, self._wake.wait())
 
     def stop(self) -> None:
         """End `run` after the round under way."""

@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections import Counter
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import (
     AppendResult,
@@ -21,7 +22,6 @@ from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 from .pending_appends import Appender, EncodedBatch, PendingAppends, awaited
 from .record_builder import RecordBuilder

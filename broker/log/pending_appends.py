@@ -10,12 +10,12 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.store.ledger import Tail
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.override import override
 
 from .record_builder import RecordBuilder
 

@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, Protocol
 
+from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.queues.consume_queue import ConsumeQueue, Unit
 from ledgermq.broker.queues.pulls import (
     PullResult,
@@ -19,7 +20,6 @@ from ledgermq.broker.queues.pulls import (
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, StorageError
 from ledgermq.remoting.message.record import peek_record
 
 from .history import History, OldMessages

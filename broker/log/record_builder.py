@@ -2,6 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.queues.tags_codes import is_queued
@@ -11,11 +13,10 @@ from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import encode_entries
 from ledgermq.dledger.store.ledger import Tail
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import MAX_PROPERTIES_BYTES
 from ledgermq.remoting.message.record import encode_record
+from ledgermq.remoting.names import CHECK_MAX_TIME_TOPIC, INTERNAL_TOPIC
 
 # Fixed part of a record with IPv4 hosts and a one-byte topic length; see
 # docs/reference/message-format.md §1.
@@ -102,7 +103,7 @@ class RecordBuilder:
     def internal(self, op: Op) -> OutgoingRecord:
         """The record of a metadata change."""
         return OutgoingRecord(
-            topic=topics.INTERNAL_TOPIC,
+            topic=INTERNAL_TOPIC,
             queue_id=0,
             body=encode_op(op),
             properties=b"",
@@ -234,7 +235,7 @@ class RecordBuilder:
 def _is_copy(m: OutgoingRecord) -> bool:
     """Whether a message was stored before: it was delayed, a half message, or delivered."""
     is_again = topics.is_retry(m.topic) or topics.is_dlq(m.topic)
-    return is_again or m.topic == topics.CHECK_MAX_TIME_TOPIC or bool(m.prepared_transaction_offset)
+    return is_again or m.topic == CHECK_MAX_TIME_TOPIC or bool(m.prepared_transaction_offset)
 
 
 def _look_lost(properties: bytes) -> bool:

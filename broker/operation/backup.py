@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from ledgermq.base.flush import flush_to_disk
 from ledgermq.broker.config.access import protect_passwords
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.standalone.checkpoint import Checkpoint, Mark, StoreTimes
@@ -25,7 +26,6 @@ from ledgermq.dledger.store.hard_state import HardState
 from ledgermq.dledger.store.recovery import open_ledger
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
-from ledgermq.remoting.flush import flush_to_disk
 
 from .restored_members import last_voters, require_recent_backup
 

@@ -14,6 +14,8 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.record_builder import RecordBuilder
@@ -34,10 +36,18 @@ from ledgermq.dledger.store.recovery import open_ledger
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.dledger.store.snapshots import SnapshotStore
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message.record import decode_record
 from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import (
+    INTERNAL_TOPIC,
+    POP_TOPIC,
+    RECALL_TOPIC,
+    REVIVE_PREFIX,
+    SCHEDULE_GROUP,
+    SCHEDULE_TOPIC,
+    TIMER_TOPIC,
+    WHEEL_TOPIC,
+)
 
 from .backup import Report, back_up, stopped
 from .log_files import LogFiles
@@ -46,9 +56,7 @@ from .request_modes import mode_table
 from .waiting import Waiting
 
 _DISK: Final = OsDisk()
-_OWN_TOPICS: Final = frozenset(
-    {topics.INTERNAL_TOPIC, topics.WHEEL_TOPIC, topics.RECALL_TOPIC, topics.POP_TOPIC}
-)
+_OWN_TOPICS: Final = frozenset({INTERNAL_TOPIC, WHEEL_TOPIC, RECALL_TOPIC, POP_TOPIC})
 # Last byte of a record's system flag. Source: docs/reference/message-format.md §1.
 _FLAG_AT: Final = 39
 _BODY_CRC_AT: Final = 8
@@ -147,7 +155,7 @@ def _convert_log(config: BrokerConfig, ledger: Ledger, log: NodeLog, waiting: Wa
     internal: list[bytes] = []
     for part in log.parts():
         waiting.add(part)
-        if part.queue[0] == topics.INTERNAL_TOPIC:
+        if part.queue[0] == INTERNAL_TOPIC:
             internal.append(part.batch.units)
         if part.queue[0] in _OWN_TOPICS or not log.holds(part):
             unneeded.append(part.batch.units)
@@ -212,14 +220,14 @@ def _write_tables(folder: Path, metadata: Metadata, progress: FlatOffsets, ends:
         for key, offset in progress.items()
         if key[1] not in _OWN_TOPICS and key[2] < topics.LOG_POSITION_ID
         # In a queue of Java's pops, 0 would mean that the first message is processed.
-        if key[1:] in ends or not key[1].startswith(topics.REVIVE_PREFIX)
+        if key[1:] in ends or not key[1].startswith(REVIVE_PREFIX)
     }
     delays = {
         queue_id + 1: offsets.pop((group, topic, queue_id))
         for group, topic, queue_id in list(offsets)
-        if (group, topic) == (topics.SCHEDULE_GROUP, topics.SCHEDULE_TOPIC)
+        if (group, topic) == (SCHEDULE_GROUP, SCHEDULE_TOPIC)
     }
-    timer = offsets.pop((topics.SCHEDULE_GROUP, topics.TIMER_TOPIC, 0), 0)
+    timer = offsets.pop((SCHEDULE_GROUP, TIMER_TOPIC, 0), 0)
     version = metadata.version_of(metadata.offset_version)
     files = {
         "topics.json": topic_table,

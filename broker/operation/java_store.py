@@ -9,11 +9,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, unpack_unit
 from ledgermq.broker.standalone.java_features import unreadable_parts
 from ledgermq.dledger.errors import CallerError
 from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.errors import PeerError
 
 from .log_files import LogFiles
 

@@ -14,6 +14,7 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupTable,
 )
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
+from ledgermq.remoting.names import INTERNAL_TOPIC, SCHEDULE_GROUP, SCHEDULE_TOPIC, TIMER_TOPIC
 
 from .java_store import JavaStore, QueueFiles
 from .request_modes import RequestModeTable, mode_offsets
@@ -46,7 +47,7 @@ class JavaTables:
             queues[queue.topic].append(queue)
             known = found.setdefault(queue.topic, topics.new_one_queue_topic(queue.topic))
             known.read_queue_nums = max(known.read_queue_nums, queue.queue_id + 1)
-        found.pop(topics.INTERNAL_TOPIC, None)
+        found.pop(INTERNAL_TOPIC, None)
         return [(self._first_index(queues[name]), found[name]) for name in sorted(found)]
 
     def _first_index(self, queues: list[QueueFiles]) -> int:
@@ -71,10 +72,10 @@ class JavaTables:
         ends = {}
         for row in rows:
             ends[row.topic, row.queue_id] = row.max_offset
-            if row.topic == topics.TIMER_TOPIC:
-                found[topics.SCHEDULE_GROUP, row.topic, row.queue_id] = row.min_offset
+            if row.topic == TIMER_TOPIC:
+                found[SCHEDULE_GROUP, row.topic, row.queue_id] = row.min_offset
         for level, offset in java.table("delayOffset", DelayOffsetTable).offset_table.items():
-            found[topics.SCHEDULE_GROUP, topics.SCHEDULE_TOPIC, level - 1] = offset
+            found[SCHEDULE_GROUP, SCHEDULE_TOPIC, level - 1] = offset
         found = {key: min(offset, ends.get(key[1:], 0)) for key, offset in found.items()}
         modes = mode_offsets(java.table("messageRequestMode", RequestModeTable))
         return nested(found | modes | timer_offsets(read_java_timer(java.folder)))

@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Self
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.group.queue_mark import QueueMark
 from ledgermq.broker.key_index.key_index import KeyIndex
@@ -17,7 +19,6 @@ from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.log import Noop
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.store import entry
@@ -25,10 +26,9 @@ from ledgermq.dledger.store.entry_batch import EntryBatch
 from ledgermq.dledger.store.entry_index import UNIT
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import encode_record, peek_record
 from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .java_store import QueueFiles
 from .node_log import read_all_batches

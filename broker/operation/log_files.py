@@ -9,10 +9,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import BinaryIO
 
+from ledgermq.base.errors import PeerError
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import EntryBatch
-from ledgermq.remoting.errors import PeerError
 
 _READ_BYTES = 4 << 20
 # A record has at most 16 MiB.

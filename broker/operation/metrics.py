@@ -10,17 +10,13 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo
-from ledgermq.broker.state.topics import (
-    DLQ_PREFIX,
-    LOG_POSITION_ID,
-    is_retry,
-    is_system,
-    system_groups,
-)
+from ledgermq.broker.state.topics import LOG_POSITION_ID, is_retry, is_system, system_groups
+from ledgermq.process.metrics import Figures, Sample
 from ledgermq.remoting.bodies import route
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
@@ -32,8 +28,7 @@ from ledgermq.remoting.bodies.route import (
 )
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.iteration_limit import IterationLimit
-from ledgermq.remoting.process.metrics import Figures, Sample
+from ledgermq.remoting.names import DLQ_PREFIX
 
 K = TypeVar("K")
 # Language and version of a client.

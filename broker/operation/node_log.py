@@ -8,11 +8,11 @@ from ledgermq.broker.queues.queue_batches import QueueBatch, QueueBatches, Queue
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.queues.tags_codes import TagsCodes, is_queued
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.log_reader import LogReader
 from ledgermq.dledger.store.snapshots import Snapshot
 from ledgermq.remoting.message.record import decode_record, peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 _READ_BYTES: Final = 4 << 20
 _NO_END: Final = 1 << 62

@@ -6,7 +6,8 @@ from ledgermq.broker.archive.past_state import PastState
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.delivery.invisible import GroupQueue, InvisibleTable, Note, Popped
 from ledgermq.broker.delivery.pop_notes import read_notes
-from ledgermq.broker.state.topics import POP_GROUP, POP_TOPIC, pop_retry_topic
+from ledgermq.broker.state.topics import pop_retry_topic
+from ledgermq.remoting.names import POP_GROUP, POP_TOPIC
 
 
 async def past_offsets(past: PastTopic, reach: Reach) -> dict[str, dict[int, int]]:

@@ -12,8 +12,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
+from ledgermq.base.errors import StorageError
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.record import MIN_RECORD_BYTES
 
 from .queue_files import QueueFiles

@@ -2,10 +2,10 @@
 
 from typing import NamedTuple
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import twin_in
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import RecordError, peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .consume_queue import pack_unit
 from .tags_codes import TagsCodes, is_queued

@@ -1,10 +1,10 @@
 """Adds the units of committed records to the consume queues."""
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.record import RecordPeek
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 from .consume_queue import ConsumeQueue
 from .queue_batches import QueueBatches, QueueKey, read_batches

@@ -7,11 +7,11 @@ from concurrent.futures import Executor
 from pathlib import Path
 from typing import TypeVar
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import storage_error
 from ledgermq.dledger.host import finish_in_thread
 from ledgermq.dledger.store.segments import translated_error
-from ledgermq.remoting.errors import StorageError
 
 _MAX_OPEN_FILES = 256
 T = TypeVar("T")

@@ -11,11 +11,11 @@ from typing import Final
 
 import msgspec
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES
 from ledgermq.broker.queues.queue_table import QueueRow
 from ledgermq.broker.state.metadata_format import array_head
 from ledgermq.broker.state.parts.base import slices
-from ledgermq.remoting.errors import StorageError
 
 SNAPSHOT_VERSION: Final = 2
 _KNOWN_VERSIONS = (1, SNAPSHOT_VERSION)

@@ -9,9 +9,9 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import StorageError
 
 from .consume_queue import UNIT_BYTES, ConsumeQueue, Unit, pack_unit
 from .queue_files import QueueFiles, sync_paths

@@ -5,7 +5,7 @@ from functools import partial
 from importlib import import_module
 
 from ledgermq.broker import requests
-from ledgermq.broker.group.forward import Gate
+from ledgermq.broker.gate.forward import Gate
 from ledgermq.remoting.acl import requests as acl
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import Where
@@ -13,17 +13,17 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
-from .batch_rules import BatchRules
-from .broker import Broker
-from .pull_batcher import PullBatcher
-from .send_batcher import SendBatcher
+from .context import RequestContext
+from .pull.batcher import PullBatcher
+from .send.batch_rules import BatchRules
+from .send.batcher import SendBatcher
 from .serving import HANDLERS, FeaturesOf
 
 for _module in pkgutil.walk_packages(requests.__path__, f"{requests.__name__}."):
     import_module(_module.name)
 
 
-def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
+def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     """Register all handlers, behind the checks of access and, for the leader's, the gate."""
     config, access = broker.config, broker.access
     registry = ProcessorRegistry()
@@ -44,14 +44,14 @@ def make_registry(broker: Broker, gate: Gate) -> ProcessorRegistry:
     return access.guarded(registry)
 
 
-def _batched_sends(broker: Broker, gate: Gate) -> FastPath:
+def _batched_sends(broker: RequestContext, gate: Gate) -> FastPath:
     node, config, guard = broker.node, broker.config, broker.access.guard
     admits = guard.admits if guard else None
     rules = BatchRules(node, config, broker.answers, broker.delivery.hold, admits)
     return SendBatcher(node, config, rules, broker.recent, gate).serve
 
 
-def _requiring(features_of: FeaturesOf, broker: Broker, handler: Handler) -> Handler:
+def _requiring(features_of: FeaturesOf, broker: RequestContext, handler: Handler) -> Handler:
     def checked(connection: Connection, command: RemotingCommand) -> HandlerResult:
         for feature in features_of(command):
             if not feature.is_in_use(broker.metadata):
@@ -61,6 +61,6 @@ def _requiring(features_of: FeaturesOf, broker: Broker, handler: Handler) -> Han
     return checked
 
 
-def _place(broker: Broker) -> acl.Place:
+def _place(broker: RequestContext) -> acl.Place:
     config = broker.config
     return acl.Place(config.broker_cluster_name, config.broker_name, config.address)

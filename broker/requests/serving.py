@@ -8,9 +8,9 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
 
-from .broker import Broker
+from .context import RequestContext
 
-Handle = Callable[[Broker, Connection, RemotingCommand], HandlerResult]
+Handle = Callable[[RequestContext, Connection, RemotingCommand], HandlerResult]
 FeaturesOf = Callable[[RemotingCommand], Iterable[Feature]]
 H = TypeVar("H", bound=Handle)
 

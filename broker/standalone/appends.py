@@ -11,6 +11,9 @@ import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from ledgermq.base.errors import PeerError, StorageError
+from ledgermq.base.latency import CommitTimer
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, PendingAppends, RecordLog
@@ -19,9 +22,6 @@ from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.ledger import Tail
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, StorageError
-from ledgermq.remoting.latency import CommitTimer
-from ledgermq.remoting.override import override
 
 from .commit_log import CommitLog
 from .dispatch import StandaloneDispatcher

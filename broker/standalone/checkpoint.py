@@ -16,9 +16,9 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from threading import Lock
 
+from ledgermq.base.checksum import crc32
 from ledgermq.dledger.disk import Disk, OsDisk, ensure_folder
 from ledgermq.dledger.store.segments import translated_error
-from ledgermq.remoting.checksum import crc32
 
 log = logging.getLogger(__name__)
 

@@ -17,13 +17,13 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten, OutgoingRecord
 from ledgermq.broker.log.pending_appends import Appender, EncodedBatch, settle
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.override import override
 
 from .appends import StandaloneAppends, does_not_wait
 

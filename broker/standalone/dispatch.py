@@ -13,6 +13,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError, StorageError
+from ledgermq.base.override import override
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log.reader import Dispatched
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
@@ -20,11 +23,10 @@ from ledgermq.broker.queues.queue_batches import QueueBatch, QueueKey, read_reco
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.queues.tags_codes import TagsCodes, delivery_ms, is_queued
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.topics import SCHEDULE_TOPIC, topic_name_problem
+from ledgermq.broker.state.topics import topic_name_problem
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import LedgerMQError, StorageError
 from ledgermq.remoting.message.record import RecordPeek, peek_record
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import SCHEDULE_TOPIC
 
 from . import scan
 from .commit_log import CommitLog
@@ -312,6 +314,4 @@ class StandaloneDispatcher(Dispatched):
     async def close(self) -> None:
         """Stop dispatching."""
         self._stop()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all(self._task)

@@ -9,6 +9,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, ExitStack
 from pathlib import Path
 
+from ledgermq.base.errors import CallerError, LedgerMQError
+from ledgermq.base.override import override
+from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.key_index.index_view import Feed, IndexView
@@ -24,8 +27,6 @@ from ledgermq.dledger.disk import ensure_folder
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store.last_run import LastRunFile
-from ledgermq.remoting.errors import CallerError, LedgerMQError
-from ledgermq.remoting.override import override
 
 from . import scan
 from .appends import StandaloneAppends
@@ -50,7 +51,7 @@ log = logging.getLogger(__name__)
 _FEW_QUEUES = 100
 
 
-class Master(Engine, TopicFiles):
+class StandaloneEngine(Engine, TopicFiles):
     """The store of a broker without a group: of a master, or of a slave, which copies a master's.
 
     Attributes:
@@ -101,7 +102,7 @@ class Master(Engine, TopicFiles):
             self._make_parts()
             opened.pop_all()
         self._keeping: asyncio.Task[None] | None = None
-        self._trimming: set[asyncio.Task[None]] = set()
+        self._trimming = Tasks()
 
     def _lock(self, key: str, folder: Path, path: Path) -> None:
         """Lock a folder of the store, or a file in it, against other brokers."""
@@ -420,9 +421,7 @@ class Master(Engine, TopicFiles):
         self._events.on_applied(pos, arrivals)
 
     def _on_begin_moved(self, pos: int) -> None:
-        task = asyncio.get_running_loop().create_task(self._remove_before(pos))
-        self._trimming.add(task)
-        task.add_done_callback(self._trimming.discard)
+        self._trimming.start(self._remove_before(pos))
 
     async def _remove_before(self, pos: int) -> None:
         try:

@@ -5,10 +5,10 @@ import logging
 from collections.abc import Callable
 from concurrent.futures import Executor
 
+from ledgermq.base.override import override
 from ledgermq.broker.key_index.index_view import Feed, KeyChunk, Records
 from ledgermq.broker.key_index.record_keys import read_record_keys
 from ledgermq.compiled import IS_COMPILED
-from ledgermq.remoting.override import override
 
 from . import scan
 from .commit_log import CommitLog

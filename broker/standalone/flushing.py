@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from ledgermq.base.errors import StorageError
 from ledgermq.dledger.group_commit import GroupCommit
 from ledgermq.dledger.host import Host
-from ledgermq.remoting.errors import StorageError
 
 from .commit_log import CommitLog
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ledgermq.base.errors import shortened
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.errors import shortened
 
 
 def _is_database(folder: Path) -> bool:

@@ -5,13 +5,13 @@ import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 
+from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.log.keeper_base import KeeperBase
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, Unit
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.override import override
 
 from .appends import StandaloneAppends
 from .checkpoint import Checkpoint, Mark, StoreTimes

@@ -7,6 +7,10 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from ledgermq.base.errors import LedgerMQError, PeerError, StorageError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.override import override
+from ledgermq.base.tasks import Tasks
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OnWritten
 from ledgermq.broker.log.node import BrokerNode, busy
@@ -27,8 +31,6 @@ from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError, StorageError
-from ledgermq.remoting.override import override
 
 from .appends import StandaloneAppends
 from .copies import CopiedAppends, Copies
@@ -122,11 +124,11 @@ class StandaloneNode(BrokerNode):
         self._topics_lock = asyncio.Lock()
         # Keeps the order of the changed consumer offsets, which wait for a sync.
         self._offsets_lock = asyncio.Lock()
-        self._saving: set[asyncio.Task[None]] = set()
+        self._saving = Tasks()
         # Tables are saved again after a full disk, and when new rows are only in their journals.
         self._retry_s = config.flush_consumer_offset_interval_ms / 1000
         self._retry: asyncio.TimerHandle | None = None
-        self._told_full = False
+        self._once = LogOnce(log)
 
     def open(self, files: TopicFiles) -> None:
         """Accept messages: the queues are complete."""
@@ -213,10 +215,7 @@ class StandaloneNode(BrokerNode):
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that `settle` waits for."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._saving.add(task)
-        task.add_done_callback(self._saving.discard)
-        return task
+        return self._saving.start(work)
 
     async def _delete_topic(self, name: str) -> None:
         try:
@@ -322,11 +321,9 @@ class StandaloneNode(BrokerNode):
         try:
             for saving in savings:
                 await saving()
-            self._told_full = False
+            self._once.reset()
         except DiskFullError as e:
-            if not self._told_full:
-                log.error("topics, groups, users or consumer offsets are in memory only: %s", e)
-            self._told_full = True
+            self._once.error("topics, groups, users or offsets are in memory only: %s", e, key="")
             self._save_later()
         except LedgerMQError as e:
             self._on_failure(e)

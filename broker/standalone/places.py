@@ -2,7 +2,7 @@
 
 import asyncio
 
-from ledgermq.remoting.errors import StorageError
+from ledgermq.base.errors import StorageError
 
 
 class Places:

@@ -9,6 +9,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from pathlib import Path
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, Unit, unpack_unit
 from ledgermq.broker.queues.queue_snapshot import (
     Progress,
@@ -20,7 +21,6 @@ from ledgermq.broker.queues.queue_snapshot import (
 from ledgermq.broker.queues.queue_table import QueueRow
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
-from ledgermq.remoting.errors import StorageError
 
 _FILLER_BYTES = 0x7FFFFFFF
 _NAME_DIGITS = 20

@@ -3,13 +3,13 @@
 import struct
 from collections.abc import Sequence
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.override import override
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.message.record import MAGIC_V1, RecordError, peek_record
 from ledgermq.remoting.message.types import SysFlag
-from ledgermq.remoting.override import override
 
 # With IPv4 hosts: size, magic, CRC of the body, queue id, queue offset, physical offset, system
 # flag, length of the body.

@@ -22,10 +22,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base import clock
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of, store_time_ms
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.store.segments import Segments
-from ledgermq.remoting import clock
 from ledgermq.remoting.message.record import RecordError
 
 from . import scan

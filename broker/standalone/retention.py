@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.engine import BeforeRemoval, keep_nothing
 from ledgermq.broker.log.retention_rules import (
@@ -150,9 +151,7 @@ class Retention:
 
     async def close(self) -> None:
         """Stop."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all(self._task)
 
     async def check(self) -> None:
         """Remove expired files, with a pause of `deleteCommitLogFilesInterval`.

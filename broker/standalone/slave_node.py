@@ -2,14 +2,14 @@
 
 from collections.abc import Iterable, Mapping
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.parts.groups import GroupCreate, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.override import override
 
 from .node import StandaloneNode, TopicFiles
 

@@ -5,15 +5,15 @@ import logging
 from collections.abc import Sequence
 from concurrent.futures import Executor
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.override import override
 from ledgermq.broker.log.reader import RecordSource
 from ledgermq.broker.log.record_check import RecordCheck
 from ledgermq.broker.log.record_head import HEAD_BYTES, size_of
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import RecordError, peek_record
-from ledgermq.remoting.override import override
 
 from . import scan
 from .commit_log import CommitLog

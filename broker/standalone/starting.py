@@ -7,6 +7,7 @@ beyond the end of their queue.
 import logging
 from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError, StorageError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.queues.queue_table import QueueRow, folder_name
 from ledgermq.broker.state.metadata import Metadata
@@ -14,17 +15,11 @@ from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
-from ledgermq.broker.state.topics import (
-    LOG_POSITION_ID,
-    PERM_RW,
-    SCHEDULE_GROUP,
-    SCHEDULE_TOPIC,
-    system_topics,
-)
+from ledgermq.broker.state.topics import LOG_POSITION_ID, system_topics
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.errors import LedgerMQError, StorageError
+from ledgermq.remoting.names import PERM_RW, SCHEDULE_GROUP, SCHEDULE_TOPIC
 
 from .commit_log import CommitLog
 from .dispatch import StandaloneDispatcher, WrongQueuesError

@@ -12,6 +12,8 @@ from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import shortened
 from ledgermq.broker.state import config_json
 from ledgermq.broker.state.config_json import BrokenJsonError, broken_row
 from ledgermq.broker.state.metadata import Metadata
@@ -24,8 +26,6 @@ from ledgermq.dledger.errors import CallerError, DiskFullError
 from ledgermq.dledger.store.segments import translated_error, translated_errors
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import shortened
 
 from .user_file import UserFile
 

@@ -12,14 +12,14 @@ from typing import Final
 
 import msgspec
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.single_flight import SingleFlight
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.user_records import UserRecord
 from ledgermq.dledger.disk import PRIVATE_SUFFIX, Disk, ensure_folder, read_file, replace_file
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.single_flight import SingleFlight
 
 _VERSION: Final = 2
 _WITHOUT_RECORDS: Final = 1

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, RESERVE_TIME
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.message import whole_number
 
 from .topics import group_name_problem

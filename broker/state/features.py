@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping
 from enum import Enum
 from typing import Final
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 from .metadata import Metadata
 from .topics import is_retry

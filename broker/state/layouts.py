@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.layout import (
     ANY_LAYOUT,
     Cut,
@@ -18,7 +19,6 @@ from ledgermq.remoting.bodies.layout import (
 )
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 
 from . import topics
 

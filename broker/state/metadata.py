@@ -21,12 +21,13 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfig,
     TopicConfigSerializeWrapper,
 )
+from ledgermq.remoting.names import SCHEDULE_GROUP, SCHEDULE_TOPIC
 
 from .metadata_format import PARTS, Op, decode_op, decode_rows, encode_rows
 from .parts.base import SLICE, Change, Entry, MetadataError, Offsets, State
 from .parts.groups import OffsetsPut
 from .parts.topics import TimedTopicPut, TopicCreate, TopicPut
-from .topics import LOG_POSITION_ID, SCHEDULE_GROUP, SCHEDULE_TOPIC
+from .topics import LOG_POSITION_ID
 
 _PART_OF: Final = {op: part for part in PARTS for op in part.OPS}
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult, OnDone
-from ledgermq.remoting.errors import PeerError
 
 from .offset_keys import FlatOffsets
 from .parts.base import Offsets

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import msgspec
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.single_flight import SingleFlight
 from ledgermq.dledger.disk import Disk, read_file
 from ledgermq.dledger.store.segments import translated_errors
 from ledgermq.remoting.bodies.registration import DataVersion
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.single_flight import SingleFlight
 
 log = logging.getLogger(__name__)
 

@@ -10,10 +10,9 @@ from datetime import date
 from itertools import chain
 from typing import Final, NamedTuple
 
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.latency import Histogram
-
-from .topics import TOOLS_GROUP
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.latency import Histogram
+from ledgermq.remoting.names import TOOLS_GROUP
 
 # The buckets of RocketMQ's rocketmq_rpc_latency, and more between 10 ms and 1 s.
 _SEND_BUCKETS_MS: Final = (1, 3, 5, 7, 10, 25, 50, 100, 250, 500, 1000, 2000, 3000)

@@ -7,9 +7,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ledgermq.base.single_flight import SingleFlight
 from ledgermq.dledger.disk import Disk, ensure_folder, replace_file
 from ledgermq.dledger.store.segments import translated_error
-from ledgermq.remoting.single_flight import SingleFlight
 
 from . import config_json
 from .metadata import Metadata

@@ -9,43 +9,38 @@ from collections.abc import Container, Mapping
 from functools import lru_cache
 from typing import Final
 
+from ledgermq.base.errors import PeerError, shortened
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.message.priority import level_of
+from ledgermq.remoting.names import (
+    BENCHMARK_TOPIC,
+    CHECK_MAX_TIME_TOPIC,
+    DEFAULT_TOPIC,
+    DLQ_PREFIX,
+    HALF_TOPIC,
+    INTERNAL_TOPIC,
+    OFFSET_MOVED_TOPIC,
+    OP_HALF_TOPIC,
+    PERM_INHERIT,
+    PERM_RW,
+    POP_TOPIC,
+    RECALL_TOPIC,
+    RETRY_PREFIX,
+    SCHEDULE_TOPIC,
+    SELF_TEST_TOPIC,
+    SYSTEM_PREFIX,
+    TIMER_TOPIC,
+    TOOLS_GROUP,
+    TRACE_TOPIC,
+    TRANSACTION_GROUP,
+    WHEEL_TOPIC,
+)
 
-PERM_READ: Final = 4
-PERM_WRITE: Final = 2
-PERM_INHERIT: Final = 1
-PERM_RW: Final = PERM_READ | PERM_WRITE
-
-# Topic of the metadata records in the log; clients may neither read nor write it.
-INTERNAL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_META"
-DEFAULT_TOPIC: Final = "TBW102"
-SCHEDULE_TOPIC: Final = "SCHEDULE_TOPIC_XXXX"
-TIMER_TOPIC: Final = "rmq_sys_wheel_timer"
-# Stores timer messages until they are due; its queues are for spans of three lengths, see
-# `delivery/delay_rules.py`.
-WHEEL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_WHEEL"
 WHEEL_SPANS: Final = 128
-RECALL_TOPIC: Final = "RMQ_SYS_LEDGERMQ_RECALL"
-HALF_TOPIC: Final = "RMQ_SYS_TRANS_HALF_TOPIC"
-OP_HALF_TOPIC: Final = "RMQ_SYS_TRANS_OP_HALF_TOPIC"
-# Stores which popped messages are invisible to their group, see `delivery/popped.py`.
-POP_TOPIC: Final = "RMQ_SYS_LEDGERMQ_POP"
-# The prefix of the topics in which RocketMQ 5 stores its pops and acknowledgements.
-REVIVE_PREFIX: Final = "rmq_sys_REVIVE_LOG_"
-CHECK_MAX_TIME_TOPIC: Final = "TRANS_CHECK_MAX_TIME_TOPIC"
-SELF_TEST_TOPIC: Final = "SELF_TEST_TOPIC"
-BENCHMARK_TOPIC: Final = "BenchmarkTest"
-OFFSET_MOVED_TOPIC: Final = "OFFSET_MOVED_EVENT"
-TRACE_TOPIC: Final = "RMQ_SYS_TRACE_TOPIC"
-SYSTEM_PREFIX: Final = "rmq_sys_"
-RETRY_PREFIX: Final = "%RETRY%"
-DLQ_PREFIX: Final = "%DLQ%"
 
 MAX_TOPIC_CHARS: Final = 127
 # Retry and dead-letter topics: a prefix and a group's name. File systems allow no longer name.
@@ -84,23 +79,15 @@ _CLOSED_TO_SENDS = frozenset(
         OFFSET_MOVED_TOPIC,
     }
 )
-# The offsets of this group are the progress of delayed messages, as in upstream's statistics.
-SCHEDULE_GROUP: Final = "SCHEDULE_CONSUMER"
 # Its offsets in SCHEDULE_TOPIC include a position in the log, under this id, which no queue has:
 # see `delivery/delayed.py`.
 LOG_POSITION_ID: Final = 1 << 16
 # The offsets of a group in a topic include, under this id, whether it pulls or pops the topic. See
-# `requests/assignments.py`.
+# `requests/consumers/assignments.py`.
 REQUEST_MODE_ID: Final = LOG_POSITION_ID + 1
 # The offsets of `SCHEDULE_GROUP` in `TIMER_TOPIC` include, under these ids, the progress of a Java
 # broker's timer on the log: see `delivery/java_timer.py`.
 JAVA_TIMER_IDS: Final = (REQUEST_MODE_ID + 1, REQUEST_MODE_ID + 2)
-# The offsets of this group are the progress in `POP_TOPIC`, as in upstream's brokers.
-POP_GROUP: Final = "CID_RMQ_SYS_REVIVE_GROUP"
-# Upstream's brokers use it to ask producers about unfinished transactions.
-TRANSACTION_GROUP: Final = "CID_RMQ_SYS_TRANS"
-# With it mqadmin and dashboards look at messages.
-TOOLS_GROUP: Final = "TOOLS_CONSUMER"
 _SYSTEM_GROUPS = (
     TOOLS_GROUP,
     "FILTERSRV_CONSUMER",

@@ -18,7 +18,6 @@ from ledgermq.client.errors import AdminError, ClientClosed, ClientError, Invali
 from ledgermq.client.outgoing import check_group, check_topic
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.nameservers import NameServer, NameServers
-from ledgermq.client.routing.route_table import MASTER_ID
 from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.bodies.consumer import ResetOffsetBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
@@ -31,9 +30,18 @@ from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.names import (
+    DEFAULT_TOPIC,
+    DLQ_PREFIX,
+    LEADER_ID,
+    PERM_READ,
+    PERM_WRITE,
+    TOOLS_GROUP,
+    TRANSACTION_GROUP,
+)
 
 from . import users
-from .dead_letters import DEAD, DeadLetter, redeliver
+from .dead_letters import DeadLetter, redeliver
 from .group_queries import connections_of
 from .layouts import first_layout
 from .reordering import reorder_warning, would_reorder
@@ -47,16 +55,15 @@ DEFAULT_TIMEOUT_S = 5.0
 DEFAULT_QUEUES = 8
 DEFAULT_DEAD_LETTERS = 100
 MAX_DEAD_LETTERS = 1000
-_READ, _WRITE = 4, 2
 _ROUTE_POLL_S = 0.05
 # Bytes. A longer response, with hundreds of queues, is read in a thread.
 _LONG_ANSWER = 65_536
 # Every broker creates these groups itself; no program consumes with them.
 _PREDEFINED_GROUPS = frozenset(
     {
-        *("TOOLS_CONSUMER", "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "__MONITOR_CONSUMER"),
+        *(TOOLS_GROUP, "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "__MONITOR_CONSUMER"),
         *("CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL", "CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER"),
-        *("CID_RMQ_SYS_TRANS", "CID_SYS_RMQ_TRANS", "DEFAULT_CONSUMER"),
+        *(TRANSACTION_GROUP, "CID_SYS_RMQ_TRANS", "DEFAULT_CONSUMER"),
     }
 )
 
@@ -257,10 +264,10 @@ class Admin:
             raise InvalidArgument(f"queues={queues}", "Give 1 or more")
         header = CreateTopicRequest(
             topic=topic,
-            default_topic="TBW102",
+            default_topic=DEFAULT_TOPIC,
             read_queue_nums=queues,
             write_queue_nums=queues,
-            perm=_READ * readable + _WRITE * writable,
+            perm=PERM_READ * readable + PERM_WRITE * writable,
             topic_filter_type="SINGLE_TAG",
             attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
         )
@@ -395,7 +402,7 @@ class Admin:
         )
         await self._ask_all(RequestCode.DELETE_SUBSCRIPTIONGROUP, header)
         brokers = (await self._session.cluster_info()).broker_addr_table
-        missing = sorted(name for name, b in brokers.items() if MASTER_ID not in b.broker_addrs)
+        missing = sorted(name for name, b in brokers.items() if LEADER_ID not in b.broker_addrs)
         if missing:
             raise AdminError(
                 f"no leader: {', '.join(missing)}; the group {group} may still exist there",
@@ -533,7 +540,7 @@ class Admin:
             raise InvalidArgument(f"max={max}", f"Give 1 to {MAX_DEAD_LETTERS}")
         begin_ms, end_ms = _time_ms("since", since), _time_ms("before", before)
         try:
-            found = await newest(self._session, DEAD + group, max, begin_ms, end_ms)
+            found = await newest(self._session, DLQ_PREFIX + group, max, begin_ms, end_ms)
         except TopicMissingError:  # the first dead letter creates the topic
             return []
         return [DeadLetter(message) for message in found]
@@ -611,7 +618,7 @@ class Admin:
     async def _leaders_of(self, topic: str) -> dict[str, str]:
         """Return broker name -> leader's address for the brokers that have the topic."""
         route = await self._session.route(topic)
-        found = {b.broker_name: b.broker_addrs.get(MASTER_ID) for b in route.broker_datas}
+        found = {b.broker_name: b.broker_addrs.get(LEADER_ID) for b in route.broker_datas}
         if missing := sorted(name for name, address in found.items() if not address):
             raise AdminError(
                 f"no leader: {', '.join(missing)}", "An election takes about a second. Try again"
@@ -649,8 +656,8 @@ def _settings(config: TopicConfig) -> TopicSettings:
     return TopicSettings(
         queues=config.write_queue_nums,
         read_queues=config.read_queue_nums,
-        writable=bool(config.perm & _WRITE),
-        readable=bool(config.perm & _READ),
+        writable=bool(config.perm & PERM_WRITE),
+        readable=bool(config.perm & PERM_READ),
         attributes=config.attributes,
     )
 

@@ -4,17 +4,16 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from ledgermq.client.errors import AdminError, InvalidArgument
-from ledgermq.client.routing.routes import DEFAULT_TOPIC
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.priority import level_of
+from ledgermq.remoting.names import DEFAULT_TOPIC, DLQ_PREFIX, LEADER_ID, PERM_RW, RETRY_PREFIX
 
 from .group_queries import connections_of, group_settings, groups_of
-from .session import LEADER_ID, Session
+from .session import Session
 from .session_sends import SendSpec, Sent, Target, send
 
-RETRY, DEAD = "%RETRY%", "%DLQ%"
 # A copy gets an id of its own, its deliveries count from 0, and it belongs to no transaction:
 # brokers deliver a message with TRAN_MSG only after a producer has committed it.
 _NOT_COPIED = frozenset(
@@ -30,7 +29,6 @@ _NOT_COPIED = frozenset(
         PropertyName.DLQ_ERROR,
     }
 )
-_READ_AND_WRITE = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +46,7 @@ class DeadLetter:
     message: MessageExt
 
     def __post_init__(self) -> None:
-        if not self.message.topic.startswith(DEAD):
+        if not self.message.topic.startswith(DLQ_PREFIX):
             raise InvalidArgument(
                 f"a message of the topic {self.message.topic} is not a dead letter",
                 "Get dead letters from Admin.dead_letters",
@@ -57,7 +55,7 @@ class DeadLetter:
     @property
     def group(self) -> str:
         """The consumer group that failed to process the message."""
-        return self.message.topic.removeprefix(DEAD)
+        return self.message.topic.removeprefix(DLQ_PREFIX)
 
     @property
     def topic(self) -> str:
@@ -101,8 +99,8 @@ async def redeliver(session: Session, letter: DeadLetter) -> Sent:
     A consumer group that pops has one retry topic for each topic, with a queue for each priority.
     """
     dead, origin = letter.message, letter.topic
-    copy = copy_of(dead, RETRY + letter.group)
-    if not origin or origin.startswith(RETRY) or not await _was_popped(session, letter):
+    copy = copy_of(dead, RETRY_PREFIX + letter.group)
+    if not origin or origin.startswith(RETRY_PREFIX) or not await _was_popped(session, letter):
         return await send(session, copy)
     # Brokers tell by this property whose copy it is, if two consumer groups share the retry topic.
     copy.properties.setdefault(PropertyName.FIRST_POP_TIME, str(dead.store_timestamp_ms))
@@ -115,7 +113,7 @@ async def _was_popped(session: Session, letter: DeadLetter) -> bool:
     group = letter.group
     if PropertyName.FIRST_POP_TIME in letter.message.properties:
         return True
-    if group in await groups_of(session, RETRY + group):
+    if group in await groups_of(session, RETRY_PREFIX + group):
         return False
     if connections := await connections_of(session, group):
         return connections[0].consume_type == "CONSUME_POP"
@@ -138,7 +136,7 @@ async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str)
             default_topic=DEFAULT_TOPIC,
             read_queue_nums=max(levels, 1),
             write_queue_nums=1,
-            perm=_READ_AND_WRITE,
+            perm=PERM_RW,
             topic_filter_type="SINGLE_TAG",
         )
         await session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)

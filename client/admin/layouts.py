@@ -7,6 +7,7 @@ docs/internals/architecture.md, "Layouts and cuts".
 import asyncio
 from collections.abc import Collection, Mapping
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import AdminError, ClientError
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.bodies.layout import (
@@ -19,13 +20,13 @@ from ledgermq.remoting.bodies.layout import (
     layout_text,
 )
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
+from ledgermq.remoting.names import LEADER_ID
 
 from .group_queries import clustering_groups_of
-from .session import LEADER_ID, Session, TopicMissingError, Unreachable
+from .session import Session, TopicMissingError, Unreachable
 
 # Longest wait for a leader, and for the leaders to finish a change.
 _WAIT_MS = 30_000

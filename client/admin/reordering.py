@@ -6,11 +6,9 @@ from typing import NamedTuple
 
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.names import DLQ_PREFIX, PERM_WRITE, RETRY_PREFIX
 
-from .dead_letters import DEAD, RETRY
 from .session import Session
-
-_PERM_WRITE = 2
 
 
 class QueueChange(NamedTuple):
@@ -22,7 +20,7 @@ class QueueChange(NamedTuple):
 
 def writable_queues(queues: int, perm: int) -> int:
     """Return the number of queues from which producers choose."""
-    return queues if perm & _PERM_WRITE else 0
+    return queues if perm & PERM_WRITE else 0
 
 
 def moves_keys(total: int, changes: Sequence[QueueChange]) -> bool:
@@ -47,7 +45,7 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
         topic: the topic's name.
         queues: address of a leader -> its number of writable queues after the change.
     """
-    if topic.startswith((RETRY, DEAD)):
+    if topic.startswith((RETRY_PREFIX, DLQ_PREFIX)):
         return False
     # The topic is new, or a server fails; then the change reports that itself.
     with suppress(ClientError):

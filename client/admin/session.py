@@ -6,6 +6,15 @@ from contextlib import aclosing
 from ipaddress import ip_address
 from typing import Self, TypeGuard
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import (
+    ConnectError,
+    ConnectionLostError,
+    LedgerMQError,
+    PeerError,
+    RequestTimeoutError,
+)
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, TopicNotFound
@@ -21,16 +30,8 @@ from ledgermq.remoting.bodies.route import (
     TopicRouteData,
 )
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import (
-    ConnectError,
-    ConnectionLostError,
-    LedgerMQError,
-    PeerError,
-    RequestTimeoutError,
-)
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterRequest
@@ -40,13 +41,12 @@ from ledgermq.remoting.headers.offset import (
     UpdateConsumerOffsetRequest,
 )
 from ledgermq.remoting.headers.topic import DeleteTopicInNamesrvRequest, TopicRequest
-from ledgermq.remoting.in_turn import ask_in_turn
-from ledgermq.remoting.tls.contexts import ClientTls
+from ledgermq.remoting.hedged_requests import ask_in_turn
+from ledgermq.remoting.names import LEADER_ID
 
 DEFAULT_TIMEOUT_MS = 5000
 # Short, so that a dead broker does not delay the table.
 RUNTIME_INFO_TIMEOUT_MS = 2000
-LEADER_ID = 0
 # With more concurrent requests, some would time out in the server's queue.
 _MAX_CONCURRENT_REQUESTS = 64
 _PAUSE_MS = 100

@@ -11,12 +11,10 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
 from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, RecordError, decode_records
+from ledgermq.remoting.names import PERM_READ, TOOLS_GROUP
 
 from .session import Session, Unreachable, readable_address
 
-# A group that every broker has by default.
-TOOLS_GROUP = "TOOLS_CONSUMER"
-_PERM_READ = 4
 _PULL_BATCH = 32
 # PullMessageRequest.sys_flag: the request contains a subscription; the broker does not hold it.
 _CARRY_SUBSCRIPTION = 4
@@ -66,7 +64,7 @@ def readable_queues(
         Queue(topic, data.broker_name, number, addr)
         for data in sorted(route.queue_datas, key=lambda q: q.broker_name)
         for number in range(data.read_queue_nums)
-        if data.perm & _PERM_READ
+        if data.perm & PERM_READ
         and broker_name in (None, data.broker_name)
         and queue_id in (None, number)
         and (addr := addresses.get(data.broker_name))

@@ -5,21 +5,19 @@ import os
 import random
 from typing import NamedTuple
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import TopicRouteData
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResponse
 from ledgermq.remoting.message import PropertyName, UniqueIdMaker, encode_properties
+from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID, PERM_WRITE
 
-from .session import LEADER_ID, Session, TopicMissingError, Unreachable
+from .session import Session, TopicMissingError, Unreachable
 
-# The template of automatically created topics.
-_DEFAULT_TOPIC = "TBW102"
 _DEFAULT_TOPIC_QUEUES = 4
 TOOLS_PRODUCER = "TOOLS_PRODUCER"
-_PERM_WRITE = 2
 _TRIES = 3
 _RETRY_PAUSE_S = 0.5
 
@@ -122,7 +120,7 @@ async def put(session: Session, target: Target, spec: SendSpec) -> Sent:
     header = SendMessageRequestV2(
         producer_group=TOOLS_PRODUCER,
         topic=spec.topic,
-        default_topic=_DEFAULT_TOPIC,
+        default_topic=DEFAULT_TOPIC,
         default_topic_queue_nums=_DEFAULT_TOPIC_QUEUES,
         queue_id=target.queue_id,
         sys_flag=0,
@@ -143,7 +141,7 @@ async def _sending_route(session: Session, topic: str) -> TopicRouteData:
         return await session.route(topic)
     except TopicMissingError as missing:
         try:
-            route = await session.route(_DEFAULT_TOPIC)
+            route = await session.route(DEFAULT_TOPIC)
         except TopicMissingError:
             raise missing from None
     for queues in route.queue_datas:
@@ -153,7 +151,7 @@ async def _sending_route(session: Session, topic: str) -> TopicRouteData:
 
 def choose_target(route: TopicRouteData, spec: SendSpec) -> Target:
     """Choose a random queue among those that `spec` allows."""
-    writable = [q for q in route.queue_datas if q.perm & _PERM_WRITE and q.write_queue_nums]
+    writable = [q for q in route.queue_datas if q.perm & PERM_WRITE and q.write_queue_nums]
     wanted = [q for q in writable if spec.broker_name in (None, q.broker_name)]
     if not wanted:
         raise AdminError(

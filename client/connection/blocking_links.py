@@ -10,17 +10,17 @@ from collections.abc import Collection, Generator
 from contextlib import suppress
 from types import coroutine
 
-from ledgermq.remoting import keepalive
-from ledgermq.remoting.addresses import split_address
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import ConnectionLostError, FrameError, RequestTimeoutError
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net import keepalive
+from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.net.tls.errors import why_lost
 from ledgermq.remoting.client import UNACKNOWLEDGED_MS
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import ConnectionLostError, FrameError, RequestTimeoutError
 from ledgermq.remoting.frame import CommandDecoder, EncodedRequest
-from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.tls.contexts import ClientTls
-from ledgermq.remoting.tls.errors import why_lost
 
 log = get_logger(__name__)
 

@@ -4,10 +4,10 @@ import ssl
 from functools import lru_cache
 from typing import Final
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.base.net.tls.contexts import ClientTls, client_tls
 from ledgermq.client.errors import InvalidArgument
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.tls import settings as tls_settings
-from ledgermq.remoting.tls.contexts import ClientTls, client_tls
 
 # With none of these keys, `tls=True` trusts the system's authorities.
 _VERIFYING: Final = ("tls.client.trustCertPath", "tls.client.authServer")

@@ -11,14 +11,14 @@ from collections.abc import Callable, Collection
 from typing import Final, Literal, Protocol
 from weakref import WeakSet
 
+from ledgermq.base.errors import ConnectError, ConnectionLostError
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.client import CONNECT_TIMEOUT_MS, RemotingClient
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult, OnLate
-from ledgermq.remoting.errors import ConnectError, ConnectionLostError
 from ledgermq.remoting.registry import ProcessorRegistry
-from ledgermq.remoting.tls.contexts import ClientTls
 
 Group = tuple[Literal["producer", "consumer"], str]
 _Settings = tuple[asyncio.AbstractEventLoop, Credentials | None, ClientTls | None]

@@ -1,8 +1,8 @@
 """The keys with which a client signs its requests."""
 
+from ledgermq.base.errors import CallerError
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
-from ledgermq.remoting.errors import CallerError
 
 
 def keys_of(access_key: str | None, secret_key: str | None) -> Credentials | None:

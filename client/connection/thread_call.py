@@ -3,11 +3,34 @@
 import asyncio
 import threading
 from collections.abc import Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from ledgermq.client.errors import ClientClosed
 
 T = TypeVar("T")
+
+
+class Signal(Protocol):
+    """What one thread waits for and another one sets, like a `threading.Event`."""
+
+    def set(self) -> None: ...  # noqa: D102
+    def wait(self) -> object: ...  # noqa: D102
+
+
+class OneSignal:
+    """A signal for one wait; unlike an event, it has no lock that Ctrl-C could leave held."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def set(self) -> None:
+        """End the wait."""
+        self._lock.release()
+
+    def wait(self) -> None:
+        """Block until `set`."""
+        self._lock.acquire()
 
 
 class ThreadCall(Generic[T]):
@@ -19,13 +42,12 @@ class ThreadCall(Generic[T]):
 
     _result: T
 
-    def __init__(self, client_name: str) -> None:
+    def __init__(self, client_name: str, ended: Signal | None = None) -> None:
         self._client_name = client_name
         self._task: asyncio.Task[T] | None = None
         # At most one; `wait` removes it, because its traceback refers to this object.
         self._errors: list[BaseException] = []
-        self._running = threading.Lock()
-        self._running.acquire()
+        self._ended = ended or OneSignal()
 
     def start(self, work: Coroutine[Any, Any, T]) -> None:
         """Create the task; runs in the event loop."""
@@ -39,7 +61,7 @@ class ThreadCall(Generic[T]):
 
     def wait(self) -> T:
         """Return the result of the task, or raise its error."""
-        self._running.acquire()
+        self._ended.wait()
         if self._errors:
             raise self._errors.pop()
         return self._result
@@ -53,4 +75,4 @@ class ThreadCall(Generic[T]):
             self._errors.append(error)
         else:
             self._result = task.result()
-        self._running.release()
+        self._ended.set()

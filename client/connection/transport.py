@@ -5,6 +5,7 @@ import os
 from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.client import CONNECT_TIMEOUT_MS
@@ -12,7 +13,6 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, OnLate
 from ledgermq.remoting.frame import EncodedRequest
 from ledgermq.remoting.registry import ProcessorRegistry
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .blocking_links import BlockingLinks
 from .shared_connections import Group, SharedConnections, Watched

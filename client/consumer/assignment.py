@@ -8,14 +8,15 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
-from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.message.priority import PRIORITY
 
@@ -137,7 +138,7 @@ class Assignment:
         self._deliver = deliver
         self._to_commit = to_commit
         self._pause_s = _FIRST_RETRY_PAUSE_S
-        self._last_error = ""
+        self._once = LogOnce(log)
         # Increased whenever pulling stops, so that the response to an earlier pull is ignored.
         self._stops = 0
         # The connection and the time of the last response that continued the process queue.
@@ -273,7 +274,8 @@ class Assignment:
                 queue.last = None  # it may be in an archive that is unreachable
             self._task = self._spawn(self._handle_error(outcome))
             return
-        self._pause_s, self._last_error = _FIRST_RETRY_PAUSE_S, ""
+        self._pause_s = _FIRST_RETRY_PAUSE_S
+        self._once.reset()
         self._puller.broker_id = outcome.header.suggest_which_broker_id
         try:
             messages = outcome.decode()
@@ -334,9 +336,8 @@ class Assignment:
             raise error
         if isinstance(error, RequestFailed) and self._pause_s == _FIRST_RETRY_PAUSE_S:
             log.info("%s: %s", self.queue, error)
-        elif str(error) != self._last_error:
-            self._last_error = str(error)
-            log.warning("%s: %s", self.queue, error)
+        else:
+            self._once.warning("%s: %s", self.queue, error)
         if code in _NEEDS_HEARTBEAT:
             self._instance.send_heartbeats()
         else:

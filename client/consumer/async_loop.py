@@ -4,7 +4,7 @@ import asyncio
 from types import CodeType
 from typing import Any, Self
 
-from ledgermq.remoting.cancellation import current_task_cancelled
+from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received

@@ -2,9 +2,9 @@
 
 from collections.abc import Awaitable, Callable
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.decisions import Reject, Retry
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.message import MessageExt, decode_records

@@ -4,7 +4,7 @@ import asyncio
 from time import monotonic
 from typing import NamedTuple
 
-from ledgermq.remoting.logger import get_logger
+from ledgermq.base.logger import get_logger
 
 from .assignment import Received
 from .member import Member

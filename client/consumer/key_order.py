@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Hashable
 
-from ledgermq.remoting.logger import get_logger
+from ledgermq.base.logger import get_logger
 from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .assignment import Received

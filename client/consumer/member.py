@@ -8,6 +8,10 @@ from functools import partial
 from time import monotonic
 from typing import NamedTuple
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.errors import (
     BrokerRefused,
@@ -20,7 +24,7 @@ from ledgermq.client.outgoing import check_group
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
-from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import SQL, parse, retry_topic
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.consumer import (
@@ -31,19 +35,17 @@ from ledgermq.remoting.bodies.consumer import (
     ResetOffsetBody,
 )
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.client import (
     ConsumerListRequest,
     ConsumerRunningInfoRequest,
     NotifyConsumerIdsChangedRequest,
 )
 from ledgermq.remoting.headers.offset import ConsumerStatusRequest, ResetOffsetRequest
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import LEADER_ID
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .assignment import Assignment, Limits, Received
@@ -200,9 +202,7 @@ class Member:
             self._rebalancing = self.instance.spawn("rebalance", self._rebalance_loop())
             if self._options.auto_commit:
                 self.instance.spawn("commit", self._commit_loop())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_ms / 1000):
-                    await self._has_share.wait()
+            await wait_up_to(timeout_ms / 1000, self._has_share.wait())
 
     async def _check_filter(self, timeout_ms: int) -> None:
         """Ask the broker whether the filter is valid; later it would only refuse every pull."""
@@ -351,7 +351,7 @@ class Member:
         known = self.instance.routes
         suspects = {a for a in route.addresses(masters_only=False) if known.is_suspect(a)}
         groups = random.sample(sorted(route.brokers), len(route.brokers))
-        addresses = [a for group in groups if (a := route.address(group, MASTER_ID, suspects))]
+        addresses = [a for group in groups if (a := route.address(group, LEADER_ID, suspects))]
         ext = ConsumerListRequest(consumer_group=self.group).to_ext()
         for address in sorted(addresses, key=suspects.__contains__):
             command = request(RequestCode.GET_CONSUMER_LIST_BY_GROUP, ext)

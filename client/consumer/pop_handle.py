@@ -4,7 +4,6 @@ from typing import NamedTuple, Self
 
 import msgspec
 
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
@@ -13,6 +12,7 @@ from ledgermq.remoting.headers.pop import (
     PopMessageResponse,
 )
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
+from ledgermq.remoting.names import RETRY_PREFIX
 
 # The names of retry topics, by the kind in a handle. Source: KeyBuilder of RocketMQ.
 _RETRY_SEPARATORS = {"1": "_", "2": "+"}

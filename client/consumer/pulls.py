@@ -5,19 +5,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.client.errors import BrokerRefused, ClientError, NoLeader, RequestFailed
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
-from ledgermq.client.routing.route_table import MASTER_ID, TopicRoute
-from ledgermq.client.subscription import RETRY_PREFIX, Subscription
+from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.client.subscription import Subscription
 from ledgermq.remoting import header_json
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, next_opaque
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.frame import EncodedRequest, json_frame
 from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, PropertyName, decode_records
+from ledgermq.remoting.names import LEADER_ID, RETRY_PREFIX
 
 _COMMIT_BIT, _SUSPEND_BIT, _SUBSCRIPTION_BIT = 1, 2, 4
 _PULL_CODES = frozenset(
@@ -159,7 +160,7 @@ class Puller:
         replier: Callable[[MessageExt, bytes | str], Any],
         deserializer: Deserializer | None,
     ) -> None:
-        self.broker_id = MASTER_ID
+        self.broker_id = LEADER_ID
         self._instance = instance
         self._queue = queue
         self._subscription = subscription

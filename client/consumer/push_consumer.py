@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Self
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.logger import get_logger
 from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
 from ledgermq.client.async_with import enter
 from ledgermq.client.connection.encryption import Tls
@@ -18,8 +20,6 @@ from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Limits

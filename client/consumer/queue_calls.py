@@ -3,17 +3,16 @@
 import asyncio
 from typing import Any
 
+from ledgermq.base.errors import ConnectionLostError, LedgerMQError, PeerError
 from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.producer.request_reply import send_reply
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
-from ledgermq.client.routing.route_table import MASTER_ID
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import ConnectionLostError, LedgerMQError, PeerError
 from ledgermq.remoting.headers.offset import (
     InvokeResetOffsetRequest,
     OffsetResponse,
@@ -24,6 +23,7 @@ from ledgermq.remoting.headers.offset import (
 )
 from ledgermq.remoting.headers.send import SendBackRequest
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import LEADER_ID
 
 from .pulls import Deserializer, OnPulled, Puller, PullReply
 
@@ -152,7 +152,7 @@ class QueueCalls(LeaderCalls):
         max_messages: int,
         suspend_ms: int = SUSPEND_MS,
         commit: int | None = None,
-        broker_id: int = MASTER_ID,
+        broker_id: int = LEADER_ID,
     ) -> PullReply:
         """Pull once; for the arguments see `Puller`.
 

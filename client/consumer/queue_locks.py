@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from time import monotonic
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, ClientError
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
@@ -19,7 +20,6 @@ from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.logger import get_logger
 
 log = get_logger(__name__)
 

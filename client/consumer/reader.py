@@ -3,6 +3,8 @@
 from abc import ABC, abstractmethod
 from typing import Self
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.override import override
 from ledgermq.client.arguments import Seconds, to_ms
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
@@ -12,16 +14,13 @@ from ledgermq.client.result import MessageQueue, check_queue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.subscription import SQL, TAG, Subscription
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.override import override
+from ledgermq.remoting.names import TOOLS_GROUP
 
 from .pulls import Pulled
 from .queue_calls import QueueCalls
 
 DEFAULT_TIMEOUT_S = 3.0
 PULL_BATCH = 32
-# Brokers have this group for tools that inspect messages.
-_NO_GROUP = "TOOLS_CONSUMER"
 
 
 class QueueReads(ABC):
@@ -132,7 +131,7 @@ class Reader(QueueReads):
     ) -> None:
         keys = keys_of(access_key, secret_key)
         instance = Instance("Reader", nameserver, tls=tls, keys=keys)
-        super().__init__(instance, QueueCalls(instance, _NO_GROUP), to_ms("timeout", timeout))
+        super().__init__(instance, QueueCalls(instance, TOOLS_GROUP), to_ms("timeout", timeout))
 
     async def start(self) -> Self:
         """Connect; `async with` calls this.

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import BrokerRefused, ClientError
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 
 # A message, or anything else that carries its pop handle.

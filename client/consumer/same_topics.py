@@ -2,15 +2,16 @@
 
 from collections.abc import Iterable, Mapping
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.logger import get_logger
 from ledgermq.client.routing.instance import Instance
-from ledgermq.client.subscription import RETRY_PREFIX, Subscription
+from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.bodies.consumer import ConsumerConnection
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.client import ConsumerConnectionRequest
-from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.names import RETRY_PREFIX
 
 log = get_logger(__name__)
 

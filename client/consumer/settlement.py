@@ -4,15 +4,15 @@ import asyncio
 import logging
 from bisect import bisect_left
 from collections.abc import Callable
-from contextlib import suppress
 from time import monotonic
 from traceback import format_exception_only
 from typing import NamedTuple
 
+from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.decisions import DELAY_LEVELS_S, Reject, Retry
 from ledgermq.client.errors import ClientError
 from ledgermq.client.stats import ConsumerStats
-from ledgermq.remoting.logger import get_logger
 
 from .assignment import Received
 from .member import Member
@@ -120,9 +120,9 @@ class Settlement:
         waiting, self._waiting = [received for received, _ in self._waiting.values()], {}
         try:
             # What is not sent back in time stays unacknowledged, and is delivered again too.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._timeout_ms / 1000):
-                    await asyncio.gather(*map(self._send_back, waiting))
+            await wait_up_to(
+                self._timeout_ms / 1000, asyncio.gather(*map(self._send_back, waiting))
+            )
         finally:
             for timer in self._timers:
                 timer.cancel()

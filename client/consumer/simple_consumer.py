@@ -7,6 +7,9 @@ from functools import partial
 from itertools import count
 from typing import Self
 
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.logger import get_logger
 from ledgermq.client.arguments import Seconds, to_ms
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
@@ -20,14 +23,11 @@ from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription, parse
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
-from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse, PopMessageRequest
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .pop_handle import PopHandle, decode_popped

@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.arguments import checked_ms
 from ledgermq.client.errors import ClientError, InvalidArgument
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.subscription import RETRY_PREFIX
-from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .queue_calls import QueueCalls
 

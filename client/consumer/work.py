@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.client.decisions import Reject, Retry
 from ledgermq.client.errors import ClientClosed, WrongType
 from ledgermq.client.hooks import Hooks, checked_hooks, observed
 from ledgermq.client.stats import ConsumerStats
-from ledgermq.remoting.cancellation import current_task_cancelled
-from ledgermq.remoting.iteration_limit import IterationLimit
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received

@@ -12,6 +12,8 @@ from contextlib import suppress
 from itertools import chain, count, repeat
 from typing import NamedTuple
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.client.errors import (
     BackgroundFailure,
     BrokerRefused,
@@ -27,11 +29,9 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import QueuePicker, TopicRoute
 from ledgermq.remoting.bodies.layout import ANY_LAYOUT
 from ledgermq.remoting.bodies.registration import RETIRED_PREFIX
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.remoting.frame import EncodedRequest
 from ledgermq.remoting.headers.send import SendMessageResponse
 

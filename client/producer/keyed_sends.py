@@ -9,10 +9,10 @@ import asyncio
 from contextlib import suppress
 from typing import Protocol
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import ClientError
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
-from ledgermq.remoting.clock import mono_ms
 
 _POLL_S = 0.02
 # If the route stays the same for this long after a rejection, the sends try again.

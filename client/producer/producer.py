@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Self
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
@@ -42,7 +43,6 @@ from ledgermq.client.result import MessageQueue, RecallableResult, SendResult, c
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.stats import ProducerStats
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import Message, MessageExt
 from ledgermq.remoting.message.recall_handle import handles_at
@@ -467,9 +467,7 @@ class Producer:
         address = route.master(queue.broker_name) if route else None
         connection = self._instance.transport.peek(address) if address else None
         if connection is not None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_ms / 1000):
-                    await connection.drain()
+            await wait_up_to(timeout_ms / 1000, connection.drain())
 
     def _timeout_ms(self, timeout: Seconds | None) -> int:
         seconds = self._timeout_s if timeout is None else to_seconds("timeout", timeout)

@@ -9,6 +9,7 @@ import uuid
 from functools import partial
 from typing import ClassVar
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientError, InvalidArgument
 from ledgermq.client.ids import id_maker
 from ledgermq.client.outgoing import Outgoing, body_bytes, prepare
@@ -17,7 +18,6 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.send import PushReplyRequest
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import (
     Message,
     MessageExt,

@@ -4,15 +4,16 @@ from functools import lru_cache
 
 import msgspec
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.routing.routes import DEFAULT_TOPIC, DEFAULT_TOPIC_QUEUES
+from ledgermq.client.routing.routes import DEFAULT_TOPIC_QUEUES
 from ledgermq.remoting import header_json
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, next_opaque
 from ledgermq.remoting.frame import EncodedRequest, json_frame
 from ledgermq.remoting.headers.send import SendMessageRequestV2
+from ledgermq.remoting.names import DEFAULT_TOPIC
 
 _encode_text = msgspec.json.Encoder().encode
 # Marks the variable parts in a cached header. Names of groups and topics cannot contain this

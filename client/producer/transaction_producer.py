@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.arguments import Seconds, check_functions
 from ledgermq.client.async_with import block
 from ledgermq.client.connection.encryption import Tls
@@ -21,7 +22,6 @@ from ledgermq.remoting.headers.transaction import (
     CheckTransactionStateRequest,
     EndTransactionRequest,
 )
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import (
     Message,
     MessageExt,

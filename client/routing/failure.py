@@ -5,11 +5,11 @@ from contextlib import suppress
 from enum import Enum
 from typing import NamedTuple
 
+from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import SendStatus
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import ConnectError, LedgerMQError, PeerError, RequestTimeoutError
 from ledgermq.remoting.headers.send import LayoutChangedResponse
 
 _NO_BUYER_ID, _NOT_IN_CURRENT_UNIT = 204, 205

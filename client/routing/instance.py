@@ -6,6 +6,11 @@ from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Any, NamedTuple
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import ConnectError, LedgerMQError
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import Group
 from ledgermq.client.connection.transport import Transport
@@ -17,22 +22,18 @@ from ledgermq.client.errors import (
     TopicNotFound,
 )
 from ledgermq.client.ids import client_id
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, ProducerData
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Connection, OnLate
-from ledgermq.remoting.errors import ConnectError, LedgerMQError
 from ledgermq.remoting.headers.client import UnregisterClientRequest
-from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.names import DEFAULT_TOPIC, RETRY_PREFIX
 from ledgermq.remoting.registry import ProcessorRegistry
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .nameservers import NameServer, NameServers
 from .route_table import TopicRoute
-from .routes import DEFAULT_TOPIC, Routes
+from .routes import Routes
 from .silence import SilenceWatch
 
 log = get_logger(__name__)
@@ -355,9 +356,7 @@ class Instance:
     async def register_at(self, addresses: set[str], timeout_ms: int) -> None:
         """Send a heartbeat to those of these brokers that have had none, and wait for it."""
         beats = (self._send_heartbeat(a) for a in addresses - self._heartbeat_sent)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_ms / 1000):
-                await asyncio.gather(*beats)
+        await wait_up_to(timeout_ms / 1000, asyncio.gather(*beats))
 
     def _heartbeat_targets(self) -> set[str]:
         targets: set[str] = set()

@@ -2,19 +2,20 @@
 
 from msgspec.structs import replace
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed
 from ledgermq.client.result import MessageQueue
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, Where
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import OnLate
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.pop import PopMessageRequest
+from ledgermq.remoting.names import LEADER_ID
 
 from .failure import Step, classify_outcome
 from .instance import Instance
-from .route_table import MASTER_ID, TopicRoute
+from .route_table import TopicRoute
 
 _AT_SLAVES = frozenset(code for code in RequestCode if Where.SLAVE in code.row.where)
 # Upper bound for an election.
@@ -92,7 +93,7 @@ class LeaderCalls:
         if master is not None and not self._instance.routes.is_suspect(master):
             self._without_master.discard(broker_name)
         if broker_name in self._without_master:
-            return route.address(broker_name, MASTER_ID + 1)
+            return route.address(broker_name, LEADER_ID + 1)
         return master
 
     async def _request(

@@ -10,6 +10,9 @@ import urllib.request
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.logger import get_logger
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import (
@@ -19,13 +22,10 @@ from ledgermq.client.errors import (
     TopicNotFound,
     WrongType,
 )
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.namesrv import RouteRequest
-from ledgermq.remoting.in_turn import PATIENCE_S, ask_in_turn
-from ledgermq.remoting.logger import get_logger
+from ledgermq.remoting.hedged_requests import PATIENCE_S, ask_in_turn
 
 from .no_group import why_no_leader
 

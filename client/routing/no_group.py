@@ -3,10 +3,10 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.remoting.bodies.route import WAITING_FOR, ClusterInfo, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 
 _NEW_GROUP = "A new group starts when all its nodes are up"
 # Sends a request to an address.

@@ -7,10 +7,7 @@ from hashlib import blake2b
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import layout_mark
 from ledgermq.remoting.bodies.route import TopicRouteData
-
-MASTER_ID = 0
-_PERM_READ = 4
-_PERM_WRITE = 2
+from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 
 
 class TopicRoute:
@@ -67,15 +64,15 @@ class TopicRoute:
             count = q.write_queue_nums
             if provisional_queues:
                 count = min(provisional_queues, q.read_queue_nums)
-            if q.perm & _PERM_WRITE:
+            if q.perm & PERM_WRITE:
                 write += [MessageQueue(topic, q.broker_name, i) for i in range(count)]
-            if q.perm & _PERM_READ and not provisional_queues:
+            if q.perm & PERM_READ and not provisional_queues:
                 read += [MessageQueue(topic, q.broker_name, i) for i in range(q.read_queue_nums)]
         return cls(topic, brokers, tuple(write), tuple(read), provisional=bool(provisional_queues))
 
     def master(self, broker_name: str) -> str | None:
         """Return the address of the group's leader, or None if it has none."""
-        return self.brokers.get(broker_name, {}).get(MASTER_ID)
+        return self.brokers.get(broker_name, {}).get(LEADER_ID)
 
     def queue_of(self, key: str) -> MessageQueue | None:
         """Return the queue for all messages with this key; None if the topic cannot be written.
@@ -105,7 +102,7 @@ class TopicRoute:
             address
             for ids in self.brokers.values()
             for broker_id, address in ids.items()
-            if broker_id == MASTER_ID or not masters_only
+            if broker_id == LEADER_ID or not masters_only
         }
 
     def same_as(self, other: "TopicRoute | None") -> bool:

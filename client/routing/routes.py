@@ -5,6 +5,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.shared_tasks import SharedTasks
+from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.client.errors import (
     BrokerRefused,
     ClientClosed,
@@ -13,18 +17,14 @@ from ledgermq.client.errors import (
     TopicNotFound,
 )
 from ledgermq.remoting.bodies.route import TopicRouteData
-from ledgermq.remoting.cancellation import current_task_cancelled
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
-from ledgermq.remoting.shared_tasks import SharedTasks
+from ledgermq.remoting.names import DEFAULT_TOPIC
 
 from .nameservers import NameServers
 from .route_table import TopicRoute
 
 T = TypeVar("T")
 
-DEFAULT_TOPIC = "TBW102"
 # Queues per broker of an automatically created topic, unless the default topic has fewer.
 DEFAULT_TOPIC_QUEUES = 4
 # While there is no leader, the name servers are polled; the interval doubles up to the maximum.

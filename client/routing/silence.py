@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.connection.shared_connections import Watched
 from ledgermq.client.connection.transport import Transport
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 
 from .routes import Routes

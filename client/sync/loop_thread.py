@@ -4,9 +4,11 @@ import asyncio
 import os
 import threading
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from ledgermq.client.connection.thread_call import ThreadCall
+from ledgermq.base.override import override
+from ledgermq.client.connection.thread_call import OneSignal, Signal, ThreadCall
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 
 from .green_threads import new_event_loop
@@ -16,20 +18,54 @@ _JOIN_S = 10.0
 T = TypeVar("T")
 
 
+class _ThreadPerJob(ThreadPoolExecutor):
+    """Resolves hostnames for the loop.
+
+    Python joins the threads of a pool at exit. That never returns in a child that was forked
+    without Python's hooks, as uWSGI does by default.
+    """
+
+    @override
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        future: Future[T] = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(fn(*args, **kwargs))
+            except Exception as e:  # noqa: BLE001 (the caller gets it)
+                future.set_exception(e)
+
+        future.set_running_or_notify_cancel()
+        threading.Thread(target=run, name="ledgermq lookup", daemon=True).start()
+        return future
+
+
 class LoopThread:
     """An event loop in a thread; `call` runs a coroutine there and waits for it."""
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._pid = os.getpid()
-        self._loop = new_event_loop()
         # Each call must reach the loop before the stop request, or it would wait forever.
         # An RLock, because a signal handler may close the client.
         self._lock = threading.RLock()
         self._is_stopped = False
         self._thread_id = 0
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-        self._thread.start()
+        self._error: OSError | None = None
+        started = self._new_signal()
+        self._join = self._start_thread(lambda: self._run(started))
+        started.wait()
+        if self._error:
+            raise self._error
+
+    def _new_signal(self) -> Signal:
+        return OneSignal()
+
+    def _start_thread(self, run: Callable[[], None]) -> Callable[[float], object]:
+        """Return the function that waits for the thread's end, for some seconds."""
+        thread = threading.Thread(target=run, name=self._name, daemon=True)
+        thread.start()
+        return thread.join
 
     @property
     def running(self) -> bool:
@@ -57,7 +93,7 @@ class LoopThread:
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine, wait for its result; Ctrl-C cancels it. For the errors see `check`."""
         self.check()  # a fork must not wait for the lock
-        call: ThreadCall[T] = ThreadCall(self._name)
+        call: ThreadCall[T] = ThreadCall(self._name, self._new_signal())
         try:
             with self._lock:
                 self.check()
@@ -83,10 +119,19 @@ class LoopThread:
             if not self._is_stopped:
                 self._is_stopped = True
                 self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(_JOIN_S)
+        self._join(_JOIN_S)
 
-    def _run(self) -> None:
+    def _run(self, started: Signal) -> None:
         self._thread_id = threading.get_ident()
+        try:
+            # Under gevent a socket belongs to the thread that creates it.
+            self._loop = new_event_loop()
+        except OSError as e:
+            self._error = e
+            return
+        finally:
+            started.set()
+        self._loop.set_default_executor(_ThreadPerJob())
         asyncio.set_event_loop(self._loop)
         try:
             self._loop.run_forever()
@@ -97,5 +142,4 @@ class LoopThread:
                 task.cancel()
             self._loop.run_until_complete(asyncio.wait(tasks) if tasks else asyncio.sleep(0))
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-            self._loop.run_until_complete(self._loop.shutdown_default_executor())
             self._loop.close()

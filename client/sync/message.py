@@ -9,7 +9,7 @@ from ledgermq.remoting.message import MessageExt as AsyncMessageExt
 __all__ = ["MessageExt"]
 
 if TYPE_CHECKING:
-    from ledgermq.remoting.override import override
+    from ledgermq.base.override import override
 
     class MessageExt(AsyncMessageExt):
         """A message whose methods block: `message.ack()`, without `await`."""

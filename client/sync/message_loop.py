@@ -16,12 +16,12 @@ from functools import partial
 from types import CodeType
 from typing import Self
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.consumer.assignment import Received
 from ledgermq.client.consumer.loop_exit import outcome_of
 from ledgermq.client.consumer.member import Member
 from ledgermq.client.consumer.work import Work
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
-from ledgermq.remoting.clock import mono_ms
 
 from .loop_thread import LoopThread
 from .message import MessageExt

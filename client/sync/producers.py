@@ -7,11 +7,11 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientClosed
 from ledgermq.client.producer import producer, transaction_producer
 from ledgermq.client.result import Transaction
 from ledgermq.client.stats import ProducerStats
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt as AsyncMessageExt
 
 from .blocking import BlockingClient, blocking, blocking_block, constructor_of

@@ -13,6 +13,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import FrameError
+from ledgermq.base.net.splitter import FrameSplitter
 from ledgermq.dledger.ids import MAX_INDEX, NONE, NodeId, Standing
 from ledgermq.dledger.raft.messages import (
     Admit,
@@ -29,9 +32,6 @@ from ledgermq.dledger.raft.messages import (
 )
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.entry_batch import EntryBatch
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import FrameError
-from ledgermq.remoting.splitter import FrameSplitter
 
 # Version 2 added standings, admission and snapshots; version 3 added the disk's percentage, and the
 # members in HELLO.

@@ -13,9 +13,11 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from ledgermq.remoting.dial import TlsError, dial
-from ledgermq.remoting.errors import FrameError, shortened
-from ledgermq.remoting.tls.contexts import ClientTls
+from ledgermq.base.errors import FrameError, shortened
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.dial import TlsError, dial
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import cancel_all
 
 from . import codec
 from .codec import Frame, Hello, Kind, Refusal
@@ -100,7 +102,7 @@ class OutgoingLink:
         self._security = security
         self._wire: Wire | None = None
         self._task: asyncio.Task[None] | None = None
-        self._last_problem = ""
+        self._once = LogOnce(log)
         self.peer: Hello | None = None
         self.up = False
         self.refuses_outsider = False
@@ -116,9 +118,7 @@ class OutgoingLink:
     async def close(self) -> None:
         """Close the connection and do not open another one."""
         self.up = False
-        if self._task:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_all(self._task)
 
     def send(self, data: bytes, *, droppable: bool = True) -> bool:
         """Queue a frame; return False if it was dropped: the link is down or overloaded.
@@ -277,16 +277,14 @@ class OutgoingLink:
         self.refuses_outsider = False
         self._suspect = False
         self._drops = 0
-        self._last_problem = ""
+        self._once.reset()
         self._on_up(hello)
 
     def _log_problem(self, reason: str) -> None:
-        """Log why there is no connection, unless it is the same reason as before."""
-        reason = shortened(reason, MAX_REASON_CHARS)
-        if reason and reason != self._last_problem:
-            self._last_problem = reason
+        """Log why there is no connection, once for each reason."""
+        if reason := shortened(reason, MAX_REASON_CHARS):
             host, port = self._address
-            log.error(
+            self._once.error(
                 "no connection to peer %s (%s:%d): %s", self.hello.receiver, host, port, reason
             )
 

@@ -7,10 +7,11 @@ import logging
 from collections.abc import Callable
 from functools import partial
 
+from ledgermq.base.errors import FrameError, shortened
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.listening import EVERY_ADDRESS, Listener, listen, stop_listening
+from ledgermq.base.net.tls.gate import TlsGate
 from ledgermq.dledger.ids import NodeId
-from ledgermq.remoting.errors import FrameError, shortened
-from ledgermq.remoting.listening import EVERY_ADDRESS, Listener, listen, stop_listening
-from ledgermq.remoting.tls.gate import TlsGate
 
 from . import codec
 from .codec import Channel, Frame, Hello, Kind, Refusal
@@ -32,7 +33,6 @@ _PORT_RETRY_S = 5.0
 _PORT_PAUSE_S = 0.1
 # Most connections of nodes that have not identified themselves.
 _MAX_UNIDENTIFIED = 256
-_MAX_LOGGED_PROBLEMS = 64
 
 
 class LinkServer:
@@ -71,7 +71,7 @@ class LinkServer:
         self._greetings: dict[Wire, Greeting] = {}
         self._current: dict[tuple[str, int], Wire] = {}
         # (host, problem) of each problem that was logged.
-        self._logged: set[tuple[str, str]] = set()
+        self._once = LogOnce(log)
 
     async def start(self, host: str, port: int) -> None:
         """Listen; OSError if the port is taken.
@@ -148,7 +148,7 @@ class LinkServer:
             wire.close()
             return None
         host = _host(wire)
-        self._logged = {logged for logged in self._logged if logged[0] != host}
+        self._once.reset(lambda key: key[0] == host)
         key = (hello.sender, hello.channel)
         older = self._current.get(key)
         self._current[key] = wire
@@ -171,14 +171,9 @@ class LinkServer:
 
     def _log_problem(self, wire: Wire, problem: str) -> None:
         """Log a problem of a connection, once for each host, which may connect again and again."""
-        problem = shortened(problem, MAX_REASON_CHARS)
-        key = (_host(wire), problem)
-        if not problem or key in self._logged:
-            return
-        if len(self._logged) >= _MAX_LOGGED_PROBLEMS:
-            self._logged.clear()
-        self._logged.add(key)
-        log.error("peer connection from %s closed: %s", wire.remote, problem)
+        if problem := shortened(problem, MAX_REASON_CHARS):
+            key = _host(wire), problem
+            self._once.error("peer connection from %s closed: %s", wire.remote, problem, key=key)
 
     def _drop(self, wire: Wire) -> None:
         self._wires.pop(wire, None)

@@ -5,6 +5,7 @@ sent only ends its connection, and the group continues. Messages that prove lost
 the commit index) are left to the core, which stops the node.
 """
 
+from ledgermq.base.errors import FrameError
 from ledgermq.dledger.ids import NONE, NodeId
 from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.dledger.raft.effects import Role
@@ -22,7 +23,6 @@ from ledgermq.dledger.raft.messages import (
     VoteRequest,
 )
 from ledgermq.dledger.store.entry_batch import EntryBatch
-from ledgermq.remoting.errors import FrameError
 
 from . import codec
 from .codec import Frame

@@ -13,9 +13,9 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, Final, Literal, cast
 
-from ledgermq.remoting.errors import FrameError
-from ledgermq.remoting.tls.contexts import ClientTls, ServerTls
-from ledgermq.remoting.tls.shared_secret import SharedSecret
+from ledgermq.base.errors import FrameError
+from ledgermq.base.net.tls.contexts import ClientTls, ServerTls
+from ledgermq.base.net.tls.shared_secret import SharedSecret
 
 from . import codec
 from .codec import Frame, Hello, Kind

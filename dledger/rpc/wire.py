@@ -5,8 +5,8 @@ import ssl
 from collections.abc import Callable
 from typing import cast
 
-from ledgermq.remoting.errors import FrameError
-from ledgermq.remoting.keepalive import enable_keepalive
+from ledgermq.base.errors import FrameError
+from ledgermq.base.net.keepalive import enable_keepalive
 
 from . import codec
 from .codec import Frame

@@ -9,9 +9,9 @@ import struct
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import PeerError
 
 HEADER_BYTES = 48
 MAGIC = 1

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
+from ledgermq.base.checksum import crc32
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.checksum import crc32
 
 from . import entry
 from .entry_index import UNIT

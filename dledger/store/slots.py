@@ -23,9 +23,9 @@ from typing import Any
 
 import msgpack
 
+from ledgermq.base.checksum import crc32
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import CallerError, DamagedError, StorageError, storage_error
-from ledgermq.remoting.checksum import crc32
 
 from .segments import translated_error
 

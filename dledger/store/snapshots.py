@@ -11,10 +11,10 @@ import struct
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base.checksum import crc32
 from ledgermq.dledger.disk import Disk, OsDisk, ensure_folder, read_file, replace_file
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.ids import NONE
-from ledgermq.remoting.checksum import crc32
 
 from .segments import translated_errors
 from .slots import refuse_newer

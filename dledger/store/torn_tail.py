@@ -1,6 +1,6 @@
 """Distinguishes a torn tail behind the last valid entry of a log from damage."""
 
-from ledgermq.remoting.checksum import crc32
+from ledgermq.base.checksum import crc32
 
 from . import entry
 from .ledger import Ledger

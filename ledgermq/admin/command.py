@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import AdminError, ClientError
-from ledgermq.remoting.errors import LedgerMQError, PeerError
-from ledgermq.remoting.process.printable import printable
+from ledgermq.process.printable import printable
 
 from .output import on_terminal, print_line, warn
 

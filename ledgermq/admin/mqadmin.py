@@ -12,7 +12,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from ledgermq import __version__
-from ledgermq.remoting.process import logs
+from ledgermq.process import logs
 
 # Heading of --help -> subcommand -> (module of `commands`, one line for the list). The function has
 # the subcommand's name in snake case.
@@ -247,7 +247,7 @@ def main(arguments: list[str] | None = None, **options: Any) -> None:
     """Run mqadmin; exit codes: 0 done, 1 failed, 2 wrong command line."""
     logs.setup_stderr()
     if "JAVA_OPT" in os.environ:
-        from ledgermq.remoting.process.daemon import apply_java_opt  # noqa: PLC0415 (slow, rarely needed)
+        from ledgermq.process.daemon import apply_java_opt  # noqa: PLC0415 (slow, rarely needed)
 
         apply_java_opt(os.environ)
     for stream in (sys.stdout, sys.stderr):

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ledgermq.remoting.process.printable import printable
+from ledgermq.process.printable import printable
 
 
 @dataclass(slots=True)

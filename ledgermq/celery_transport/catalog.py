@@ -14,16 +14,16 @@ from functools import partial
 from typing import Final, TypeVar
 
 from ledgermq.client.admin.admin import Admin
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.admin.session import Session
 from ledgermq.client.consumer.reader import Reader
 from ledgermq.client.errors import AdminError, ClientError, InvalidArgument, response_code
 from ledgermq.client.result import MessageQueue
-from ledgermq.client.routing.routes import DEFAULT_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.topic import CreateTopicRequest
+from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
 from .delayed import DelayedTasks
 from .names import is_owner_group, owner_group, second_topic_of, topic_of

@@ -3,23 +3,20 @@
 import asyncio
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from amqp.basic_message import Message as AmqpMessage
 from kombu.transport import virtual
 from kombu.utils.uuid import uuid
 
-from ledgermq.remoting.override import override
+from ledgermq.base.override import override
 
-from .declarations import DeclaringChannel
+from .declarations import DeclaringChannel, Owner
 from .link import STORED_IN
 from .names import Payload, is_transient
 from .prefetch import room
 from .publishing import Batch
 from .task_queue import TaskQueue
-
-if TYPE_CHECKING:
-    from .transport import Transport
 
 _PROPERTIES = {name for name, _ in AmqpMessage.PROPERTIES} | {"delivery_info"}
 
@@ -46,7 +43,7 @@ class Channel(DeclaringChannel):
     # Brokers redeliver unacknowledged messages, so Kombu need not restore them.
     do_restore = False
 
-    def __init__(self, connection: "Transport", **kwargs: Any) -> None:
+    def __init__(self, connection: Owner, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._queues: dict[str, TaskQueue] = {}
         # Cancelled queues, whose tasks may still run.

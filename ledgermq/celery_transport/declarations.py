@@ -7,26 +7,37 @@ A queue is a topic with a consumer group of the same name, which its consumers s
 
 import time
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.functional import LRUCache
 from kombu.utils.uuid import uuid
 
-from ledgermq.remoting.override import override
+from ledgermq.base.override import override
 
 from .inbox import Inbox
 from .link import Link
 from .names import is_for_results, is_generated
 from .priorities import declared_levels
-
-if TYPE_CHECKING:
-    from .transport import Transport
+from .target import Options
 
 _MAX_ENDED: Final = 100
 
 T = TypeVar("T")
+
+
+class Owner(Protocol):
+    """What a channel uses of its `Transport`."""
+
+    options: Options
+
+    @property
+    def link(self) -> Link:
+        """The link of this process."""
+
+    def notify(self) -> None:
+        """Wake the consumer."""
 
 
 class DeclaringChannel(virtual.Channel):
@@ -34,7 +45,7 @@ class DeclaringChannel(virtual.Channel):
 
     supports_fanout = True
 
-    def __init__(self, connection: "Transport", **kwargs: Any) -> None:
+    def __init__(self, connection: Owner, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         self._transport = connection
         self._last_link: Link = connection.link

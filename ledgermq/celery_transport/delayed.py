@@ -15,11 +15,8 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.send import RecallMessageRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.recall_handle import RecallHandle
+from ledgermq.remoting.names import RECALL_TOPIC, SCHEDULE_GROUP, WHEEL_TOPIC
 
-_WHEEL: Final = "RMQ_SYS_LEDGERMQ_WHEEL"
-_RECALLS: Final = "RMQ_SYS_LEDGERMQ_RECALL"
-# This consumer group's offsets in both topics point to the first pending messages.
-_GROUP: Final = "SCHEDULE_CONSUMER"
 _DUE: Final = "TIMER_OUT_MS"
 
 
@@ -33,8 +30,8 @@ class DelayedTasks:
 
     async def find(self, topic: str) -> AsyncGenerator[list[RecallHandle], None]:
         """Yield the tasks of a topic that are not recalled, in batches that are not empty."""
-        known = {m.msg_id async for batch in self._read(_RECALLS, topic) for m in batch}
-        async for batch in self._read(_WHEEL, topic):
+        known = {m.msg_id async for batch in self._read(RECALL_TOPIC, topic) for m in batch}
+        async for batch in self._read(WHEEL_TOPIC, topic):
             # A message that has moved to another queue of the wheel is read twice.
             if new := {m.msg_id: m for m in batch if m.msg_id not in known}:
                 known.update(new)
@@ -61,8 +58,10 @@ class DelayedTasks:
     async def _read(self, internal: str, topic: str) -> AsyncIterator[list[MessageExt]]:
         """Yield the messages for `topic` that wait in an internal topic."""
         # Two requests, so that a message that moves during one is between a start and an end.
-        starts = {lag.queue: lag.committed for lag in await self._admin.lag(_GROUP, internal)}
-        for lag in await self._admin.lag(_GROUP, internal):
+        starts = {
+            lag.queue: lag.committed for lag in await self._admin.lag(SCHEDULE_GROUP, internal)
+        }
+        for lag in await self._admin.lag(SCHEDULE_GROUP, internal):
             offset = starts.get(lag.queue, lag.committed)
             while offset < lag.end:
                 pulled = await self._reader.read(lag.queue, offset)

@@ -13,9 +13,9 @@ from typing import Final
 
 from kombu.utils.json import loads
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
-from ledgermq.remoting.clock import wall_ms
 
 from .link import STORED_IN, Link
 from .names import Payload, exchange_tag, queue_tag

@@ -115,7 +115,7 @@ class Link:
         self._pid = os.getpid()
         self._clients: AsyncExitStack | None = None
         self._opening = asyncio.Lock()
-        self._thread = LinkThread()
+        self._thread = LinkThread("ledgermq.celery")
 
     # --- threads ------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Link:
 
     def soon(self, function: Callable[[], None]) -> None:
         """Call a function in the loop."""
-        self._thread.soon(function)
+        self._thread.call_soon(function)
 
     def send_later(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Send without waiting: a worker's main thread must not wait for an fsync at each event."""
@@ -200,7 +200,7 @@ class Link:
 
     def close(self) -> None:
         """Requeue the messages that the process holds, and close the clients."""
-        if not self.is_own or not self._thread.is_running:
+        if not self.is_own or not self._thread.running:
             return
         try:
             self._thread.call(self._close)

@@ -14,10 +14,11 @@ from typing import Final
 from kombu.utils.json import loads
 from kombu.utils.uuid import uuid
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.tasks import Tasks
 from ledgermq.client.consumer.renewal import Held, RenewalQueue, Renewals, Schedule
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import ClientError
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .bound import BoundQueue
@@ -79,7 +80,7 @@ class TaskQueue:
         self._receiving: asyncio.Task[None] | None = None
         self._limiting: asyncio.Task[None] | None = None
         self._acknowledging: asyncio.Task[None] | None = None
-        self._returning: set[asyncio.Task[None]] = set()
+        self._returning = Tasks()
         self._bound = BoundQueue(link, queue)
         self._outage = Outage(f"queue {queue}")
         self._invisible_ms = invisible_ms = round(options.invisible_s * 1000)
@@ -213,9 +214,7 @@ class TaskQueue:
         if held is None:
             return
         if requeue:
-            task = asyncio.get_running_loop().create_task(self._requeue([held]))
-            self._returning.add(task)
-            task.add_done_callback(self._returning.discard)
+            self._returning.start(self._requeue([held]))
         else:
             self._acknowledge(held)
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from kombu.transport import virtual
 
 from ledgermq import __version__
+from ledgermq.base.override import override
 from ledgermq.client import errors
-from ledgermq.remoting.override import override
 
 from .channel import Channel as OwnChannel
 from .link import Link, links

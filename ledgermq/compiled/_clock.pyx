@@ -1,5 +1,5 @@
 # cython: language_level=3, cdivision=True
-"""Twins of the monotonic clocks in `remoting/clock.py`; a send reads them ten times."""
+"""Twins of the monotonic clocks in `base/clock.py`; a send reads them ten times."""
 
 from posix.time cimport clock_gettime, timespec
 

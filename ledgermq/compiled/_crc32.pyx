@@ -1,5 +1,5 @@
 # cython: language_level=3
-"""Twin of `crc32` in `remoting/checksum.py`."""
+"""Twin of `crc32` in `base/checksum.py`."""
 
 from cpython.buffer cimport PyBUF_SIMPLE, Py_buffer, PyBuffer_Release, PyObject_GetBuffer
 

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twin of `broker/group/forwarded_sends.py`, which documents the arguments and results."""
+"""Twin of `broker/gate/forwarded_sends.py`, which documents the arguments and results."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.string cimport memcmp, memcpy

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False
-"""Twin of `split_frames` in `remoting/splitter.py`."""
+"""Twin of `split_frames` in `base/net/splitter.py`."""
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 

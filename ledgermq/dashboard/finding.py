@@ -3,23 +3,22 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import join_address
 from ledgermq.client.admin.session import Session, TopicMissingError, readable_address
 from ledgermq.client.admin.session_reads import (
-    TOOLS_GROUP,
     ReadRange,
     newest_first,
     read_messages,
     readable_queues,
 )
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.query import QueryMessageRequest, ViewMessageRequest
 from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_msg_id
+from ledgermq.remoting.names import TOOLS_GROUP, TRACE_TOPIC
 
 _EVER_MS = (1 << 63) - 1
-_TRACE_TOPIC = "RMQ_SYS_TRACE_TOPIC"
 
 
 async def by_key(
@@ -112,7 +111,7 @@ class Report(NamedTuple):
 async def reports(session: Session, msg_id: str) -> list[Report]:
     """Return the reports about a message; clients send them if their tracing is enabled."""
     try:
-        found = await by_key(session, _TRACE_TOPIC, msg_id, 64)
+        found = await by_key(session, TRACE_TOPIC, msg_id, 64)
     except TopicMissingError:
         return []
     return sorted(

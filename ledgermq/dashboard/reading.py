@@ -5,11 +5,11 @@ Actions ask the whole cluster: what they change must change everywhere.
 
 from msgspec import structs
 
+from ledgermq.base.override import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicRouteData
-from ledgermq.remoting.override import override
 
 from .history import CANDIDATE, DOWN, OUTSIDE
 from .watch import Watch

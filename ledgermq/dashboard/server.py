@@ -8,13 +8,14 @@ from typing import Self
 
 from aiohttp import web
 
+from ledgermq.base.errors import CallerError, LedgerMQError
+from ledgermq.base.net.listening import EVERY_ADDRESS, listen, stop_listening
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import ClientError
-from ledgermq.remoting.errors import CallerError, LedgerMQError
-from ledgermq.remoting.listening import EVERY_ADDRESS, listen, stop_listening
 
 from . import pages
 from .guard import Guard
@@ -147,9 +148,7 @@ class Dashboard:
                 # A comment if nothing has changed, to find out whether the browser still listens.
                 await response.write(f"data: {lines}\n\n".encode() if lines else b":\n\n")
                 sent = html
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(route.every_s):
-                        await self._closing.wait()
+                await wait_up_to(route.every_s, self._closing.wait())
         return response
 
     async def _make(self, route: PageRoute, ask: Ask, last: Page) -> tuple[Page, Page]:

@@ -7,7 +7,7 @@ import secrets
 from dataclasses import dataclass
 from pathlib import Path
 
-from ledgermq.remoting.errors import CallerError
+from ledgermq.base.errors import CallerError
 
 VIEW, OPERATE = "view", "operate"
 ROLES = (VIEW, OPERATE)

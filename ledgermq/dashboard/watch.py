@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from ledgermq.admin.commands.group_progress import groups_in_use
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import cancel_all
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.route import COMMIT_INDEX, ClusterInfo
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import LedgerMQError
 
 from .history import DOWN, KEPT_MS, Broker, has_left, leader_of
 
@@ -73,9 +74,7 @@ class Watch:
 
     async def close(self) -> None:
         """Stop."""
-        for task in self._tasks.values():
-            task.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await cancel_all(*self._tasks.values())
 
     def groups(self) -> dict[str, list[Broker]]:
         """Return the brokers of each group, in the order of their names."""

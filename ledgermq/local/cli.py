@@ -12,8 +12,8 @@ import click
 from ledgermq import __version__
 from ledgermq.admin import mqadmin
 from ledgermq.admin.move.command import move
-from ledgermq.remoting.addresses import without_brackets
-from ledgermq.remoting.process.port_users import users_of
+from ledgermq.base.net.addresses import without_brackets
+from ledgermq.process.port_users import users_of
 
 from . import demo, processes, ready
 from .chaos.command import chaos
@@ -343,7 +343,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     logging.basicConfig(format="%(message)s")
     processes.end_by_interrupt()
     if "JAVA_OPT" in os.environ:
-        from ledgermq.remoting.process.daemon import set_variables  # noqa: PLC0415 (slow, rarely needed)
+        from ledgermq.process.daemon import set_variables  # noqa: PLC0415 (slow, rarely needed)
 
         # For the servers that this starts, and for the requests to them.
         set_variables(os.environ)

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Self, TypeVar
 
-from ledgermq.remoting.addresses import without_brackets
+from ledgermq.base.net.addresses import without_brackets
 
 from . import processes
 from .confs import conf_text

@@ -10,12 +10,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
+from ledgermq.base.config.keys import Key, keys_of
+from ledgermq.base.config.values import show
+from ledgermq.base.net.tls import settings as tls_settings
 from ledgermq.broker.config.load import FIELD_OF, KEYS, inert_keys
 from ledgermq.namesrv.config import NamesrvConfig
-from ledgermq.remoting.process.keys import Key, keys_of
-from ledgermq.remoting.process.restrictions import RESTRICTIONS
-from ledgermq.remoting.process.values import show
-from ledgermq.remoting.tls import settings as tls_settings
+from ledgermq.process.restrictions import RESTRICTIONS
 
 _TABLE = re.compile(r"(<!-- rows: (\w+) -->\n\|.*\n\|[-:| ]+\n)(?:\|.*\n)*")
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from ledgermq.base.net.addresses import split_name_servers
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.addresses import split_name_servers
 
 from . import processes
 from .errors import NotRunningError, TrialError, WrongArgumentError

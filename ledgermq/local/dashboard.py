@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.daemon import start_log, stop_signal
-from ledgermq.remoting.process.logs import log_home
-from ledgermq.remoting.process.properties import decode, parse
+from ledgermq.base.config.properties import decode, parse
+from ledgermq.base.errors import CallerError
+from ledgermq.process.daemon import start_log, stop_signal
+from ledgermq.process.logs import log_home
 
 from .cluster import Cluster
 from .errors import TrialError, WrongArgumentError

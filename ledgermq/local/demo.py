@@ -6,6 +6,7 @@ import time
 from itertools import count
 
 from ledgermq import ClientError, MessageQueue, Producer, PullConsumer
+from ledgermq.base.tasks import cancel_all
 from ledgermq.compiled import describe_mode
 
 from .cluster import Cluster
@@ -87,9 +88,7 @@ async def _drill(cluster: Cluster) -> None:
             await asyncio.sleep(_AFTER_S)
             leader = await asyncio.to_thread(cluster.wait_for_leader)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_all(*tasks)
     name = leader.name if leader else "no node"
     _print(f"Now {name} leads. For {senders.longest_ms} ms no send was acknowledged.")
     confirmed = senders.confirmed

@@ -4,8 +4,8 @@ import asyncio
 import signal
 from collections.abc import Mapping
 
+from ledgermq.base.override import override
 from ledgermq.dashboard.routes import Drill
-from ledgermq.remoting.override import override
 
 from . import processes
 from .cluster import Cluster

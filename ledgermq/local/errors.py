@@ -1,6 +1,6 @@
 """Errors of commands on this machine's processes; each has its exit code."""
 
-from ledgermq.remoting.errors import CallerError
+from ledgermq.base.errors import CallerError
 
 
 class TrialError(CallerError):

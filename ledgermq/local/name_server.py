@@ -4,15 +4,15 @@ import socket
 import threading
 from contextlib import closing, suppress
 
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.connection.encryption import encryption
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.credentials import Credentials, find_credentials
-from ledgermq.remoting.addresses import split_address
 from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import LedgerMQError
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .errors import TrialError
 

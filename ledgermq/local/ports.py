@@ -14,9 +14,9 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-from ledgermq.remoting.addresses import without_brackets
-from ledgermq.remoting.listening import EVERY_ADDRESS, port_trouble, wait_for_closing_ports
-from ledgermq.remoting.process.port_users import users_of
+from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.listening import EVERY_ADDRESS, port_trouble, wait_for_closing_ports
+from ledgermq.process.port_users import users_of
 
 from .errors import PortTakenError, TrialError
 

@@ -7,21 +7,22 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
+from ledgermq.base.config.properties import decode, parse_all
+from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
+from ledgermq.base.net.addresses import join_address
+from ledgermq.base.net.listening import EVERY_ADDRESS
+from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.base.net.tls.contexts import ClientTls, client_tls
+from ledgermq.process.daemon import DaemonParser, apply_java_opt
+from ledgermq.process.user_keys import initial_user, inner_credentials
 from ledgermq.proxy.config import parse as parse_proxy
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NODE, WAITING_FOR, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import CallerError, LedgerMQError, PeerError
 from ledgermq.remoting.headers.namesrv import RouteRequest
-from ledgermq.remoting.listening import EVERY_ADDRESS
-from ledgermq.remoting.process.daemon import DaemonParser, apply_java_opt
-from ledgermq.remoting.process.properties import decode, parse_all
-from ledgermq.remoting.process.user_keys import initial_user, inner_credentials
-from ledgermq.remoting.tls import settings as tls_settings
-from ledgermq.remoting.tls.contexts import ClientTls, client_tls
+from ledgermq.remoting.names import DEFAULT_TOPIC
 
 from . import processes
 from .name_server import NameServer
@@ -32,7 +33,7 @@ _PORTS = {
     "broker": ("listenPort", 10911),
     "proxy": ("grpcServerPort", 8081),
 }
-_ANY_ROUTE = RouteRequest(topic="TBW102")
+_ANY_ROUTE = RouteRequest(topic=DEFAULT_TOPIC)
 _CATCH_UP_S = 1.0
 _PAUSE_S = 0.05
 _KEYS_HINT = (

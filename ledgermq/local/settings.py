@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ledgermq.remoting.addresses import is_ip, is_loopback, without_brackets
-from ledgermq.remoting.listening import EVERY_ADDRESS
+from ledgermq.base.net.addresses import is_ip, is_loopback, without_brackets
+from ledgermq.base.net.listening import EVERY_ADDRESS
 
 from .errors import WrongArgumentError
 from .ports import reserve_block

@@ -4,7 +4,7 @@ import os
 import runpy
 import sys
 
-from ledgermq.remoting.process.daemon import apply_java_opt
+from ledgermq.process.daemon import apply_java_opt
 
 _MODULES = {
     "org.apache.rocketmq.example.quickstart.Producer": "ledgermq.examples.quickstart_producer",

@@ -5,9 +5,9 @@ from argparse import Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from ledgermq.remoting.override import override
-from ledgermq.remoting.process.program import OnePortProgram
-from ledgermq.remoting.process.reading import Reading
+from ledgermq.base.override import override
+from ledgermq.process.program import OnePortProgram
+from ledgermq.process.reading import Reading
 
 from .app import ProxyApp
 from .config import ProxyConfig, read_config

@@ -2,13 +2,13 @@
 
 import asyncio
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.addresses import join_address
+from ledgermq.base.net.tls.contexts import ClientTls, client_tls, server_tls
 from ledgermq.client.admin.session import Session
+from ledgermq.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.acl.access import Access
-from ledgermq.remoting.addresses import join_address
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.metrics import Figures, MetricsServer
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import ClientTls, client_tls, server_tls
 
 from .accounts import Accounts
 from .calls.broker_requests import HANDLERS

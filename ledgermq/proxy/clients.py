@@ -10,6 +10,10 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.errors import ClientError, NameServerUnreachable
 from ledgermq.client.routing.instance import Identity, Instance
@@ -17,12 +21,9 @@ from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
-from ledgermq.remoting.clock import mono_ms, wall_ms
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.registry import ProcessorRegistry
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config import ProxyConfig
 from .receipts import new_renewals, release
@@ -110,7 +111,7 @@ class Client:
         self.upstream = Upstream(self._instance)
         self.calls = self.upstream.calls
         self.renewals = new_renewals(self.calls, config, renewal_queue)
-        self._jobs: set[asyncio.Task[None]] = set()
+        self._jobs = Tasks()
 
     def _consumer_data(self) -> ConsumerData:
         return ConsumerData(
@@ -171,9 +172,7 @@ class Client:
 
     def run(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a job in the background."""
-        task = asyncio.get_running_loop().create_task(work)
-        self._jobs.add(task)
-        task.add_done_callback(self._jobs.discard)
+        self._jobs.start(work)
 
     def follow(self, route: TopicRoute) -> None:
         """Refresh the producer's cached route if it differs from the shared connections' `route`.
@@ -187,9 +186,7 @@ class Client:
 
     async def close(self) -> None:
         """Release the messages that the client still holds, and unregister from the brokers."""
-        for job in self._jobs:
-            job.cancel()
-        await asyncio.gather(*self._jobs, return_exceptions=True)
+        await cancel_all(*self._jobs)
         receipts = [await held.current() for held in self.renewals.remove_all()]
         await release(self.calls, receipts, failed=True)
         await self.upstream.close()
@@ -214,7 +211,7 @@ class Clients:
         self._count = 0
         # The connections that producers share, by account.
         self._shared: dict[Credentials | None, Upstream] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = Tasks()
         self._timer: asyncio.TimerHandle | None = None
 
     def all(self) -> list[Client]:
@@ -305,9 +302,7 @@ class Clients:
             self._close_later(shared)
 
     def _close_later(self, unused: Client | Upstream) -> None:
-        task = asyncio.get_running_loop().create_task(unused.close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
+        self._closing.start(unused.close())
 
     def watch(self) -> None:
         """Drop silent clients and unused connections, and schedule the next check."""

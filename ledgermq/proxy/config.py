@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import key
+from ledgermq.base.config.properties import DEFAULT, Property, parse_all
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.addresses import split_name_servers
+from ledgermq.base.override import override
+from ledgermq.process.configuration import OnePortConfig
+from ledgermq.process.reading import ConfigReader, Reading
+from ledgermq.process.user_keys import OPTIONAL_READERS, UserKeys
 from ledgermq.remoting import fastjson
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
-from ledgermq.remoting.addresses import split_name_servers
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.override import override
-from ledgermq.remoting.process import values as v
-from ledgermq.remoting.process.configuration import OnePortConfig
-from ledgermq.remoting.process.keys import key
-from ledgermq.remoting.process.properties import DEFAULT, Property, parse_all
-from ledgermq.remoting.process.reading import ConfigReader, Reading
-from ledgermq.remoting.process.user_keys import OPTIONAL_READERS, UserKeys
 from ledgermq.remoting.proxy_header import NO_BALANCERS, read_balancers
 
 from .http2.limits import Limits
@@ -93,7 +93,7 @@ class ProxyConfig(UserKeys, OnePortConfig):
         " connections to the brokers",
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(
-        "proxyProtocolTrustedAddresses", v.balancers, NO_BALANCERS,
+        "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,
         "Load balancers whose PROXY header is believed, as `10.0.0.5;10.0.1.*`",
     )  # fmt: skip
     max_partial_request_bytes: int = key(

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.routing.instance import Identity
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.clock import mono_ms
 
 from .clients import Client, Clients
 from .config import ProxyConfig

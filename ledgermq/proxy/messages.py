@@ -7,8 +7,8 @@ from functools import partial
 from hashlib import md5
 from typing import Final
 
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.client.outgoing import Outgoing
-from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.message import (
     MessageExt,
     PropertyName,

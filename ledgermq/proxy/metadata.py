@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar, cast
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
@@ -10,11 +12,9 @@ from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.topic import TopicRequest
-from ledgermq.remoting.tls.contexts import ClientTls
 
 from .config import ProxyConfig
 from .messages import DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION

@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from ledgermq.remoting.process.metrics import Figures
+from ledgermq.process.metrics import Figures
 
 from .schema import pb
 from .status import Code, Response

@@ -5,25 +5,37 @@ from typing import Final
 
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.outgoing import check_group, check_topic
+from ledgermq.remoting.names import (
+    BENCHMARK_TOPIC,
+    CHECK_MAX_TIME_TOPIC,
+    DEFAULT_TOPIC,
+    HALF_TOPIC,
+    OFFSET_MOVED_TOPIC,
+    OP_HALF_TOPIC,
+    SCHEDULE_TOPIC,
+    SELF_TEST_TOPIC,
+    SYSTEM_PREFIX,
+    TRACE_TOPIC,
+)
 
 from .status import Code, Rejection
 
 # Source: TopicValidator and MixAll of RocketMQ.
 _SYSTEM_TOPICS: Final = frozenset(
     {
-        "BenchmarkTest",
+        BENCHMARK_TOPIC,
         "CHECKPOINT_TOPIC",
-        "OFFSET_MOVED_EVENT",
-        "RMQ_SYS_TRACE_TOPIC",
-        "RMQ_SYS_TRANS_HALF_TOPIC",
-        "RMQ_SYS_TRANS_OP_HALF_TOPIC",
-        "SCHEDULE_TOPIC_XXXX",
-        "SELF_TEST_TOPIC",
-        "TBW102",
-        "TRANS_CHECK_MAX_TIME_TOPIC",
+        OFFSET_MOVED_TOPIC,
+        TRACE_TOPIC,
+        HALF_TOPIC,
+        OP_HALF_TOPIC,
+        SCHEDULE_TOPIC,
+        SELF_TEST_TOPIC,
+        DEFAULT_TOPIC,
+        CHECK_MAX_TIME_TOPIC,
     }
 )
-_SYSTEM_TOPIC_PREFIXES: Final = ("rmq_sys_", "RMQ_SYS_LEDGERMQ_")
+_SYSTEM_TOPIC_PREFIXES: Final = (SYSTEM_PREFIX, "RMQ_SYS_LEDGERMQ_")
 _SYSTEM_GROUP_PREFIX: Final = "CID_RMQ_SYS_"
 
 

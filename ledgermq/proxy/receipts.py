@@ -5,6 +5,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Final, NamedTuple, Self
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.consumer.pop_handle import PopHandle
 from ledgermq.client.consumer.renewal import MAX_IN_FLIGHT, RenewalQueue, Renewals, Schedule
 from ledgermq.client.errors import BrokerRefused, ClientError
@@ -13,7 +14,6 @@ from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse
 from ledgermq.remoting.headers.send import SendBackRequest
-from ledgermq.remoting.logger import get_logger
 
 from .config import ProxyConfig
 from .status import Code, Rejection

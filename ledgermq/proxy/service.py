@@ -3,9 +3,9 @@
 from functools import partial
 from typing import Final
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.logger import get_logger
 from ledgermq.client.routing.instance import Identity
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.logger import get_logger
 
 from .accounts import Accounts
 from .calls.responder import Responder

@@ -2,12 +2,13 @@
 
 import asyncio
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.tasks import cancel_all
 from ledgermq.client.errors import NameServerUnreachable
 from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.client.routing.route_table import TopicRoute
-from ledgermq.remoting.clock import mono_ms
 
 
 class Upstream:
@@ -70,8 +71,6 @@ class Upstream:
 
     async def close(self) -> None:
         """Fail the sends in flight, unregister from the brokers, and close the connections."""
-        if self._opening is not None:
-            self._opening.cancel()
-            await asyncio.gather(self._opening, return_exceptions=True)
+        await cancel_all(self._opening)
         self.sender.close()
         await self.instance.close()

@@ -7,14 +7,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.logger import get_logger
+from ledgermq.base.single_flight import SingleFlight
+from ledgermq.base.tasks import cancel_all
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.acl.users import MAX_USERS, User, checked_rule, new_user
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.errors import LedgerMQError
-from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.single_flight import SingleFlight
 
 from .status import Code, Rejection
 
@@ -64,7 +66,7 @@ class UserCache:
         # The addresses of each broker group, its leader's first.
         self._groups: Sequence[Sequence[str]] = ()
         self._locate = SingleFlight(self._find_brokers)
-        self._problem = ""
+        self._once = LogOnce(log, again_ms=60_000)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -74,9 +76,7 @@ class UserCache:
     async def close(self) -> None:
         """Stop all requests."""
         tasks = [*filter(None, [self._task]), *self._lookups.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(*tasks)
         await self._session.close()
 
     def touch(self, name: str) -> bool:
@@ -140,9 +140,7 @@ class UserCache:
         self._on_change(name)
 
     def _report(self, error: LedgerMQError) -> None:
-        if str(error) != self._problem:
-            self._problem = str(error)
-            log.warning("users cannot be read from the brokers: %s", error)
+        self._once.warning("users cannot be read from the brokers: %s", error)
 
     # --- requests to brokers ------------------------------------------------------------------
 

@@ -6,17 +6,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from ledgermq.base.errors import ConnectError, RequestTimeoutError
+from ledgermq.base.net.addresses import split_address
+from ledgermq.base.net.dial import dial
+from ledgermq.base.net.keepalive import enable_keepalive
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.shared_tasks import SharedTasks
+from ledgermq.base.tasks import current_task_cancelled
+
 from . import frame
-from .addresses import split_address
-from .cancellation import current_task_cancelled
 from .command import RemotingCommand
 from .connection import Connection, Handlers, OnLate, Sign
-from .dial import dial
-from .errors import ConnectError, RequestTimeoutError
-from .keepalive import enable_keepalive
 from .registry import ProcessorRegistry
-from .shared_tasks import SharedTasks
-from .tls.contexts import ClientTls
 
 CONNECT_TIMEOUT_MS = 3000
 # The kernel closes a connection after this time without a TCP acknowledgement. By default it

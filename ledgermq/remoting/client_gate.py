@@ -6,12 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ledgermq.base.net.addresses import join_address
+from ledgermq.base.net.tls.contexts import ServerTls
+from ledgermq.base.net.tls.gate import Gate
+from ledgermq.base.override import override
+
 from .acl.white_addresses import WhiteAddresses
-from .addresses import join_address
-from .override import override
 from .proxy_header import MAX_BYTES, ProxyHeader, parse_header
-from .tls.contexts import ServerTls
-from .tls.gate import Gate
 
 _PATIENCE_S: Final = 30.0
 # A socket with part of a header stays readable, so the rest is polled for.

@@ -6,19 +6,21 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from typing import Protocol, cast
 
-from . import frame, keepalive
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import ConnectError, ConnectionLostError, FrameError
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net import keepalive
+from ledgermq.base.net.tls.errors import why_lost
+
+from . import frame
 from .bodies.base import Body
-from .clock import mono_ms
 from .command import ONEWAY_FLAG, RESPONSE_FLAG, RemotingCommand, response
-from .errors import ConnectError, ConnectionLostError, FrameError
-from .logger import get_logger
 from .outbox import Outbox
 from .pending_calls import OnReply, Outcome, PendingCalls
 from .rejected_oneways import RejectedOneways
 from .request_tasks import RequestTasks, error_reply
 from .response_codes import ResponseCode
 from .shared_limits import MIN_COUNTED_BYTES, SMALL_BYTES, SharedLimits
-from .tls.errors import why_lost
 
 log = get_logger(__name__)
 

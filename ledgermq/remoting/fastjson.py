@@ -19,7 +19,8 @@ from typing import cast
 
 import msgspec
 
-from .errors import PeerError
+from ledgermq.base.errors import PeerError
+
 from .response_codes import ResponseCode
 
 # The parser is recursive; no valid body is nested deeper.

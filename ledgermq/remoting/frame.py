@@ -7,10 +7,11 @@ length, header, body. Source: docs/reference/remoting.md §1.
 from enum import IntEnum
 from typing import NamedTuple
 
+from ledgermq.base.errors import FrameError
+from ledgermq.base.net.splitter import FrameSplitter
+
 from . import header_json, header_rocketmq
 from .command import RemotingCommand
-from .errors import FrameError
-from .splitter import FrameSplitter
 
 MAX_FRAME_BYTES = 16_777_216
 # The largest value of the header's length field.

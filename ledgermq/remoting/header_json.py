@@ -9,10 +9,11 @@ from typing import Annotated, NoReturn, TypeVar
 
 import msgspec
 
+from ledgermq.base.errors import FrameError, PeerError
+
 from . import fastjson
 from .codes import RequestCode
 from .command import RESPONSE_FLAG, RemotingCommand
-from .errors import FrameError, PeerError
 
 type_marker = 0
 

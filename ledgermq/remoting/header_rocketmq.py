@@ -7,8 +7,9 @@ UTF-8 become U+FFFD, as in Java. Source: docs/reference/remoting.md §1.
 
 import struct
 
+from ledgermq.base.errors import FrameError
+
 from .command import RemotingCommand
-from .errors import FrameError
 from .header_json import language_name, language_ordinal
 
 type_marker = 1

@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 
-from .clock import mono_ms
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import CallerError, ConnectionLostError, RequestTimeoutError
+from ledgermq.base.logger import get_logger
+
 from .command import RemotingCommand
-from .errors import CallerError, ConnectionLostError, RequestTimeoutError
-from .logger import get_logger
 
 log = get_logger(__name__)
 

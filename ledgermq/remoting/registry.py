@@ -2,8 +2,9 @@
 
 from collections.abc import Iterator
 
+from ledgermq.base.errors import CallerError
+
 from .connection import Connection, FastPath, Handler
-from .errors import CallerError
 
 
 class ProcessorRegistry:

@@ -4,10 +4,11 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
-from .clock import mono_ms
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import shortened
+from ledgermq.base.logger import get_logger
+
 from .command import RemotingCommand
-from .errors import shortened
-from .logger import get_logger
 from .response_codes import ResponseCode
 
 log = get_logger(__name__)

@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 
+from ledgermq.base.errors import PeerError, shortened
+from ledgermq.base.logger import get_logger
+
 from .command import RemotingCommand, response
-from .errors import PeerError, shortened
-from .logger import get_logger
 from .response_codes import ResponseCode
 
 log = get_logger(__name__)

@@ -5,18 +5,19 @@ import socket
 import weakref
 from collections.abc import Callable, Sequence
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.net.acceptor import Acceptor
+from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
+from ledgermq.base.net.open_files import ConnectionLimit
+from ledgermq.base.net.tls.contexts import ServerTls
+from ledgermq.base.net.tls.gate import Gate, TlsGate
+
 from . import frame
-from .acceptor import Acceptor
 from .acl.white_addresses import WhiteAddresses
 from .client_gate import ClientGate
-from .clock import mono_ms
 from .connection import Connection
-from .listening import Listener, cannot_listen, listen, stop_listening
-from .process.open_files import ConnectionLimit
 from .registry import ProcessorRegistry
 from .shared_limits import SharedLimits
-from .tls.contexts import ServerTls
-from .tls.gate import Gate, TlsGate
 
 IDLE_CLOSE_MS = 120_000
 _IDLE_CHECK_S = 30.0

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, Self
 
-from .clock import mono_ms
-from .iteration_limit import IterationLimit
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.iteration_limit import IterationLimit
 
 # Requests and answers up to this size never wait for memory.
 SMALL_BYTES: Final = 64 << 10

@@ -6,13 +6,13 @@ them, this client gets the leader's address from the name servers.
 
 import asyncio
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.client.routing.failure import classify_outcome
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import ConnectError, LedgerMQError
 from ledgermq.remoting.headers.namesrv import RouteRequest
 from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResponse
 from ledgermq.remoting.message import BatchItem, encode_batch

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Consumer
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError
 from tests.chaos.test_doctor import typed, wait_for
 from tests.support import until, wait_until
 from tests.support.access import RULES, write_rules

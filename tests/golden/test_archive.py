@@ -12,9 +12,9 @@ from ledgermq.broker.archive.sorting import sort_entries
 from ledgermq.broker.operation.archive_restore import restore_from_archive
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import decode_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support.archives import archived_entries, names_of
 from tests.support.brokers import Brokers, pull_all
 from tests.support.memory_store import MemoryStore

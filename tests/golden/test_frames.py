@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting import fastjson, frame
 from ledgermq.remoting.bodies import registration
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers import (
     broker,
 )

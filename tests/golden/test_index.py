@@ -11,7 +11,7 @@ import pytest
 from ledgermq.broker.key_index.index_file import IndexFile, Shape
 from ledgermq.broker.key_index.key_index import Found, KeyIndex
 from ledgermq.broker.key_index.record_keys import read_keys
-from ledgermq.broker.requests import query
+from ledgermq.broker.requests.admin import query
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.handlers import make_registry
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.guard import AccessGuard
@@ -19,7 +20,6 @@ from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.codes import RequestCode, Where
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 from tests.support.brokers import Brokers
 

@@ -5,10 +5,10 @@ import re
 
 import pytest
 
+from ledgermq.base.net.tls.contexts import server_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.http2.server import GrpcServer
-from ledgermq.remoting.tls.contexts import server_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.interop.conftest import unavailable
 from tests.support import go
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting.tls.settings import TlsSettings
+from ledgermq.base.net.tls.settings import TlsSettings
 from tests.interop import jvm
 from tests.interop.conftest import unavailable
 from tests.interop.java_client import REBALANCE, JavaClient

@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import IO, NamedTuple, Self
 
 from ledgermq import sync
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError
 from tests.interop.java_client import DefaultJavaClient, DrivenClient
 from tests.interop.old_clients import CppClient, GoClient
 from tests.support import wait_until

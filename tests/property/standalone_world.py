@@ -9,14 +9,14 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.engine import EngineEvents
 from ledgermq.broker.standalone import checkpoint
-from ledgermq.broker.standalone.engine import Master
+from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records, pack_host
 from tests.sim.world import Loss, Machine, Process, ProcessGone, S, World
 
@@ -81,7 +81,7 @@ class StandaloneWorld:
             # Files of a simulated disk are very old; only a full disk may remove them.
             file_reserved_hours=10_000_000,
         )
-        self.master: Master | None = None
+        self.master: StandaloneEngine | None = None
         self.stage = ""
         self._used_ratio = 0.1
         self._failure: Exception | None = None
@@ -197,7 +197,7 @@ class StandaloneWorld:
             on_change=lambda _: None,
             on_stop=self._stopped,
         )
-        self.master = Master(
+        self.master = StandaloneEngine(
             self.config, events, process.host(), disk_used_ratio=lambda: self._used_ratio
         )
         process.disk.close(process.disk.open(ROOT / "abort", create=True))
@@ -206,7 +206,7 @@ class StandaloneWorld:
     def _stopped(self, reason: Exception) -> None:
         self._failure = self._failure or reason
 
-    async def _work(self, process: Process, master: Master, to_look: bool) -> None:
+    async def _work(self, process: Process, master: StandaloneEngine, to_look: bool) -> None:
         await master.open()
         await master.join()
         await self._look(master)
@@ -223,7 +223,7 @@ class StandaloneWorld:
             if fills and self.stage == "working":
                 self.machine.disk.room = self.rng.choice([None, None, 0, 3 * 4096, 20 * 4096])
 
-    async def _use(self, master: Master, topic: Topic, rng: Random, number: int) -> None:
+    async def _use(self, master: StandaloneEngine, topic: Topic, rng: Random, number: int) -> None:
         while self.stage == "working":
             await asyncio.sleep(rng.random() * 0.02)
             what = rng.random()
@@ -244,21 +244,21 @@ class StandaloneWorld:
                 else:
                     await self._send(master, topic, rng)
 
-    async def _delete(self, master: Master, topic: Topic) -> None:
+    async def _delete(self, master: StandaloneEngine, topic: Topic) -> None:
         topic.is_going = True
         await master.node.delete_topic(topic.name)
         self.counts["deletions"] += 1
         topic.renew()
         topic.is_there, topic.is_going = False, False
 
-    def _commit(self, master: Master, topic: Topic, rng: Random) -> None:
+    def _commit(self, master: StandaloneEngine, topic: Topic, rng: Random) -> None:
         queue_id = rng.randrange(QUEUES)
         queue = topic.queues[queue_id]
         offset = rng.randint(queue.commits[-1], max(queue.safe, queue.commits[-1]))
         queue.commits.append(offset)
         master.node.commit_offset("CG", topic.name, queue_id, offset)
 
-    async def _send(self, master: Master, topic: Topic, rng: Random) -> None:
+    async def _send(self, master: StandaloneEngine, topic: Topic, rng: Random) -> None:
         """Send several messages and wait for their answers."""
         answered: list[asyncio.Future[None]] = []
         for _ in range(rng.randint(1, 6)):
@@ -309,7 +309,7 @@ class StandaloneWorld:
 
     # --- checks after a start -----------------------------------------------------------------
 
-    async def _look(self, master: Master) -> None:
+    async def _look(self, master: StandaloneEngine) -> None:
         # After a loss of power, only SYNC_FLUSH guarantees acknowledged messages.
         promised = self.sync_flush or not self._lost_power
         _demand(self.groups <= master.metadata.groups.keys(), "a group is gone")
@@ -328,7 +328,13 @@ class StandaloneWorld:
         self._lost_power = self._is_unkept = False
 
     async def _look_at(
-        self, master: Master, name: str, queue_id: int, queue: Sent, where: str, promised: bool
+        self,
+        master: StandaloneEngine,
+        name: str,
+        queue_id: int,
+        queue: Sent,
+        where: str,
+        promised: bool,
     ) -> None:
         low = master.reader.min_offset(name, queue_id)
         high = master.reader.max_offset(name, queue_id)
@@ -364,7 +370,7 @@ class StandaloneWorld:
         queue.commits = [offset]
 
     async def _read(
-        self, master: Master, name: str, queue_id: int, low: int, high: int
+        self, master: StandaloneEngine, name: str, queue_id: int, low: int, high: int
     ) -> list[bytes]:
         bodies: list[bytes] = []
         while low < high:

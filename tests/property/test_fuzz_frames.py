@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting import fastjson, frame
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.registration import RegisterBrokerBody
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.frame import CommandDecoder, SerializeType
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.message import decode_properties, decode_records

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given, note
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import FrameError
 from ledgermq.dledger.errors import InvariantError
 from ledgermq.dledger.ids import NONE, NodeId, RaftConfig, Standing
 from ledgermq.dledger.raft import effects as fx
@@ -35,7 +36,6 @@ from ledgermq.dledger.raft.messages import (
 )
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.plausible import MAX_TERM_STEP, check_plausible
-from ledgermq.remoting.errors import FrameError
 from tests.support.fuzz import fuzzing, profiles
 
 SELF, LIAR, HONEST = NodeId("n0"), NodeId("n1"), NodeId("n2")

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
+from ledgermq.base.log_once import MAX_KEYS
 from ledgermq.dledger.ids import NONE, NodeId, Standing
 from ledgermq.dledger.raft.messages import (
     Heartbeat,
@@ -20,7 +21,7 @@ from ledgermq.dledger.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from ledgermq.dledger.rpc import codec, link_server
+from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel, Hello, Kind
 from ledgermq.dledger.store import entry
 from tests.support import until
@@ -71,7 +72,7 @@ class Target:
             await until(lambda s=server: len(s._wires) <= LEFT_OVER, what="connections to close")
             assert all(w.decoder._splitter.received_bytes == 0 for w in server._current.values())
             await until(lambda s=server: not s._unidentified, what="no unidentified peer")
-            assert len(server._logged) <= link_server._MAX_LOGGED_PROBLEMS
+            assert len(server._once.logged_ms) <= MAX_KEYS
 
 
 @pytest.fixture(scope="module")

@@ -14,6 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.config.properties import decode, parse, parse_all, rewrite
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.broker.config.load import KEYS, read_config
 from ledgermq.broker.filter.sql import compile_filter
 from ledgermq.namesrv import config as name_server
@@ -22,8 +24,6 @@ from ledgermq.remoting.acl.credentials import Credentials, is_signed
 from ledgermq.remoting.acl.rule_files import RuleFiles
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import CallerError, PeerError
-from ledgermq.remoting.process.properties import decode, parse, parse_all, rewrite
 from tests.support.access import RULES
 from tests.support.fuzz import fuzzing, mutated, profiles, texts
 

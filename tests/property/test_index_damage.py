@@ -11,9 +11,9 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.key_index.key_index import KeyIndex
-from ledgermq.broker.requests.query import find
-from ledgermq.remoting.errors import StorageError
+from ledgermq.broker.requests.admin.query import find
 from ledgermq.remoting.headers.query import QueryMessageRequest
 from ledgermq.remoting.message import decode_properties, decode_records
 from tests.support.disks import fresh_folder

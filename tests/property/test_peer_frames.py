@@ -7,6 +7,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import FrameError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.raft.messages import (
     Admit,
@@ -24,7 +25,6 @@ from ledgermq.dledger.raft.messages import (
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel, FrameDecoder, Hello, Kind
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import FrameError
 
 ids = st.text(max_size=8).map(NodeId)
 numbers = st.integers(-1, (1 << 63) - 1)

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.state.parts.groups import OffsetsPut
-from ledgermq.remoting.errors import PeerError
 from tests.support import until
 from tests.support.disks import fresh_folder
 from tests.unit.broker.group.replicas import FakeLog, Replica, fill, move_begin, put_topic

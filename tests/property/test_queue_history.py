@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicDelete
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support.disks import fresh_folder
 from tests.unit.broker.group.replicas import FakeLog, Replica, move_begin, put_topic
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.load import BrokerConfig
-from ledgermq.broker.group.engine import Replica, ReplicaEvents
+from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store import entry_index
-from ledgermq.remoting.errors import LedgerMQError
 from tests.support.brokers import ALONE, Brokers, broker_config
 from tests.support.disks import CALLS, FaultyDisk
 
@@ -44,7 +44,7 @@ class Start:
 
     async def _run(self) -> None:
         try:
-            replica = Replica(self._config, self._events(), Host(disk=self.disk))
+            replica = GroupEngine(self._config, self._events(), Host(disk=self.disk))
         except Exception as e:  # noqa: BLE001 - which of them it is, is the question
             self.problems.append(e)
             return
@@ -57,11 +57,11 @@ class Start:
         except LedgerMQError as e:
             self.problems.append(e)
 
-    def _events(self) -> ReplicaEvents:
+    def _events(self) -> GroupEvents:
         def nothing(*_: Any) -> None:
             return None
 
-        return ReplicaEvents(
+        return GroupEvents(
             on_role=nothing,
             on_ready=nothing,
             on_applied=nothing,

@@ -15,6 +15,8 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from ledgermq.base.net.tls.contexts import client_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.address.service import GroupAddress
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
@@ -26,8 +28,6 @@ from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import MessageExt, decode_records
-from ledgermq.remoting.tls.contexts import client_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.access import RULES, write_rules
 from tests.support.ports import reserve_port

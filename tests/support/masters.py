@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-from ledgermq.remoting.process import properties
+from ledgermq.base.config import properties
 from tests.support.cluster import ROOT, Cluster, Launcher, Node
 
 CONF = ROOT / "conf"

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
+from ledgermq.base.override import override
 from ledgermq.broker.archive.store import (
     PAGE,
     DeniedError,
@@ -17,7 +18,6 @@ from ledgermq.broker.archive.store import (
     ObjectStore,
     UnavailableError,
 )
-from ledgermq.remoting.override import override
 
 
 class MemoryStore(ObjectStore):

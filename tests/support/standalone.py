@@ -19,7 +19,7 @@ from typing import Any, Self
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.ha.replication import Replication
-from ledgermq.broker.standalone.engine import Master
+from ledgermq.broker.standalone.engine import StandaloneEngine
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.client import RemotingClient
@@ -64,7 +64,7 @@ class StandaloneApp(BrokerApp):
 
     def __init__(self, config: BrokerConfig, disk: Disk) -> None:
         super().__init__(config, host=replace(Host(), disk=disk))
-        assert isinstance(self.engine, Master)
+        assert isinstance(self.engine, StandaloneEngine)
         self.master = self.engine
 
 
@@ -97,7 +97,7 @@ class StandaloneBroker:
             await crash(app)
 
     @property
-    def master(self) -> Master:
+    def master(self) -> StandaloneEngine:
         """The engine of the latest start."""
         return self.app.master
 
@@ -235,7 +235,7 @@ async def crash(app: StandaloneApp) -> None:
     await cut_connections(app)
 
 
-async def kill_master(master: Master) -> None:
+async def kill_master(master: StandaloneEngine) -> None:
     """Do the same for an engine without listeners."""
     node, keeper, dispatcher = master.node, master._keeper, master.dispatcher
     master._stopped = True

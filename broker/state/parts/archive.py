@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Sequence
 from typing import get_args
 
+from ledgermq.base.override import override
 from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveState, apply_archive_op
 from ledgermq.broker.state.expiry import Expiry
-from ledgermq.remoting.override import override
 
 from .base import (
     Change,

@@ -8,13 +8,13 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.state.archive_state import ArchiveState
 from ledgermq.broker.state.expiry import Expiry
 from ledgermq.broker.state.user_store import UserStore
 from ledgermq.dledger.membership import MemberList
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.errors import StorageError
 
 # Most items in one row of a dump: the event loop serves requests between two rows.
 SLICE: Final = 200

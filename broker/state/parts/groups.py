@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from ledgermq.base.override import override
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.override import override
 
 from .base import (
     Change,

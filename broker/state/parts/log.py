@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator, Sequence
 
+from ledgermq.base.override import override
 from ledgermq.dledger.membership import MemberList, Members
-from ledgermq.remoting.override import override
 
 from .base import (
     Change,

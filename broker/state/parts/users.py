@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
+from ledgermq.base.override import override
 from ledgermq.broker.state.user_records import UserRecord
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.override import override
 
 from .base import (
     Change,

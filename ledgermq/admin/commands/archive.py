@@ -13,6 +13,8 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import JSON_OPTION, Command, reported_errors
 from ledgermq.admin.options import CONFIG_FILE, timestamp
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import group_prefix
 from ledgermq.broker.archive.open_store import open_store
@@ -23,8 +25,6 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.broker.operation.archive_restore import Restored, restore_from_archive
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import CallerError, LedgerMQError
 
 _PROGRESS_STEP_PERCENT = 10
 

@@ -17,9 +17,10 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.chart import rate_chart
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.names import BENCHMARK_TOPIC
 
 _SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p999": 0.999, "max": 1.0}
 _STEPS_PER_MS = 10
@@ -90,7 +91,7 @@ def mean_ms(times: Counter[int]) -> float:
     modifies=True,
 )
 @click.argument("role", type=click.Choice(["producer", "consumer"]))
-@click.option("-t", "--topic", default="BenchmarkTest", show_default=True)
+@click.option("-t", "--topic", default=BENCHMARK_TOPIC, show_default=True)
 @click.option(
     "-w", "--threadCount", "tasks", type=click.IntRange(1), default=64, help="Messages at a time."
 )

@@ -17,14 +17,14 @@ from ledgermq.admin.options import (
     local_time,
 )
 from ledgermq.admin.output import Cell, Columns
-from ledgermq.client.admin.session import LEADER_ID
+from ledgermq.base.config.properties import decode, parse
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ConsumeQueueBody
 from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.bodies.stats import BrokerConsumeStats
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, QueryConsumeQueueRequest
-from ledgermq.remoting.process.properties import decode, parse
+from ledgermq.remoting.names import LEADER_ID
 
 _CONSUME_STATS = Columns(
     "%-64s  %-64s  %-32s  %-4s  %-20s  %-20s  %-20s  %s",

@@ -13,10 +13,11 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.output import Table
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR, ClusterInfo
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.names import LEADER_ID
 
 _PLAIN = "%-16s  %-22s  %-4s  %-22s %-16s %19s %19s %10s %5s %6s"
 _COLUMNS = (

@@ -12,7 +12,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import CONSUMER_GROUP, TOPIC
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.session import LEADER_ID, Session, readable_address
+from ledgermq.client.admin.session import Session, readable_address
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import (
     Connection,
@@ -23,6 +23,7 @@ from ledgermq.remoting.bodies.consumer import (
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.client import ConsumerConnectionRequest, ProducerConnectionRequest
+from ledgermq.remoting.names import LEADER_ID
 
 _CONSUMERS = Columns(
     "%-36s %-22s %-10s %s",

@@ -14,10 +14,11 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move.cuts import TopicCuts, topic_cuts
 from ledgermq.admin.move.facts import Broker
-from ledgermq.client.admin.session import LEADER_ID, RUNTIME_INFO_TIMEOUT_MS, Session, Unreachable
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.net.addresses import join_address, split_address
+from ledgermq.client.admin.session import RUNTIME_INFO_TIMEOUT_MS, Session, Unreachable
 from ledgermq.client.errors import AdminError
-from ledgermq.client.subscription import RETRY_PREFIX
-from ledgermq.remoting.addresses import join_address, split_address
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.route import (
     ADDRESS_HOLDER,
@@ -37,9 +38,8 @@ from ledgermq.remoting.bodies.route import (
     ClusterInfo,
     TopicRouteData,
 )
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
+from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE, RETRY_PREFIX
 
 from . import doctor_archive, doctor_layouts
 from .connections import consumers_of
@@ -47,7 +47,6 @@ from .doctor_finding import Finding
 from .doctor_users import StoredUser, differences, stored_users
 from .group_progress import groups_in_use, running_info
 
-_PERM_READ, _PERM_WRITE = 4, 2
 # Above it, brokers remove old files at any hour (diskMaxUsedSpaceRatio).
 _DISK_USED = 0.75
 _BEHIND_BYTES = 64 << 20
@@ -439,7 +438,7 @@ def topics(facts: Facts) -> Iterator[Finding]:
             )
             continue
         for queues in route.queue_datas:
-            for bit, who in ((_PERM_WRITE, "producers"), (_PERM_READ, "consumers")):
+            for bit, who in ((PERM_WRITE, "producers"), (PERM_READ, "consumers")):
                 if not queues.perm & bit:
                     yield Finding(
                         f"{who} may not use the topic {topic} on {queues.broker_name}",
@@ -484,7 +483,7 @@ def consumer_groups(facts: Facts) -> Iterator[Finding]:
             idle = [
                 f"{data.broker_name} {number}"
                 for data in (route.queue_datas if route else ())
-                for number in range(data.read_queue_nums if data.perm & _PERM_READ else 0)
+                for number in range(data.read_queue_nums if data.perm & PERM_READ else 0)
                 if (topic, data.broker_name, number) not in read
             ]
             if idle:

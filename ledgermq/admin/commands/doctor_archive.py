@@ -3,12 +3,13 @@
 import asyncio
 from collections.abc import Iterator, Mapping
 
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies import route
 from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT, KVTable
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
+from ledgermq.remoting.names import LEADER_ID
 
 from .doctor_finding import Finding
 

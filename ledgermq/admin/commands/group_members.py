@@ -10,10 +10,11 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
-from ledgermq.client.admin.session import LEADER_ID, Session, Unreachable, require_success
+from ledgermq.client.admin.session import Session, Unreachable, require_success
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.broker import ChangeMembersRequest, ChangeMembersResponse
+from ledgermq.remoting.names import LEADER_ID
 
 _POLL_S = 0.3
 _PEER = click.option(

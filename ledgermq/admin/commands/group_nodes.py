@@ -9,7 +9,8 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import (
     COMMIT_INDEX,
@@ -21,8 +22,8 @@ from ledgermq.remoting.bodies.route import (
     role_in_group,
 )
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.broker import TransferLeadershipRequest
+from ledgermq.remoting.names import LEADER_ID
 
 _NODES = Columns(
     "%-24s  %-5s  %-22s  %-9s  %-6s  %-12s  %-12s  %-12s  %s",

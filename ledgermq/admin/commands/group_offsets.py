@@ -12,11 +12,11 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, timestamp
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.session import LEADER_ID
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ResetOffsetBody
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.offset import CloneOffsetsRequest, InvokeResetOffsetRequest
+from ledgermq.remoting.names import LEADER_ID
 
 if TYPE_CHECKING:
     from ledgermq.client.consumer.start_offset import Start

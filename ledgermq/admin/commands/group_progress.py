@@ -12,17 +12,17 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import CONSUMER_GROUP, ROUTE_CLUSTER, local_time
 from ledgermq.admin.output import Cell, Columns
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.group import SubscriptionGroupTable
 from ledgermq.remoting.bodies.stats import ConsumeStats, MessageQueue
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
+from ledgermq.remoting.names import RETRY_PREFIX
 
 from .connections import consumers_of
 

@@ -12,7 +12,7 @@ from ledgermq.admin.move import dead_letters, placement
 from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers, order_values, remaining
 from ledgermq.admin.move.copy import put_topic
 from ledgermq.admin.move.draining import Draining, route_producers_away
-from ledgermq.admin.move.facts import PERM_READ, Broker, find_own
+from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.failover import despite_failover
 from ledgermq.admin.move.moving import (
     copy_accounts_and_groups,
@@ -38,6 +38,7 @@ from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
+from ledgermq.remoting.names import PERM_READ
 
 
 @subcommand(

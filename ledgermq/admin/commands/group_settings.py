@@ -12,6 +12,7 @@ import msgspec
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import GroupList
@@ -22,9 +23,9 @@ from ledgermq.remoting.bodies.group import (
 )
 from ledgermq.remoting.bodies.pop import POP_MODE, PULL_MODE, RequestMode
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
 from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .connections import consumers_of
 from .group_progress import running_info
@@ -127,8 +128,8 @@ async def delete_sub_group(
                     f"delete subscription group [{group}] from broker [{addr}]{where} success."
                 )
         known = await session.topics() if cluster else []
-        for topic in {f"%RETRY%{group}", f"%DLQ%{group}"}.intersection(known):
-            if topic.startswith("%RETRY%") and (other := await _popper(session, group, known)):
+        for topic in {RETRY_PREFIX + group, DLQ_PREFIX + group}.intersection(known):
+            if topic.startswith(RETRY_PREFIX) and (other := await _popper(session, group, known)):
                 if not common.as_json:
                     output.print_line(f"topic [{topic}] stays: it has the retries of {other}.")
                 continue

@@ -19,6 +19,7 @@ from ledgermq.client.admin.session_reads import (
     readable_queues,
 )
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import TOOLS_GROUP
 
 from .message_read import body_text, message_line, messages_table
 
@@ -66,7 +67,7 @@ async def print_msg(
 ) -> None:
     """Pull the messages of every queue (11)."""
     topic = topic.strip()
-    read_range = ReadRange("TOOLS_CONSUMER", None, timestamp(begin), timestamp(end), tags)
+    read_range = ReadRange(TOOLS_GROUP, None, timestamp(begin), timestamp(end), tags)
     found: list[MessageExt] = []
     async with common.session() as session:
         # The name servers have no route for light queues.
@@ -121,7 +122,7 @@ async def print_msg_by_queue(
 ) -> None:
     """Pull the messages of the queue (11)."""
     topic = topic.strip()
-    read_range = ReadRange("TOOLS_CONSUMER", None, timestamp(begin), timestamp(end), tags)
+    read_range = ReadRange(TOOLS_GROUP, None, timestamp(begin), timestamp(end), tags)
     async with common.session() as session:
         route = await session.route(topic)
         [queue] = readable_queues(route, topic, broker_name.strip(), queue_id)

@@ -21,15 +21,15 @@ from ledgermq.admin.options import (
     timestamp,
 )
 from ledgermq.admin.output import Cell, Columns
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import join_address
 from ledgermq.client.admin.session import Session, readable_address
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
 from ledgermq.client.errors import AdminError, response_code
-from ledgermq.remoting.addresses import join_address
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, GroupList
 from ledgermq.remoting.bodies.stats import ConsumeStats
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
 from ledgermq.remoting.headers.query import (
     ConsumeStatsRequest,
@@ -38,10 +38,10 @@ from ledgermq.remoting.headers.query import (
 )
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_msg_id
+from ledgermq.remoting.names import TOOLS_GROUP, TRACE_TOPIC
 
 from .connections import consumers_of
 from .message_read import body_text, messages_table
-from .message_send import TRACE_TOPIC
 
 _LONG_MAX = (1 << 63) - 1
 _TRACE_KINDS = {"Pub": "#ProducerGroup", "SubAfter": "#ConsumerGroup"}
@@ -220,7 +220,7 @@ async def query_msg_by_offset(
     async with common.session() as session:
         route = await session.route(topic)
         [queue] = readable_queues(route, topic, broker_name.strip(), queue_id)
-        read_range = ReadRange("TOOLS_CONSUMER", offset, None, None)
+        read_range = ReadRange(TOOLS_GROUP, offset, None, None)
         found = [message async for message in read_messages(session, queue, read_range, 1)]
         if not found or found[0].queue_offset != offset:
             raise _not_found(topic, f"offset {offset} of {broker_name} queue {queue_id}")

@@ -11,14 +11,10 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import timestamp
 from ledgermq.admin.output import Table
-from ledgermq.client.admin.session_reads import (
-    TOOLS_GROUP,
-    ReadRange,
-    read_messages,
-    readable_queues,
-)
+from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import TOOLS_GROUP
 
 
 @subcommand(

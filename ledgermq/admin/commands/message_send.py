@@ -8,12 +8,11 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.output import Table
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.session_sends import TOOLS_PRODUCER, SendSpec, Sent, send
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import PropertyName
-
-TRACE_TOPIC = "RMQ_SYS_TRACE_TOPIC"
+from ledgermq.remoting.names import TRACE_TOPIC
 
 
 @subcommand(

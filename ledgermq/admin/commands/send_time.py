@@ -13,10 +13,10 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import TOPIC
 from ledgermq.admin.output import Columns
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.session_sends import SendSpec, Target, choose_target, put
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.errors import LedgerMQError
 
 _SENDS = Columns(
     "%-32s  %-4s  %-20s    %s",

@@ -16,6 +16,7 @@ import msgspec
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
+from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.admin import is_own_group
 from ledgermq.client.admin.reordering import writable_queues
 from ledgermq.client.admin.session import Session
@@ -26,13 +27,13 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupList, SubscriptionGr
 from ledgermq.remoting.bodies.registration import TopicConfigList, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import TopicList
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .broker import properties
 from .topic_change import warn_of_reordering
 
 _TOPICS, _GROUPS = "topicConfigTable", "subscriptionGroupTable"
-_OF_GROUPS = ("%RETRY%", "%DLQ%")
+_OF_GROUPS = (RETRY_PREFIX, DLQ_PREFIX)
 # What `exportConfigs` keeps of a broker's configuration.
 _KEYS = (
     *("brokerClusterName", "brokerId", "brokerName", "brokerRole", "fileReservedTime"),

@@ -14,16 +14,17 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, local_time
 from ledgermq.admin.output import Table
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.session import Session, readable_address, require_success
 from ledgermq.remoting.bodies.consumer import ConsumerConnection
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupTable
 from ledgermq.remoting.bodies.route import ClusterInfo, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.client import ConsumerConnectionRequest
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
-_HIDDEN_PREFIXES = ("%RETRY%", "%DLQ%")
+_HIDDEN_PREFIXES = (RETRY_PREFIX, DLQ_PREFIX)
 _ROUTE_LINE_WIDTH = 158
 
 # --- topicList ------------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -26,6 +26,7 @@ from ledgermq.remoting.headers.namesrv import (
 from ledgermq.remoting.headers.topic import (
     CreateTopicRequest,
 )
+from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
 ORDER_NAMESPACE = "ORDER_TOPIC_CONFIG"
 _UNIT, _UNIT_SUB = 1, 2
@@ -118,7 +119,7 @@ def _create_request(
 ) -> CreateTopicRequest:
     return CreateTopicRequest(
         topic=topic.strip(),
-        default_topic="TBW102",
+        default_topic=DEFAULT_TOPIC,
         read_queue_nums=reads,
         write_queue_nums=writes,
         perm=int(perm),

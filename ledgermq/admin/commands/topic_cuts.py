@@ -14,9 +14,10 @@ from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.options import TIMEOUT
 from ledgermq.admin.move.placement import describe_queues, open_queues
 from ledgermq.client.admin.group_queries import connections_of
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import Phase
+from ledgermq.remoting.names import LEADER_ID
 
 
 @subcommand(

@@ -18,6 +18,7 @@ from ledgermq.admin.restore import archives, source
 from ledgermq.admin.restore.filling import Filling
 from ledgermq.admin.restore.plan import Part, Queue, make_plan, named_groups
 from ledgermq.admin.restore.target import Target
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.archive.past_state import PastState, last_index
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.archive.restore_points import time_text
@@ -27,7 +28,6 @@ from ledgermq.client.admin.group_queries import connections_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.client.outgoing import check_topic
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     RESERVE_TIME,
@@ -35,12 +35,11 @@ from ledgermq.remoting.bodies.registration import (
     retired_topic,
 )
 from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT
-from ledgermq.remoting.clock import wall_ms
+from ledgermq.remoting.names import PERM_RW, RETRY_PREFIX
 
 from .archive import parse_time, progress, store_errors
 
 _HOUR_MS = 3_600_000
-_READ_AND_WRITE = 6
 
 
 @subcommand(
@@ -239,7 +238,7 @@ def _settings(past: PastTopic, name: str) -> TopicConfig:
     dropped = {RESERVE_TIME} if metadata.expiry.ignores(known) else set()
     dropped |= {KEEP_UNREAD_FOR} if name != past.topic else set()
     attributes = {key: value for key, value in known.attributes.items() if key not in dropped}
-    return replace(known, perm=known.perm or _READ_AND_WRITE, attributes=attributes)
+    return replace(known, perm=known.perm or PERM_RW, attributes=attributes)
 
 
 async def _offsets(sources: Mapping[str, PastTopic], reach: Reach) -> dict[str, dict[Queue, int]]:

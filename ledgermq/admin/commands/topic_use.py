@@ -12,16 +12,16 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import TOPIC
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.consumer import GroupList
 from ledgermq.remoting.bodies.stats import BrokerStatsData, ConsumeStats
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.headers.broker import ViewBrokerStatsRequest
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import DLQ_PREFIX, LEADER_ID, PERM_READ, RETRY_PREFIX
 
-_PERM_READ = 4
 _STATS = Columns(
     "%-64s  %-64s %12s %11s %11s %14s %14s",
     {
@@ -73,7 +73,7 @@ async def allocate_mq(common: CommonOptions, topic: str, ips: str) -> None:
     queues = [
         MessageQueue(topic, data.broker_name, number)
         for data in route.queue_datas
-        if data.perm & _PERM_READ
+        if data.perm & PERM_READ
         for number in range(data.read_queue_nums)
     ]
     shares = {
@@ -100,7 +100,7 @@ async def stats_all(common: CommonOptions, only_active: bool, topic: str | None)
     """Ask the leaders of each topic for its groups (300), counts (315) and backlog (208)."""
     async with common.session() as session:
         topics = [topic.strip()] if topic else await session.topics()
-        shown = [name for name in topics if not name.startswith(("%RETRY%", "%DLQ%"))]
+        shown = [name for name in topics if not name.startswith((RETRY_PREFIX, DLQ_PREFIX))]
         found = await asyncio.gather(*(_usage(session, name) for name in shown))
     rows = [row for rows in found for row in rows if not only_active or _is_active(row)]
     output.show(_STATS.table(rows), as_json=common.as_json)

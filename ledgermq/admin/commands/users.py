@@ -11,14 +11,14 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders, read_secret
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.users import Change
 from ledgermq.remoting.acl.rules import ALLOW, DENY, Rule
 from ledgermq.remoting.acl.users import name_in, subject_of
-from ledgermq.remoting.addresses import join_address, without_brackets
 from ledgermq.remoting.bodies.acl import UserInfo
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.acl import CheckAccessRequest
 
 _AT = "-n 127.0.0.1:9876 -c DefaultCluster"

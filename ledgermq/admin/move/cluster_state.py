@@ -8,12 +8,12 @@ from ledgermq.admin.commands.broker import properties
 from ledgermq.admin.commands.connections import consumers_of
 from ledgermq.admin.commands.group_progress import running_info
 from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.client.admin.admin import is_own_group
 from ledgermq.client.admin.group_queries import groups_of, is_broadcasting
-from ledgermq.client.admin.session import LEADER_ID, Session
+from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.users import list_users
 from ledgermq.client.errors import AdminError
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
@@ -30,14 +30,23 @@ from ledgermq.remoting.bodies.stats import (
     TopicStatsTable,
 )
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
 from ledgermq.remoting.headers.namesrv import KVNamespaceRequest
 from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import (
+    DLQ_PREFIX,
+    HALF_TOPIC,
+    LEADER_ID,
+    PERM_WRITE,
+    RETRY_PREFIX,
+    SCHEDULE_TOPIC,
+    SELF_TEST_TOPIC,
+    TRANSACTION_GROUP,
+)
 
-from .facts import PERM_WRITE, Broker, Cluster, Members, TopicTable
+from .facts import Broker, Cluster, Members, TopicTable
 from .failover import NoLeaderError
 from .remaining import Remaining, behind, implied_readers, needs_reader
 from .uncounted import uncounted
@@ -45,11 +54,7 @@ from .uncounted import uncounted
 # Request of RocketMQ 5 for the number of timer messages of each topic.
 _TIMER_METRICS = 61
 _WITHOUT_USERS = (ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR)
-_OF_GROUPS = (RETRY_PREFIX, "%DLQ%")
-_SCHEDULE_TOPIC, _HALF_TOPIC = "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"
-_TRANSACTIONS = "CID_RMQ_SYS_TRANS"
-# Every broker has this topic, and it is writable unless the whole broker is not.
-_PROBE_TOPIC = "SELF_TEST_TOPIC"
+_OF_GROUPS = (RETRY_PREFIX, DLQ_PREFIX)
 
 
 class _TimerCount(Body):
@@ -108,7 +113,7 @@ async def all_brokers(session: Session) -> list[Broker]:
 
 async def closed_brokers(session: Session) -> set[str]:
     """Return the names of the brokers that have no write permission in the routes."""
-    route = await session.route(_PROBE_TOPIC)
+    route = await session.route(SELF_TEST_TOPIC)
     return {queues.broker_name for queues in route.queue_datas if not queues.perm & PERM_WRITE}
 
 
@@ -270,17 +275,17 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
     broker = await with_config(session, replace(broker, stats=known))
     response = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
     delivered = DelayOffsetTable.decode(response.body).offset_table
-    checked = await _progress(session, address, _TRANSACTIONS)
+    checked = await _progress(session, address, TRANSACTION_GROUP)
     return Remaining(
         groups,
         stored,
         delayed=behind(
-            await _ends(session, address, _SCHEDULE_TOPIC),
+            await _ends(session, address, SCHEDULE_TOPIC),
             {level - 1: offset for level, offset in delivered.items()},
         ),
         transactions=behind(
             {0: await _half_ends(session, address)},
-            {q.queue_id: o.consumer_offset for q, o in checked.items() if q.topic == _HALF_TOPIC},
+            {q.queue_id: o.consumer_offset for q, o in checked.items() if q.topic == HALF_TOPIC},
         ),
         timers=await _timers(session, broker),
         uncounted=uncounted(broker),
@@ -352,7 +357,7 @@ async def _half_ends(session: Session, address: str) -> tuple[int, int]:
     Request 202 cannot be used: Java creates the topic of half messages only with its first
     transaction check.
     """
-    header = QueueOffsetRequest(topic=_HALF_TOPIC, queue_id=0)
+    header = QueueOffsetRequest(topic=HALF_TOPIC, queue_id=0)
     first, end = [
         OffsetResponse.from_ext((await session.call_broker(address, code, header)).ext).offset
         for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)

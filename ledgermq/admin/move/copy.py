@@ -14,6 +14,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest
+from ledgermq.remoting.names import DEFAULT_TOPIC
 
 from .cluster_state import brokers_of_side, read_cluster
 from .copying import Plan, plan, wanted_topics
@@ -131,7 +132,7 @@ async def put_topic(
     changes = [f"+{name.lstrip('+')}={value}" for name, value in topic.attributes.items()]
     header = CreateTopicRequest(
         topic=topic.topic_name,
-        default_topic="TBW102",
+        default_topic=DEFAULT_TOPIC,
         read_queue_nums=topic.read_queue_nums,
         write_queue_nums=topic.write_queue_nums,
         perm=topic.perm,

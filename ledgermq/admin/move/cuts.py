@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from ledgermq.client.admin.dead_letters import DEAD, RETRY
 from ledgermq.client.admin.layouts import holds_at
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.layout import Cut, Hold, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .cluster_state import system_topics, topic_table
 from .placement import open_queues
@@ -70,7 +70,7 @@ async def topic_cuts(
             if (
                 only in (None, topic)
                 and topic not in system
-                and not topic.startswith((RETRY, DEAD))
+                and not topic.startswith((RETRY_PREFIX, DLQ_PREFIX))
             ):
                 found.setdefault(topic, TopicCuts()).settings[name] = settings
     for topic, known in found.items():

@@ -1,11 +1,12 @@
 """Copies the dead letters of a broker group that is retired to another one."""
 
-from ledgermq.client.admin.dead_letters import DEAD, copy_of
+from ledgermq.client.admin.dead_letters import copy_of
 from ledgermq.client.admin.session import Session
-from ledgermq.client.admin.session_reads import TOOLS_GROUP, Queue, ReadRange, bounds, read_messages
+from ledgermq.client.admin.session_reads import Queue, ReadRange, bounds, read_messages
 from ledgermq.client.admin.session_sends import Target, send
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import MessageExt, PropertyName
+from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
 
 from .cluster_state import stored_offsets, topic_table
 from .copy import put_topic
@@ -22,7 +23,7 @@ async def not_carried(session: Session, broker: Broker) -> dict[Queue, range]:
     """
     carried, found = await stored_offsets(session, broker.address), {}
     for topic, settings in (await topic_table(session, broker.address)).topic_config_table.items():
-        for queue_id in range(settings.read_queue_nums if topic.startswith(DEAD) else 0):
+        for queue_id in range(settings.read_queue_nums if topic.startswith(DLQ_PREFIX) else 0):
             queue = Queue(topic, broker.name, queue_id, broker.address)
             start = carried.get((topic, TOOLS_GROUP), {}).get(queue_id)
             found[queue] = range(*await bounds(session, queue, _from(start)))

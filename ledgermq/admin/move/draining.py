@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable, Collection
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.admin.group_queries import connections_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.namesrv import BrokerNameRequest
 

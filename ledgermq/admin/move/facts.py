@@ -8,7 +8,6 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
 from ledgermq.remoting.bodies.route import NODE
 
-PERM_READ, PERM_WRITE = 4, 2
 # Prefix of the version that a ledgermq broker reports.
 _OWN_VERSION = "ledgermq"
 

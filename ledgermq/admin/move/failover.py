@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.session import Unreachable
 from ledgermq.client.errors import AdminError
 from ledgermq.client.routing.failure import Step, classify_outcome
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.command import response
-from ledgermq.remoting.errors import PeerError
 
 T = TypeVar("T")
 

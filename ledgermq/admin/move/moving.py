@@ -18,17 +18,18 @@ from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
 from ledgermq.remoting.bodies.registration import RESERVE_TIME_IN_EFFECT, TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.names import PERM_WRITE
 
 from .cluster_state import all_brokers, order_values, queue_ends, stored_offsets
 from .copy import FIND_QUEUES_S, create_missing, put_topic
 from .copying import plan, without_reserve_time
-from .facts import PERM_WRITE, Broker, is_marked_ordered
+from .facts import Broker, is_marked_ordered
 from .order_values import order_value, put_order_value
 from .placement import Move, check_disks, open_queues, staged
 from .users import copy_users
 
 # Under this queue id, the offsets of a consumer group store its `setConsumeMode`: 0 for pull, else
-# the number of shared queues + 1. See `broker/requests/assignments.py`.
+# the number of shared queues + 1. See `broker/requests/consumers/assignments.py`.
 _REQUEST_MODE_ID = (1 << 16) + 1
 
 

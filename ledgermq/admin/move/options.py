@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import click
 
 from ledgermq.admin import output
-from ledgermq.remoting.process.printable import printable
+from ledgermq.process.printable import printable
 
 # A busy Java broker needs several seconds for its statistics (28, 317).
 TIMEOUT = click.option(

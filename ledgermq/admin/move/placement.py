@@ -7,8 +7,9 @@ from msgspec.structs import replace
 
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.names import PERM_WRITE
 
-from .facts import PERM_WRITE, Broker
+from .facts import Broker
 
 
 class Move(NamedTuple):

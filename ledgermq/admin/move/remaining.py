@@ -4,9 +4,8 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from ledgermq.client.admin.dead_letters import DEAD
-from ledgermq.client.subscription import RETRY_PREFIX
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .placement import open_queues
 from .uncounted import Uncounted
@@ -85,7 +84,7 @@ def needs_reader(topic: str) -> bool:
 
     Dead letters are copied instead, and processes read Celery's bus without a consumer group.
     """
-    return not topic.startswith(DEAD) and not _CELERY_BUS.fullmatch(topic)
+    return not topic.startswith(DLQ_PREFIX) and not _CELERY_BUS.fullmatch(topic)
 
 
 def behind(ends: Mapping[int, tuple[int, int]], done: Mapping[int, int]) -> int:

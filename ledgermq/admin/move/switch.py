@@ -13,12 +13,13 @@ from ledgermq.admin.options import TOPIC
 from ledgermq.client.admin.layouts import change_layout
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
+from ledgermq.remoting.names import PERM_WRITE
 
 from .cluster_state import brokers_of_side, order_values, queue_ends, unread
 from .copy import put_topic
 from .copying import read_only
 from .draining import Draining
-from .facts import PERM_WRITE, Broker
+from .facts import Broker
 from .failover import despite_failover
 from .moving import is_ordered, release, stage, switch_producers
 from .options import ABANDON, TIMEOUT

@@ -11,6 +11,7 @@ from ledgermq.admin.commands.archive import describe_generation
 from ledgermq.admin.move.cluster_state import leading_brokers
 from ledgermq.admin.move.facts import Broker
 from ledgermq.admin.move.failover import despite_failover
+from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.broker.archive.archived_log import ArchivedLog
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import group_prefix
@@ -20,7 +21,6 @@ from ledgermq.broker.config.load import load_config
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies import route
-from ledgermq.remoting.clock import mono_ms, wall_ms
 
 # The keys of a broker that say where its archive is; it does not show those of the bucket.
 _PLACE_KEYS: Final = (

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from ledgermq.admin.move.facts import Broker
 from ledgermq.admin.move.failover import despite_failover
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.archive.past_topic import PastTopic
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.client.admin.layouts import change_layout, layout_at
@@ -175,6 +176,4 @@ async def _together(steps: Iterable[Coroutine[Any, Any, None]]) -> None:
     try:
         await asyncio.gather(*tasks)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(*tasks)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.archive.archived_log import ArchivedLog, Segment
 from ledgermq.broker.archive.past_state import (
     PastState,
@@ -15,7 +16,6 @@ from ledgermq.broker.archive.past_state import (
 )
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import wall_ms
 
 # One command deletes a topic at all groups within this time, by their clocks.
 _ONE_DELETION_MS: Final = 60_000

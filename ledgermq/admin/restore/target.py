@@ -11,20 +11,20 @@ from typing import Final, TypeVar
 
 from ledgermq.admin.move.cluster_state import queue_ends
 from ledgermq.admin.move.failover import NoLeaderError, despite_failover, is_failover
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
-from ledgermq.client.admin.session import LEADER_ID, Session
-from ledgermq.client.admin.session_reads import TOOLS_GROUP
+from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.client.routing.failure import STORED_CODES
 from ledgermq.remoting.bodies.consumer import ConsumeQueueBody
 from ledgermq.remoting.bodies.layout import layout_text
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessageRequest
 from ledgermq.remoting.headers.send import SendMessageResponse
 from ledgermq.remoting.headers.topic import CreateTopicRequest
+from ledgermq.remoting.names import LEADER_ID, TOOLS_GROUP
 
 from .copies import batches, is_copy, send_request
 from .plan import Queue

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.formats import duration, moment, rate, size
 from ledgermq.dashboard.history import CANDIDATE, DOWN, OUTSIDE, Broker
@@ -33,7 +34,6 @@ from ledgermq.remoting.bodies.route import (
     MISSING_COPIES,
     WAITING_FOR,
 )
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 
 TONES: Mapping[str, Tone] = {

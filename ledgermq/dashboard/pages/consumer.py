@@ -7,6 +7,8 @@ from dataclasses import replace
 from itertools import groupby
 
 from ledgermq.admin.commands.group_progress import running_info
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.result import MessageQueue
 from ledgermq.dashboard.formats import NOTHING, moment
@@ -30,8 +32,6 @@ from ledgermq.dashboard.view import (
 )
 from ledgermq.remoting.bodies.consumer import Connection, ConsumerRunningInfo
 from ledgermq.remoting.client_versions import version_text
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import LedgerMQError
 
 from .consumer_actions import group_forms, topic_forms
 from .consumers import mode_of

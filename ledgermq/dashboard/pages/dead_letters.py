@@ -5,13 +5,8 @@ from collections.abc import AsyncIterator, Sequence
 
 import msgspec
 
-from ledgermq.client.admin.dead_letters import DEAD, DeadLetter
-from ledgermq.client.admin.session_reads import (
-    TOOLS_GROUP,
-    ReadRange,
-    read_messages,
-    readable_queues,
-)
+from ledgermq.client.admin.dead_letters import DeadLetter
+from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.dashboard.finding import Place, message_at, place_of
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import ROWS, Ask, Done, action, page
@@ -29,6 +24,7 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
 
 from .messages import excerpt, keys_text, time_of, times
 
@@ -39,8 +35,8 @@ async def dead_letters(ask: Ask) -> Page:
     if group := ask.value("group"):
         return await _of_group(ask, group)
     t = ask.t
-    topics = [name for name in await ask.session.topics() if name.startswith(DEAD)]
-    found = [topic.removeprefix(DEAD) for topic in ask.matching(topics)]
+    topics = [name for name in await ask.session.topics() if name.startswith(DLQ_PREFIX)]
+    found = [topic.removeprefix(DLQ_PREFIX) for topic in ask.matching(topics)]
     shown, pager = ask.page_of("/dead-letters", found)
     rows = await asyncio.gather(*(_row(ask, name) for name in shown))
     columns = [Column(t("consumer_group")), Column(t("messages"), right=True),
@@ -51,7 +47,7 @@ async def dead_letters(ask: Ask) -> Page:
 
 
 async def _row(ask: Ask, group: str) -> list[object]:
-    offsets = (await ask.session.topic_offsets(DEAD + group)).values()
+    offsets = (await ask.session.topic_offsets(DLQ_PREFIX + group)).values()
     return [
         Link(group, url("/dead-letters", group=group)),
         sum(o.max_offset - o.min_offset for o in offsets),
@@ -106,7 +102,7 @@ async def deliver(ask: Ask) -> Done:
     places = [text.rsplit(":", 2) for text in ask.value("places").split()]
     letters = []
     for broker, queue, offset in places:
-        place = Place(DEAD + group, broker, int(queue), int(offset))
+        place = Place(DLQ_PREFIX + group, broker, int(queue), int(offset))
         letters.append(DeadLetter(await message_at(ask.session, place)))
     await ask.admin.redeliver(letters)
     return Done(ask.t("delivered", count=len(places)))
@@ -115,7 +111,7 @@ async def deliver(ask: Ask) -> Done:
 @action("/dead-letters/delete")
 async def delete(ask: Ask) -> Done:
     """Delete all dead letters of a group."""
-    topic = DEAD + ask.value("group")
+    topic = DLQ_PREFIX + ask.value("group")
     for cluster in sorted({b.cluster for b in (await ask.session.route(topic)).broker_datas}):
         await ask.admin.delete_topic(topic, cluster=cluster)
     return Done(ask.t("deleted", name=topic), "/dead-letters")
@@ -126,7 +122,7 @@ async def delete(ask: Ask) -> Done:
 
 async def export(ask: Ask) -> AsyncIterator[bytes]:
     """Yield each dead letter of the chosen group and time as a line of JSON."""
-    topic = DEAD + ask.value("group")
+    topic = DLQ_PREFIX + ask.value("group")
     wanted = ReadRange(TOOLS_GROUP, None, time_of(ask, "begin"), time_of(ask, "end"))
     for queue in readable_queues(await ask.session.route(topic), topic, None, None):
         async for message in read_messages(ask.session, queue, wanted, 1 << 62):

@@ -1,6 +1,6 @@
 """What users may do with a message: send it again, or give it to a consumer."""
 
-from ledgermq.client.admin.dead_letters import DEAD, DeadLetter, copy_of
+from ledgermq.client.admin.dead_letters import DeadLetter, copy_of
 from ledgermq.client.admin.group_queries import groups_of
 from ledgermq.client.admin.session_sends import send
 from ledgermq.client.errors import AdminError
@@ -12,6 +12,7 @@ from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import DLQ_PREFIX
 
 
 def place_in(ask: Ask) -> Place:
@@ -24,7 +25,7 @@ def place_in(ask: Ask) -> Place:
 async def message_forms(ask: Ask, message: MessageExt) -> list[Form]:
     """Return the buttons of a message."""
     t, of = ask.t, hidden(**place_of(message)._asdict())
-    if message.topic.startswith(DEAD):
+    if message.topic.startswith(DLQ_PREFIX):
         return [Form(t("deliver_again"), "/message/deliver", of, t("deliver_hint"))]
     forms = [Form(t("send_again"), "/message/send", of, t("send_again_hint"))]
     consumers: dict[str, str] = {}

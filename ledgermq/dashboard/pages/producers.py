@@ -2,13 +2,13 @@
 
 import asyncio
 
+from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Card, Code, Column, Empty, Page, Table
 from ledgermq.remoting.bodies.consumer import ProducerInfo, ProducerTable
 from ledgermq.remoting.client_versions import version_text
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.iteration_limit import IterationLimit
 
 
 @page("/producers", every_s=5.0)

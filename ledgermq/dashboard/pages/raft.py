@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.dashboard.charts import growth_per_second
 from ledgermq.dashboard.formats import duration, moment, size
 from ledgermq.dashboard.history import DOWN, Broker, Election, elections, leader_of, voters_of
@@ -31,7 +32,6 @@ from ledgermq.remoting.bodies.route import (
     LAST_INDEX,
     match_indexes,
 )
-from ledgermq.remoting.clock import wall_ms
 
 from .cluster import TONES, role_badge
 from .drill import drill_buttons

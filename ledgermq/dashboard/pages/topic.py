@@ -23,15 +23,16 @@ from ledgermq.dashboard.view import (
 )
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.bodies.route import IGNORED_RESERVE_TIMES
+from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
 from .consumer_actions import topic_forms as consumer_forms
-from .topic_actions import READ, WRITE, closing_queues, topic_forms
+from .topic_actions import closing_queues, topic_forms
 
 
 def permission(ask: Ask, bits: int) -> Badge:
     """Return what clients may do with a topic."""
-    bits &= READ | WRITE
-    return Badge(ask.t(f"permission_{bits}"), "plain" if bits == READ | WRITE else "warn")
+    bits &= PERM_READ | PERM_WRITE
+    return Badge(ask.t(f"permission_{bits}"), "plain" if bits == PERM_READ | PERM_WRITE else "warn")
 
 
 @page("/topic")

@@ -14,14 +14,17 @@ from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import PropertyName
+from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
-READ, WRITE = 4, 2
 _TYPES = ("NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY")
 _DEFAULT_QUEUES = 8
 
 
 def _permissions(ask: Ask) -> dict[str, str]:
-    return {str(bits): ask.t(f"permission_{bits}") for bits in (READ | WRITE, READ, WRITE)}
+    return {
+        str(bits): ask.t(f"permission_{bits}")
+        for bits in (PERM_READ | PERM_WRITE, PERM_READ, PERM_WRITE)
+    }
 
 
 def _reordering_field(ask: Ask) -> Field:

@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import Sequence
 
-from ledgermq.client.admin.dead_letters import DEAD, RETRY
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.questions import system_topics, topic_settings
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Card, Column, Empty, Link, Page, Table, url
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.errors import LedgerMQError
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .topic import permission
 from .topic_actions import create_form
@@ -53,9 +53,9 @@ async def topics(ask: Ask) -> Page:
 
 def kind_of(name: str, system: set[str]) -> str:
     """Return the tab that lists a topic."""
-    if name.startswith(RETRY):
+    if name.startswith(RETRY_PREFIX):
         return "retry"
-    if name.startswith(DEAD):
+    if name.startswith(DLQ_PREFIX):
         return "dead"
     return "system" if name in system else "normal"
 

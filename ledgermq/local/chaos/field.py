@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
 from ledgermq.local.layout import Node, member, name_server
 from ledgermq.local.name_server import Groups, NameServer, Server
@@ -22,7 +23,6 @@ from ledgermq.local.settings import LOCAL_HOST as HOST
 from ledgermq.local.settings import Settings, on_free_ports
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError
 
 if TYPE_CHECKING:
     from toxiproxy.proxy import Proxy

@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from typing import Final
 
+from ledgermq.base.logger import get_logger
 from ledgermq.proxy.clients import Client, Handlers
 from ledgermq.proxy.messages import delivered
 from ledgermq.proxy.schema import pb
@@ -13,7 +14,6 @@ from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
 from ledgermq.remoting.headers.transaction import CheckTransactionStateRequest
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import decode_record
 
 from .transactions import TransactionId

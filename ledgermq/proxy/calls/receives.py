@@ -5,6 +5,9 @@ from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.logger import get_logger
 from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
 from ledgermq.client.errors import BrokerRefused, ClientError, InvalidArgument
 from ledgermq.client.result import MessageQueue
@@ -19,12 +22,9 @@ from ledgermq.proxy.requests import check_entries
 from ledgermq.proxy.schema import pb, set_ms, to_ms
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.needs import Need, Perm
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
-from ledgermq.remoting.logger import get_logger
 from ledgermq.remoting.message import MessageExt
 
 log = get_logger(__name__)

@@ -5,11 +5,11 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from time import perf_counter
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.metrics import CallCounts
 from ledgermq.proxy.status import Code, Rejection, Response, rejection_of, set_error
-from ledgermq.remoting.logger import get_logger
 
 log = get_logger(__name__)
 

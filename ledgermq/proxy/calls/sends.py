@@ -7,6 +7,7 @@ ends the call. Only a send that must wait for the topic's settings or its route 
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import ClientError
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.producer.delivery import Delivery, Outcome, Stored
@@ -21,7 +22,6 @@ from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.needs import Need, Perm
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
 from ledgermq.remoting.message.recall_handle import handles_at
 

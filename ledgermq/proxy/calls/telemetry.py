@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.accounts import Accounts
 from ledgermq.proxy.client_settings import NODE, consumer_settings, producer_settings
@@ -15,7 +16,6 @@ from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code
 from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.logger import get_logger
 
 from .receives import subscription_of
 from .responder import Responder

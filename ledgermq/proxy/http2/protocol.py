@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 from typing import cast
 
-from ledgermq.remoting.addresses import join_address
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.logger import get_logger
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net.addresses import join_address
 from ledgermq.remoting.shared_limits import SharedLimits
 
 from .call import Call, GrpcError, GrpcStatus, Serve

@@ -5,8 +5,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.override import override
+from ledgermq.base.logger import get_logger
+from ledgermq.base.override import override
 
 from .call import Call, GrpcError, GrpcStatus, Serve
 from .limits import CallMemory

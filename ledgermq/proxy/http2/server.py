@@ -3,14 +3,16 @@
 import asyncio
 from contextlib import suppress
 
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.logger import get_logger
+from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
+from ledgermq.base.net.open_files import ConnectionLimit
+from ledgermq.base.net.tls.contexts import ServerTls
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.client_gate import ClientGate
-from ledgermq.remoting.clock import mono_ms
-from ledgermq.remoting.listening import Listener, cannot_listen, listen, stop_listening
-from ledgermq.remoting.logger import get_logger
-from ledgermq.remoting.process.open_files import ConnectionLimit
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import ServerTls
 
 from .call import Serve
 from .limits import CallMemory, Limits
@@ -21,7 +23,6 @@ log = get_logger(__name__)
 _CHECK_S = 1.0
 # How long clients have to read the end of their connections.
 _END_S = 1.0
-_MAX_LOGGED = 64
 # Limit on the requests of running calls, over all connections.
 _MEMORY_BYTES = 256 << 20
 
@@ -69,7 +70,7 @@ class GrpcServer:
         self._unused.set()
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
-        self._logged: set[tuple[str, str]] = set()
+        self._once = LogOnce(log)
 
     async def start(self, port: int) -> int:
         """Listen on a port; 0 selects a free one. Returns the port.
@@ -98,9 +99,7 @@ class GrpcServer:
             self._timer.cancel()
         for connection in list(self.connections):
             connection.close()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_END_S):
-                await self._unused.wait()
+        await wait_up_to(_END_S, self._unused.wait())
         for connection in list(self.connections):
             connection.abort()
 
@@ -139,8 +138,4 @@ class GrpcServer:
 
     def _log_fault(self, host: str, what: str) -> None:
         """Log a protocol violation, once for each host."""
-        if (host, what) not in self._logged:
-            if len(self._logged) >= _MAX_LOGGED:
-                self._logged.clear()
-            self._logged.add((host, what))
-            log.warning("%s %s", host, what)
+        self._once.warning("%s %s", host, what)

@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from ledgermq.remoting.addresses import is_loopback, split_address
+from ledgermq.base.errors import CallerError, PeerError
+from ledgermq.base.net.addresses import is_loopback, split_address
 from ledgermq.remoting.codes import ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
-from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, client_address
 from ledgermq.remoting.names import RETRY_PREFIX
 from ledgermq.remoting.registry import ProcessorRegistry

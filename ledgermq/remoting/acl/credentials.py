@@ -10,8 +10,9 @@ from pathlib import Path
 
 import msgspec
 
+from ledgermq.base.confidential import Confidential
+from ledgermq.base.errors import CallerError
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.frame import json_frame
 
 from .yaml_file import read_yaml
@@ -33,7 +34,7 @@ _TOOLS_FILE = "conf/tools.yml"
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class Credentials(Confidential):
     """The keys of an account; the secret one is in no text of this object."""
 
     access_key: str

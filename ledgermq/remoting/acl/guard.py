@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
-from ledgermq.remoting.addresses import without_brackets
-from ledgermq.remoting.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.net.addresses import without_brackets
 from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, CLIENT_FIELD, FORWARDING_FIELDS
 from ledgermq.remoting.names import RETRY_PREFIX
 from ledgermq.remoting.registry import ProcessorRegistry
@@ -25,7 +25,6 @@ log = logging.getLogger(__name__)
 
 # Rejections of one host and kind of request are logged once in this time.
 _LOG_AGAIN_MS = 60_000
-_MAX_LOGGED = 1000
 
 
 class AccessGuard:
@@ -44,7 +43,7 @@ class AccessGuard:
         self._rules = rules
         self._users = users
         self.retry_owners: Callable[[str], Sequence[str]] = lambda _topic: ()
-        self._logged: dict[tuple[str, int], int] = {}
+        self._once = LogOnce(log, _LOG_AGAIN_MS)
 
     def guard(self, registry: ProcessorRegistry) -> ProcessorRegistry:
         """A registry that serves the same after the check; its fast path checks by `admits`."""
@@ -235,13 +234,8 @@ class AccessGuard:
         return [need._replace(name=cluster) if need.kind == CLUSTER else need for need in needs]
 
     def _log_rejection(self, remote: str, code: int, remark: str) -> None:
-        now_ms, key = mono_ms(), (remote.rpartition(":")[0], code)
-        if now_ms - self._logged.get(key, -_LOG_AGAIN_MS) < _LOG_AGAIN_MS:
-            return
-        if len(self._logged) >= _MAX_LOGGED:
-            self._logged.clear()
-        self._logged[key] = now_ms
-        log.warning("request %d of %s refused: %s", code, remote, remark)
+        key = remote.rpartition(":")[0], code
+        self._once.warning("request %d of %s refused: %s", code, remote, remark, key=key)
 
 
 def _check_forwarded(account: Account, command: RemotingCommand) -> None:

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.bodies.acl import AccountInfo, RulesBody
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import CallerError, PeerError
 from ledgermq.remoting.headers.acl import (
     DeleteAccountRequest,
     PutAccountRequest,

@@ -10,8 +10,8 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final
 
-from ledgermq.remoting.clock import wall_ms
-from ledgermq.remoting.errors import CallerError, why_unreadable
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import CallerError, why_unreadable
 
 from .file_accounts import AccountLines, read_account
 from .rules import Account, Rules

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.bodies.acl import AclInfo, PolicyEntry, PolicyInfo, UserInfo
-from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.names import RETRY_PREFIX
 from ledgermq.remoting.response_codes import ResponseCode
 

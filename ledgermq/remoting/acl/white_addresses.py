@@ -7,7 +7,7 @@ IPv6 addresses; `*` for all.
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
-from ledgermq.remoting.addresses import without_brackets
+from ledgermq.base.net.addresses import without_brackets
 
 # The lowest and highest value of each part of an address: 4 parts, or 8 of an IPv6 address.
 _Pattern = tuple[tuple[int, int], ...]

@@ -6,9 +6,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ledgermq.remoting.durable_names import replace_durably
-from ledgermq.remoting.errors import CallerError, why_unreadable
-from ledgermq.remoting.flush import flush_to_disk
+from ledgermq.base.errors import CallerError, why_unreadable
+from ledgermq.base.flush import flush_to_disk, replace_durably
 
 # After these words PyYAML quotes the file: a secret key that begins with * or ! is one of them.
 _QUOTING = re.compile(r"(alias|handle) .*")

@@ -9,8 +9,8 @@ from typing import ClassVar, Self, cast
 
 import msgspec
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 
 # Most values of a body after its references are expanded.

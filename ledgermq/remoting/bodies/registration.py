@@ -12,7 +12,7 @@ from typing import Final, Self
 
 import msgspec
 
-from ledgermq.remoting.errors import shortened
+from ledgermq.base.errors import shortened
 from ledgermq.remoting.message import whole_number
 
 from .base import Body, refusal

@@ -11,8 +11,8 @@ from typing import Annotated, Any, Self
 
 import msgspec
 
+from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import PeerError, shortened
 from ledgermq.remoting.response_codes import ResponseCode
 
 # Java's int and long. Checked here, because a larger number would only fail when it is packed.

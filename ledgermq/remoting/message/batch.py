@@ -8,7 +8,7 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ledgermq.remoting.errors import CallerError, PeerError
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 
 MAX_PROPERTIES_BYTES = 0x7FFF

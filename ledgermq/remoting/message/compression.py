@@ -5,7 +5,7 @@ import zlib
 from collections.abc import Callable
 from typing import Any, Literal, Protocol
 
-from ledgermq.remoting.errors import PeerError
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 
 from .types import SysFlag

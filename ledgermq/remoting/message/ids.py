@@ -10,8 +10,8 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import PeerError
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 
 _PORT = struct.Struct(">I")

@@ -7,8 +7,8 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
+from ledgermq.base.errors import CallerError
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.errors import CallerError
 
 _NAME_END: Final = "\x01"
 _VALUE_END: Final = "\x02"

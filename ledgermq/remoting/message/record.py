@@ -12,9 +12,9 @@ import struct
 from functools import lru_cache
 from typing import NamedTuple
 
+from ledgermq.base.checksum import crc32
+from ledgermq.base.errors import PeerError
 from ledgermq.compiled import twin_in
-from ledgermq.remoting.checksum import crc32
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.response_codes import ResponseCode
 
 from .batch import MAX_PROPERTIES_BYTES

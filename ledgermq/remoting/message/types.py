@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ledgermq.remoting.errors import CallerError
+from ledgermq.base.errors import CallerError
 
 from .priority import PRIORITY, priority_of
 from .properties import PropertyName

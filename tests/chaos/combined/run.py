@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from random import Random
 
-from ledgermq.remoting.clock import wall_ms
+from ledgermq.base.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
 from tests.support.cluster import CLUSTER_NAME
 from tests.support.requests import send_request

@@ -7,12 +7,13 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
+from ledgermq.base.override import override
 from ledgermq.broker.archive import format as fmt
-from ledgermq.broker.archive import local_log, open_store, uploader
+from ledgermq.broker.archive import local_log, open_store
 from ledgermq.broker.archive.names import Kind, parse_name
 from ledgermq.broker.archive.pieces import join_piece
+from ledgermq.broker.group.archiving import uploader
 from ledgermq.broker.state.archive_state import ArchiveState
-from ledgermq.remoting.override import override
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS, S
 from tests.support.archives import archived_entries, names_of

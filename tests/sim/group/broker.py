@@ -10,16 +10,17 @@ from itertools import count
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
+from ledgermq.base import clock
 from ledgermq.broker import app
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
-from ledgermq.broker.group.engine import ReplicaEvents
+from ledgermq.broker.group.engine import GroupEvents
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.state.parts.base import Change
-from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 from ledgermq.dledger.host import Host
-from ledgermq.remoting import clock, command, outbox
+from ledgermq.remoting import command, outbox
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
 from .marks import Mark, Marks
 
@@ -39,7 +40,7 @@ class SimBroker(app.BrokerApp):
     """
 
     def __init__(
-        self, config: BrokerConfig, checks: ReplicaEvents, host: Host, *, bootstrap: bool
+        self, config: BrokerConfig, checks: GroupEvents, host: Host, *, bootstrap: bool
     ) -> None:
         self._checks = checks
         super().__init__(config, bootstrap=bootstrap, host=host)
@@ -110,7 +111,7 @@ def simulated_globals(group: "Group") -> Iterator[None]:
     replaced = [
         (module, name, simulated)
         for module_name, module in list(sys.modules.items())
-        if module_name.startswith(("ledgermq.broker.", "ledgermq.remoting."))
+        if module_name.startswith(("ledgermq.broker.", "ledgermq.remoting.", "ledgermq.base."))
         for name, real, simulated in everywhere
         if vars(module).get(name) == real
     ]

@@ -1,7 +1,7 @@
 """A group without faults, for tests that control each step."""
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult
-from ledgermq.remoting.errors import PeerError
 from tests.sim.world import S
 
 from .group import Group

@@ -4,10 +4,10 @@ import asyncio
 from random import Random
 from typing import TYPE_CHECKING
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .marks import Mark

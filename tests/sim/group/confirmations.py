@@ -8,8 +8,8 @@ from ledgermq.broker.delivery.invisible import GroupQueue, Handle, Popped
 from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.broker.delivery.pop_notes import read_notes
 from ledgermq.broker.log.stored_message import read_stored
-from ledgermq.broker.state.topics import HALF_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
 from ledgermq.remoting.message import PropertyName, decode_record
+from ledgermq.remoting.names import HALF_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
 from tests.sim.invariants import require
 
 from .truth import Place

@@ -12,7 +12,7 @@ from ledgermq.remoting.bodies.layout import Cut, LayoutChange, Phase, TopicLayou
 from tests.sim.invariants import ViolationError
 
 if TYPE_CHECKING:
-    from ledgermq.broker.group.engine import Replica
+    from ledgermq.broker.group.engine import GroupEngine
 
     from .group import Group
 
@@ -35,7 +35,7 @@ class Cuts:
         # A majority without power may lose cuts, too.
         group.truth.on_cut += [self._cuts.clear, self._next_cuts.clear, self._before.clear]
 
-    def accepts(self, replica: "Replica", record: OutgoingRecord) -> None:
+    def accepts(self, replica: "GroupEngine", record: OutgoingRecord) -> None:
         """Record that a leader accepts a send under the layout that it has now."""
         if topic := replica.metadata.topics.get(record.topic):
             created = replica.metadata.creation_index(record.topic)
@@ -48,7 +48,7 @@ class Cuts:
             self._before[key].append((record.queue_id, result.queue_offset))
             self._check_sends(key)
 
-    async def change(self, replica: "Replica", topic: str, queues: int) -> None:
+    async def change(self, replica: "GroupEngine", topic: str, queues: int) -> None:
         """Change the number of queues by a cut, or finish the change of an earlier leader."""
         stored = self._stores.setdefault(replica.node, LayoutStore(replica.node, _ME))
         created = replica.metadata.creation_index(topic)
@@ -70,7 +70,7 @@ class Cuts:
             await stored.edit_topic(topic, step)
         self._group.operations["layouts changed"] += 1
 
-    def _check_cut(self, replica: "Replica", key: _CutKey, cut: Cut) -> None:
+    def _check_cut(self, replica: "GroupEngine", key: _CutKey, cut: Cut) -> None:
         if (known := self._cuts.setdefault(key, cut)) != cut:
             raise ViolationError("cuts_stay", f"{key[0]} had {known}, and now has {cut}")
         for queue_id, end in enumerate(cut.ends[_ME]):

@@ -7,16 +7,16 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from ledgermq.broker.archive import sweeper
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.archive.format import Directory
 from ledgermq.broker.archive.names import Kind, Name
+from ledgermq.broker.group.archiving import sweeper
 from ledgermq.broker.log import retention_rules
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.archive import TopicExpire
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message.record import peek_record
 from tests.sim.invariants import require
 from tests.sim.world import MS

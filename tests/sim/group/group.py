@@ -9,6 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.group import keeper
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.log import retention_rules
@@ -18,7 +19,6 @@ from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.raft import effects as fx
 from ledgermq.dledger.raft import events as ev
 from ledgermq.dledger.raft.effects import Role
-from ledgermq.remoting.errors import LedgerMQError
 from tests.sim.invariants import ViolationError
 from tests.sim.world import World
 

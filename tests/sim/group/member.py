@@ -6,14 +6,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.delivery.services import DeliveryServices
-from ledgermq.broker.group.engine import Replica, ReplicaEvents
+from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.state.parts.base import Change
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import NONE, NodeId, Standing
-from ledgermq.remoting.errors import LedgerMQError
 from tests.sim.invariants import ViolationError
 from tests.sim.world import Machine, Process, ProcessGone
 from tests.sim.world.inode import PAGE
@@ -60,7 +60,7 @@ class Member:
         self.machine = machine
         self.config = config
         self.witness = Witness(self.name)
-        self.replica: Replica | None = None
+        self.replica: GroupEngine | None = None
         self.delivery: DeliveryServices | None = None
         self.broker: SimBroker | None = None
         self.hurt = ""
@@ -174,11 +174,11 @@ class Member:
         disk.fail_reads = faults
         process.spawn(self._join(process, replica))
 
-    def _make_replica(self, host: Host) -> Replica:
+    def _make_replica(self, host: Host) -> GroupEngine:
         if self._group.settings.clients:
             self.broker = SimBroker(self.config, self._events(), host, bootstrap=self._bootstrap)
             return self.broker.replica
-        replica = Replica(
+        replica = GroupEngine(
             self.config,
             self._events(),
             host,
@@ -188,7 +188,7 @@ class Member:
         self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)
         return replica
 
-    async def _join(self, process: Process, replica: Replica) -> None:
+    async def _join(self, process: Process, replica: GroupEngine) -> None:
         try:
             await replica.open()
             dispatcher = replica.dispatcher
@@ -203,14 +203,14 @@ class Member:
             return
         self.joined = True
 
-    def _events(self) -> ReplicaEvents:
+    def _events(self) -> GroupEvents:
         life = self.machine.lives
 
         def on_stop(reason: Exception) -> None:
             if self.machine.lives == life:
                 self._cannot_run(self.process, reason)
 
-        return ReplicaEvents(
+        return GroupEvents(
             on_role=self._on_role,
             on_ready=self._on_ready,
             on_applied=self._on_applied,

@@ -5,8 +5,8 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.group.member_changes import MemberChanges
-from ledgermq.remoting.errors import PeerError
 from tests.sim.invariants import require
 from tests.sim.world import MS
 

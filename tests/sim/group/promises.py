@@ -9,14 +9,14 @@ from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import GroupDelete, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicDelete
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.ids import NONE
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.sim.invariants import ViolationError, require
 
 from .truth import Incarnation, Place, Truth, op_in
 
 if TYPE_CHECKING:
-    from ledgermq.broker.group.engine import Replica
+    from ledgermq.broker.group.engine import GroupEngine
 
     from .member import Member
 
@@ -88,7 +88,7 @@ class Promises:
 
     # --- views --------------------------------------------------------------------------------
 
-    def opened(self, member: "Member", replica: "Replica") -> None:
+    def opened(self, member: "Member", replica: "GroupEngine") -> None:
         """Check that metadata and queues of a restarted node match the committed log."""
         applied = replica.dispatcher.applied
         if applied > self._truth.end:
@@ -99,7 +99,7 @@ class Promises:
         self._truth.check_metadata(member.name, replica.metadata)
         self.check_queues(member, replica)
 
-    def check_queues(self, member: "Member", replica: "Replica") -> None:
+    def check_queues(self, member: "Member", replica: "GroupEngine") -> None:
         """Check that every queue ends at the right offset for the node's applied index."""
         if not replica.dispatcher.serving:
             return
@@ -109,7 +109,9 @@ class Promises:
                 for queue_id in self._truth.queues_of(topic, created):
                     self._check_end(member, replica, topic, queue_id)
 
-    def _check_end(self, member: "Member", replica: "Replica", topic: str, queue_id: int) -> None:
+    def _check_end(
+        self, member: "Member", replica: "GroupEngine", topic: str, queue_id: int
+    ) -> None:
         created = replica.metadata.creation_index(topic)
         if topic == INTERNAL_TOPIC:
             created = NONE

@@ -6,15 +6,15 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import group_prefix
 from ledgermq.broker.archive.store import StoreError
 from ledgermq.broker.archive.verify import Verifier
-from ledgermq.broker.group.engine import Replica, ReplicaEvents
+from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.broker.log.record_head import store_time_ms
 from ledgermq.broker.operation.archive_restore import restore_from_archive
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import CallerError
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS, ProcessGone
 
@@ -132,10 +132,10 @@ class Restorer:
     def _open(self, last: int) -> None:
         process = self._machine.boot()
         with suppress(ProcessGone):
-            replica = process.call(Replica, self._config, self._events(), process.host())
+            replica = process.call(GroupEngine, self._config, self._events(), process.host())
             process.spawn(self._check(replica, last))
 
-    async def _check(self, replica: Replica, last: int) -> None:
+    async def _check(self, replica: GroupEngine, last: int) -> None:
         """Compare the log with the committed one; the node must apply all of it, and lead."""
         ledger, truth = replica.log.ledger, self._group.truth
         require(ledger.end_index == last, "restores_are_durable", f"{ledger.end_index} != {last}")
@@ -153,14 +153,14 @@ class Restorer:
         if not self.is_done:
             self._later(self._begin_round, wipe=True)
 
-    def _events(self) -> ReplicaEvents:
+    def _events(self) -> GroupEvents:
         def ignore(*_: object) -> None:
             pass
 
         def on_stop(reason: Exception) -> None:
             self._group.fail(ViolationError("restored_nodes_lead", f"it stops: {reason}"))
 
-        return ReplicaEvents(
+        return GroupEvents(
             on_role=ignore,
             on_ready=ignore,
             on_applied=ignore,

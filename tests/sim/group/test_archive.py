@@ -6,7 +6,7 @@ import pytest
 
 from ledgermq.broker.archive import lookup
 from ledgermq.broker.archive.history import ArchiveHistory
-from ledgermq.broker.archive.uploader import Uploader
+from ledgermq.broker.group.archiving.uploader import Uploader
 from tests.sim.world import S
 
 from .run import run_seed

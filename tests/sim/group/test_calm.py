@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult
-from ledgermq.remoting.errors import PeerError
 from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, S
 

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import PeerError, StorageError
 from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, Loss, S
 

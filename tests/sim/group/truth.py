@@ -11,11 +11,11 @@ from typing import NamedTuple
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, decode_op
 from ledgermq.broker.state.parts.base import ChangeKind
-from ledgermq.broker.state.topics import INTERNAL_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
 from ledgermq.dledger.ids import NONE
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import RecordPeek, peek_record
 from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import INTERNAL_TOPIC, OP_HALF_TOPIC, POP_TOPIC, RECALL_TOPIC
 from tests.sim.invariants import ViolationError
 
 from .knowledge import Written

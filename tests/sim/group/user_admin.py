@@ -5,14 +5,14 @@ from random import Random
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.node import BrokerNode
-from ledgermq.broker.requests.user_changes import UserChanges
+from ledgermq.broker.requests.users.changes import UserChanges
 from ledgermq.broker.state.parts.users import UserDelete, UserMerge, UserPut
 from ledgermq.broker.state.user_records import DELETED, PASSWORD, Writes, creation
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.errors import PeerError
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS
 

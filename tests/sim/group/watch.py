@@ -17,7 +17,7 @@ from .knowledge import Witness
 from .rules import Rules
 
 if TYPE_CHECKING:
-    from ledgermq.broker.group.engine import Replica
+    from ledgermq.broker.group.engine import GroupEngine
     from ledgermq.dledger.raft.core import RaftCore
     from ledgermq.dledger.server import LogServer
 
@@ -51,7 +51,7 @@ class Watch:
     """Observes one replica until its process ends."""
 
     def __init__(
-        self, witness: Witness, replica: "Replica", rules: Rules, listener: StepListener
+        self, witness: Witness, replica: "GroupEngine", rules: Rules, listener: StepListener
     ) -> None:
         self._w = witness
         self._rules = rules

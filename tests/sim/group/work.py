@@ -3,13 +3,13 @@
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.queues.pulls import PullStatus
 from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message.ids import pack_host
 from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, ProcessGone
@@ -18,7 +18,7 @@ from .cuts import Cuts
 from .member import DELAYS_MS
 
 if TYPE_CHECKING:
-    from ledgermq.broker.group.engine import Replica
+    from ledgermq.broker.group.engine import GroupEngine
 
     from .group import Group
     from .member import Member
@@ -138,7 +138,7 @@ class Work:
             born_host=_BORN_HOST,
         )
 
-    def _queue(self, replica: "Replica") -> tuple[str, int] | None:
+    def _queue(self, replica: "GroupEngine") -> tuple[str, int] | None:
         topics = [t for t in TOPICS if t in replica.metadata.topics]
         if not topics:
             return None
@@ -344,7 +344,7 @@ class Work:
             key = (self._rng.choice(GROUPS), *place)
             self._spawn(member, self.set_to(replica, key, offset))
 
-    async def set_to(self, replica: "Replica", key: tuple[str, str, int], offset: int) -> None:
+    async def set_to(self, replica: "GroupEngine", key: tuple[str, str, int], offset: int) -> None:
         """Set an offset, and record the answer."""
         promises = self._group.promises
         number = promises.told(key, offset)

@@ -5,8 +5,8 @@ TCP does not do that, but the protocol is designed to tolerate it.
 
 from typing import TYPE_CHECKING
 
+from ledgermq.base.errors import FrameError
 from ledgermq.dledger.rpc import codec
-from ledgermq.remoting.errors import FrameError
 
 if TYPE_CHECKING:
     from .net import SimNet

@@ -3,11 +3,11 @@
 import pytest
 
 from ledgermq.admin.commands.doctor import CHECKS, Facts
+from ledgermq.base.errors import ConnectError, PeerError
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue
-from ledgermq.remoting.errors import ConnectError, PeerError
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
 

@@ -220,7 +220,7 @@ def test_start_loads_neither_rich_nor_other_commands():
         "import sys; from ledgermq.admin import mqadmin;"
         "mqadmin.cli.get_command(None, 'clusterList');"
         "print([m for m in ('rich', 'ledgermq.admin.commands.topic',"
-        " 'ledgermq.remoting.process.daemon', 'ledgermq.client.admin.admin') if m in sys.modules])"
+        " 'ledgermq.process.daemon', 'ledgermq.client.admin.admin') if m in sys.modules])"
     )
 
     shown = subprocess.run(

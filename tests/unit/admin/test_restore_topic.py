@@ -15,14 +15,14 @@ from ledgermq import Admin, Producer, SimpleConsumer, TransactionProducer
 from ledgermq.admin.commands import topic_restore
 from ledgermq.admin.move import draining
 from ledgermq.admin.restore import copies, target
-from ledgermq.broker.archive import uploader
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.group import keeper
+from ledgermq.broker.group.archiving import uploader
 from ledgermq.broker.operation import backup
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import SysFlag
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded
 from tests.support.brokers import Brokers, pull_all

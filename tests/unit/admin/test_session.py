@@ -2,6 +2,7 @@
 
 import pytest
 
+from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.client.admin.session import Session, TopicMissingError, readable_address
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.namesrv.app import NamesrvApp
@@ -10,7 +11,6 @@ from ledgermq.remoting.bodies.route import BrokerData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import response
-from ledgermq.remoting.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.remoting.headers.namesrv import KVConfigRequest, PutKVConfigRequest
 from tests.support import free_ports
 

@@ -6,6 +6,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not_leader
 from ledgermq.broker.layout.other_groups import OtherGroups
@@ -16,17 +17,16 @@ from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
+from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
 from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
 from ledgermq.broker.state.parts.users import UserOp
-from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.stats import BrokerStats
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import encode_record, join_properties, pack_host
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.shared_limits import SharedLimits

@@ -7,12 +7,12 @@ import pytest
 from kombu import Connection, Producer, Queue
 
 from ledgermq import InvalidArgument, sync
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.group.node import Node
 from ledgermq.celery_transport.priorities import declared_levels, task_priority
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.errors import PeerError
 from tests.support import wait_until
 
 from .test_queues import in_programs

@@ -5,11 +5,12 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.net.tls.contexts import ServerTls
 from ledgermq.remoting.bodies.consumer import ConsumerIdList, LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
 from ledgermq.remoting.bodies.route import BrokerData, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
@@ -40,7 +41,6 @@ from ledgermq.remoting.message import (
 )
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
-from ledgermq.remoting.tls.contexts import ServerTls
 
 Answer = RemotingCommand | None
 Hook = Callable[[Connection, RemotingCommand], Answer | Awaitable[Answer]]

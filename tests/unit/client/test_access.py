@@ -14,8 +14,8 @@ from ledgermq import (
     SimpleConsumer,
     TransactionProducer,
 )
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
-from ledgermq.remoting.errors import LedgerMQError
 from tests.support import until
 from tests.support.access import ADMIN, APP
 from tests.support.brokers import with_accounts

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
@@ -16,7 +17,6 @@ from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupTable
 from ledgermq.remoting.bodies.route import BrokerData
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from tests.support import free_ports, until
 from tests.support.brokers import GROUP, Brokers

@@ -13,12 +13,12 @@ from contextlib import closing
 import pytest
 
 from ledgermq import Hooks, sync
+from ledgermq.base.net.tls import settings
+from ledgermq.base.net.tls.contexts import server_tls
 from ledgermq.client.connection.blocking_links import BUSY_AFTER_SENDS
 from ledgermq.client.errors import BrokerRefused, ClientClosed, ForkedClient, SendTimeout
 from ledgermq.client.routing import silence
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.tls import settings
-from ledgermq.remoting.tls.contexts import server_tls
 from tests.support import wait_until
 from tests.support.access import ADMIN
 from tests.support.brokers import with_accounts

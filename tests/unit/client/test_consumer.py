@@ -5,11 +5,11 @@ import time
 
 import pytest
 
+from ledgermq.base import iteration_limit
 from ledgermq.client.consumer import settlement
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.settlement import Settlement
 from ledgermq.client.errors import ClientClosed, InvalidArgument
-from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.codes import RequestCode
 from tests.support import until
 

@@ -5,11 +5,11 @@ import copy
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.decisions import Reject, Retry
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import CallerError
 from tests.support import until
 
 BACK = RequestCode.CONSUMER_SEND_MSG_BACK

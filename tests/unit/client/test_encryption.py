@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 import ledgermq
+from ledgermq.base.net.tls.settings import FILE_VARIABLE
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.errors import InvalidArgument
-from ledgermq.remoting.tls.settings import FILE_VARIABLE
 from tests.support.certificates import Authority
 
 

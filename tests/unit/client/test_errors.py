@@ -4,9 +4,9 @@ import pickle
 
 import pytest
 
+from ledgermq.base.errors import CallerError, LedgerMQError
 from ledgermq.client import errors as e
 from ledgermq.client.decisions import Reject, Retry
-from ledgermq.remoting.errors import CallerError, LedgerMQError
 
 CASES = [
     pytest.param(

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.errors import ConnectError
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BrokerRefused, NoLeader, SendManyFailed, SendTimeout
 from ledgermq.client.producer.producer import Producer
@@ -11,7 +12,6 @@ from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing import silence
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
-from ledgermq.remoting.errors import ConnectError
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from tests.support import until
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from ledgermq.base.errors import ConnectError, ConnectionLostError, RequestTimeoutError
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.command import response
-from ledgermq.remoting.errors import ConnectError, ConnectionLostError, RequestTimeoutError
 
 
 @pytest.mark.parametrize("code", [0, 10, 11, 12])

@@ -6,11 +6,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.consumer import assignment as assignment_module
 from ledgermq.client.consumer import member as member_module
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.headers.pull import PullMessageRequest

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.client.consumer.queue_calls import QueueCalls
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import BrokerRefused, NoLeader, RequestFailed, TopicNotFound
@@ -13,7 +14,6 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.pop import PopMessageRequest
 from tests.support import until
 

@@ -3,8 +3,8 @@
 import pytest
 
 from ledgermq import Consumer, Producer
+from ledgermq.base.clock import wall_ms
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support import until

@@ -6,12 +6,12 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, Reader, SimpleConsumer, TransactionProducer
+from ledgermq.base.errors import ConnectError
 from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import ClientError
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
-from ledgermq.remoting.errors import ConnectError
 from ledgermq.remoting.message import encode_record, pack_host
 from tests.support import until
 

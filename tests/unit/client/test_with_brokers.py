@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq import sync
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.state import order_locks
 from ledgermq.client.admin.session import Session
 from ledgermq.client.consumer.pull_consumer import PullConsumer
@@ -18,9 +20,7 @@ from ledgermq.client.decisions import Retry
 from ledgermq.client.errors import AdminError, BrokerRefused, InvalidArgument, NoReply
 from ledgermq.client.producer.producer import Producer
 from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.message.compression import Compression

@@ -13,6 +13,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from ledgermq.base import checksum, clock
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net import splitter
 from ledgermq.broker.archive import sorting
 from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.group import member_changes
@@ -24,15 +27,13 @@ from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.broker.standalone.record_check import count_usual_records
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.compiled import PAIRS, Pair
 from ledgermq.dledger import steady  # noqa: F401 - selects its twins
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
-from ledgermq.remoting import checksum, clock, splitter
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support.fuzz import fuzzing
 from tests.unit.broker.archive.entries import make_entries
 

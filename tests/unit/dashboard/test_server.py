@@ -12,6 +12,9 @@ from urllib.parse import quote
 import aiohttp
 import pytest
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net import listening
+from ledgermq.base.net.listening import port_trouble
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.consumer.push_consumer import Consumer
@@ -23,12 +26,9 @@ from ledgermq.dashboard.routes import PAGES
 from ledgermq.dashboard.server import Dashboard, Settings
 from ledgermq.dashboard.users import Users
 from ledgermq.dashboard.watch import Watch
-from ledgermq.remoting import listening
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.listening import port_trouble
 from tests.support import free_ports, until
 from tests.support.access import ADMIN
 from tests.support.brokers import Brokers, with_accounts

@@ -11,9 +11,9 @@ import jsonschema
 import pytest
 import yaml
 
+from ledgermq.base.config.values import Secret
 from ledgermq.broker.config.load import BrokerConfig, read_config
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.process.values import Secret
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy/helm/ledgermq"

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import FrameError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DamagedError, InvariantError
 from ledgermq.dledger.host import Host
@@ -23,7 +24,6 @@ from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.snapshot_transfer import SnapshotReceiver
 from ledgermq.dledger.store.member_store import MemberStore
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import FrameError
 from tests.support.disks import FaultyDisk, PowerCut
 from tests.unit.dledger.group import Group, Member, running
 from tests.unit.dledger.logs import SEGMENT_BYTES, append, entries

@@ -10,6 +10,9 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import CallerError, FrameError
+from ledgermq.base.net.tls.settings import TlsSettings
+from ledgermq.base.net.tls.shared_secret import SharedSecret
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.peer_security import peer_security
 from ledgermq.dledger.ids import NodeId
@@ -21,9 +24,6 @@ from ledgermq.dledger.rpc.link import OutgoingLink
 from ledgermq.dledger.rpc.link_server import LinkServer
 from ledgermq.dledger.rpc.security import NO_DEMANDS, PeerSecurity, names_host
 from ledgermq.dledger.rpc.wire import Wire
-from ledgermq.remoting.errors import CallerError, FrameError
-from ledgermq.remoting.tls.settings import TlsSettings
-from ledgermq.remoting.tls.shared_secret import SharedSecret
 from tests.support import until
 from tests.support.certificates import HOSTS, Authority
 

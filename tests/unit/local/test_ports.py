@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq.local import ports
 from ledgermq.local.errors import PortTakenError, TrialError
-from ledgermq.remoting.process.port_users import users_of
+from ledgermq.process.port_users import users_of
 
 HOST = "127.0.0.1"
 

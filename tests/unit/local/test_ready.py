@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.net.tls.contexts import ServerTls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.local import cli, processes, ready
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
-from ledgermq.remoting.tls.contexts import ServerTls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.brokers import Brokers, start_name_server
 from tests.support.certificates import Authority

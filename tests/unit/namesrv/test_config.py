@@ -2,9 +2,9 @@
 
 import pytest
 
+from ledgermq.base.config.paths import path_of
+from ledgermq.base.errors import CallerError
 from ledgermq.namesrv.config import INERT, NamesrvConfig, read_config
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.paths import path_of
 
 
 def load(path):

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base import iteration_limit
 from ledgermq.namesrv.encoded_routes import EncodedRoutes
 from ledgermq.namesrv.members import Registration
 from ledgermq.namesrv.route_table import RouteTable
-from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies.base import PART_ROWS
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
 from ledgermq.remoting.bodies.route import TopicRouteData

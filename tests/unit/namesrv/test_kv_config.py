@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.namesrv.kv_config import MAX_TEXT_BYTES, KvConfig, KvStoreError
-from ledgermq.remoting.errors import PeerError
 
 
 def loaded(path):

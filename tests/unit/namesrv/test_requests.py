@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.remoting.bodies.registration import (
@@ -19,7 +20,6 @@ from ledgermq.remoting.bodies.route import KVTable, QueueData, TopicRouteData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.headers.broker import (
     BrokerHeartbeatRequest,
     QueryDataVersionRequest,

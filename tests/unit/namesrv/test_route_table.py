@@ -2,11 +2,11 @@
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.namesrv.members import DEFAULT_EXPIRY_MS, Registration
 from ledgermq.namesrv.route_table import FLAG_UNIT, FLAG_UNIT_SUB, RouteTable
 from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
 from ledgermq.remoting.bodies.route import QueueData
-from ledgermq.remoting.errors import PeerError
 
 GROUP = "RaftNode00"
 N0, N1, N2 = "127.0.0.1:30911", "127.0.0.1:30921", "127.0.0.1:30931"

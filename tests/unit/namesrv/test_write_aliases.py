@@ -6,9 +6,10 @@ import pytest
 
 from ledgermq.namesrv.encoded_routes import EncodedRoutes, Extras
 from ledgermq.namesrv.route_table import RouteTable
-from ledgermq.namesrv.write_aliases import DEFAULT_TOPIC, send_addresses
+from ledgermq.namesrv.write_aliases import send_addresses
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.names import DEFAULT_TOPIC
 
 from .test_route_table import GROUP, N0, N1, N2, reg, topics
 

@@ -8,11 +8,11 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.proxy.app import ProxyApp
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.schema import pb, set_ms
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support import until

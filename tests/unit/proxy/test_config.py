@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.config.properties import with_source
+from ledgermq.base.errors import CallerError
 from ledgermq.proxy.config import ProxyConfig, read_config
 from ledgermq.proxy.http2.limits import Limits
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.properties import with_source
 
 
 def read(tmp_path, text, overrides=None, env=None):

@@ -5,11 +5,11 @@ from collections import Counter
 
 import pytest
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.receipts import Receipt, new_renewals, release
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.command import response
 from tests.support import until
 

@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.proxy.app import ProxyApp
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
-from ledgermq.remoting.errors import CallerError
 from tests.support import until
 from tests.support.access import APP, signed, write_rules
 from tests.support.requests import topic_request

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from ledgermq.remoting import iteration_limit
+from ledgermq.base import iteration_limit
 
 LOOPS = {"asyncio": asyncio.new_event_loop}
 with suppress(ImportError):  # some systems have no wheel

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies.base import PART_ROWS, Body
 from ledgermq.remoting.bodies.consumer import (
     ConsumerIdList,
@@ -29,7 +30,6 @@ from ledgermq.remoting.bodies.route import (
     TopicRouteData,
 )
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
-from ledgermq.remoting.errors import PeerError
 
 MODULES = ("route", "registration", "heartbeat", "consumer", "stats", "group")
 CLASSES: list[type[Body]] = [

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.remoting import checksum
+from ledgermq.base import checksum
 
 
 @given(st.binary(max_size=3000), st.integers(0, 0xFFFFFFFF))

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.errors import ConnectError
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.errors import ConnectError
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support.tasks import just_finished

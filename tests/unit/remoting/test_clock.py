@@ -5,8 +5,8 @@ import time
 
 import pytest
 
+from ledgermq.base.clock import lease_ms, mono_ms, wall_ms
 from ledgermq.compiled import PAIRS
-from ledgermq.remoting.clock import lease_ms, mono_ms, wall_ms
 
 
 def test_both_clocks_count_milliseconds() -> None:

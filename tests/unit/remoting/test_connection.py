@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 
-from ledgermq.remoting import connection as connection_module
-from ledgermq.remoting import frame, request_tasks
-from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.command import RemotingCommand, request, response
-from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.dial import dial
-from ledgermq.remoting.errors import (
+from ledgermq.base.errors import (
     CallerError,
     ConnectError,
     ConnectionLostError,
     PeerError,
     RequestTimeoutError,
 )
+from ledgermq.base.net.dial import dial
+from ledgermq.remoting import connection as connection_module
+from ledgermq.remoting import frame, request_tasks
+from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request, response
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until

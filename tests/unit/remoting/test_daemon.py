@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting.process.daemon import apply_java_opt, set_output_encoding, tune_malloc
+from ledgermq.process.daemon import apply_java_opt, set_output_encoding, tune_malloc
 
 ROOT = Path(__file__).resolve().parents[3]
 _PAGES_OF_BUFFERS = """
 import resource, sys
-from ledgermq.remoting.process.daemon import tune_malloc
+from ledgermq.process.daemon import tune_malloc
 tune_malloc()
 def faults():
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from ledgermq.process.event_loop import new_event_loop
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.process.event_loop import new_event_loop
 
 
 @pytest.fixture

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import FrameError
 from ledgermq.remoting import frame
 from ledgermq.remoting.command import RESPONSE_FLAG, RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
-from ledgermq.remoting.errors import FrameError
 from ledgermq.remoting.header_json import decode_ext
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.headers.send import SendMessageRequestV2

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.remoting.errors import PeerError
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.fastjson import FastJsonError, loads, size_within
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=10)

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.base import flush
+from ledgermq.base.flush import replace_durably
 from ledgermq.dledger.disk import OsDisk, replace_file
-from ledgermq.remoting import flush
-from ledgermq.remoting.durable_names import replace_durably
 from tests.test_tidy import shown, source_files
 
 F_FULLFSYNC = 51
@@ -67,5 +67,5 @@ def test_other_systems_flush_the_data_of_files(system, tmp_path):
 def test_no_other_module_flushes_by_itself():
     call = re.compile(r"\bos\.f(data)?sync\b")
     assert [shown(p) for p in source_files() if call.search(p.read_text())] == [
-        "ledgermq/remoting/flush.py"
+        "ledgermq/base/flush.py"
     ]

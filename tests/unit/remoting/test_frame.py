@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import FrameError
 from ledgermq.remoting import frame
 from ledgermq.remoting.command import RemotingCommand, next_opaque, request, response
-from ledgermq.remoting.errors import FrameError
 from ledgermq.remoting.frame import CommandDecoder, SerializeType
 
 INT32 = st.integers(-(2**31), 2**31 - 1)

@@ -4,9 +4,9 @@ import struct
 
 import pytest
 
+from ledgermq.base.errors import FrameError
 from ledgermq.remoting import header_json, header_rocketmq
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import FrameError
 
 
 def test_json_ext_values_of_any_type_become_text() -> None:

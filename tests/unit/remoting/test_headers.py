@@ -11,9 +11,9 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import FrameError, PeerError
 from ledgermq.remoting import header_json
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import FrameError, PeerError
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import HeartbeatResponse, UnregisterClientRequest
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from ledgermq.remoting import iteration_limit
-from ledgermq.remoting.iteration_limit import IterationLimit
+from ledgermq.base import iteration_limit
+from ledgermq.base.iteration_limit import IterationLimit
 
 
 @pytest.mark.parametrize(("pause_ms", "length_ms"), [(0, 12), (1, 11), (2, 10), (500, 10)])

@@ -1,6 +1,6 @@
 """Histogram buckets, and the timing of commits."""
 
-from ledgermq.remoting.latency import CommitTimer, Histogram
+from ledgermq.base.latency import CommitTimer, Histogram
 
 
 def test_upper_bounds_are_inclusive():

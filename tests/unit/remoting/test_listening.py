@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting import acceptor, listening
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net import acceptor, listening
+from ledgermq.process.event_loop import new_event_loop
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.event_loop import new_event_loop
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting.process import logs
+from ledgermq.process import logs
 
 
 def test_writes_repeated_errors_once_a_minute(

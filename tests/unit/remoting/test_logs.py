@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting.process import logs
+from ledgermq.process import logs
 
 
 @pytest.fixture

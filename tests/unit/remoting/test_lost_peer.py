@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import ConnectError
+from ledgermq.base.net.listening import port_trouble
 from ledgermq.remoting import client, frame
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.command import request, response
-from ledgermq.remoting.errors import ConnectError
-from ledgermq.remoting.listening import port_trouble
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.remoting.errors import CallerError, PeerError
+from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.message import (
     BatchItem,
     Message,

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.remoting.errors import PeerError
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.message import (
     MAGIC_BLANK,
     MAGIC_V1,

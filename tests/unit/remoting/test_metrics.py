@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from ledgermq.remoting.process import metrics
-from ledgermq.remoting.process.metrics import Figures, MetricsServer
+from ledgermq.process import metrics
+from ledgermq.process.metrics import Figures, MetricsServer
 from tests.support import free_ports, until
 
 GET = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"

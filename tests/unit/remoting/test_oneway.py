@@ -5,11 +5,11 @@ import logging
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting import rejected_oneways, request_tasks
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from ledgermq.remoting.process import open_files
+from ledgermq.base.net import open_files
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
 from tests.support import until
@@ -29,7 +29,7 @@ def test_raises_the_soft_limit_to_the_hard_limit() -> None:
     """Runs in its own process, because a lowered hard limit cannot be raised again."""
     code = (
         "import resource as r\n"
-        "from ledgermq.remoting.process.open_files import raise_file_limit\n"
+        "from ledgermq.base.net.open_files import raise_file_limit\n"
         "r.setrlimit(r.RLIMIT_NOFILE, (100, 200)); raise_file_limit()\n"
         "print(r.getrlimit(r.RLIMIT_NOFILE)); raise_file_limit()"
     )

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.remoting.process.port_users import pids_from_lsof
+from ledgermq.process.port_users import pids_from_lsof
 from tests.unit.shell import sh
 
 LSOF = """p71

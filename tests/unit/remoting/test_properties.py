@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.properties import comment_above, decode, parse, rewrite, with_source
+from ledgermq.base.config.properties import comment_above, decode, parse, rewrite, with_source
+from ledgermq.base.errors import CallerError
 
 BROKER_CONF = """\
 # a broker

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.bodies import registration
 from ledgermq.remoting.bodies.registration import (
     MAX_TOPICS,
@@ -16,7 +17,6 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfig,
     TopicConfigSerializeWrapper,
 )
-from ledgermq.remoting.errors import PeerError
 from tests.support.registrations import chunk, compressed, topic_text
 
 V4_9_5, V5_3_3 = 403, 479

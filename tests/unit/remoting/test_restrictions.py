@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import FIELD_OF
 from ledgermq.namesrv import config as namesrv
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.restrictions import RESTRICTIONS, why_refused
+from ledgermq.process.restrictions import RESTRICTIONS, why_refused
 from tests.unit.broker.config.config_files import read_standalone
 
 # Brokers obey them, name servers do not.

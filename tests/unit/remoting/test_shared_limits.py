@@ -6,7 +6,8 @@ from itertools import groupby
 
 import pytest
 
-from ledgermq.remoting import frame, iteration_limit, shared_limits
+from ledgermq.base import iteration_limit
+from ledgermq.remoting import frame, shared_limits
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.registry import ProcessorRegistry

@@ -15,7 +15,7 @@ from tests.support import wait_until
 ROOT = Path(__file__).resolve().parents[3]
 _SERVER = """
 import asyncio, fcntl, sys, termios
-from ledgermq.remoting.process.daemon import start_log, stop_signal
+from ledgermq.process.daemon import start_log, stop_signal
 
 async def main():
     stopping = stop_signal()

@@ -16,17 +16,17 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError, LedgerMQError
+from ledgermq.base.net.dial import dial
+from ledgermq.base.net.tls import contexts as tls_module
+from ledgermq.base.net.tls import gate as tls_gate
+from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.base.net.tls.contexts import client_tls, server_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.command import request, response
-from ledgermq.remoting.dial import dial
-from ledgermq.remoting.errors import CallerError, LedgerMQError
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
-from ledgermq.remoting.tls import contexts as tls_module
-from ledgermq.remoting.tls import gate as tls_gate
-from ledgermq.remoting.tls import settings as tls_settings
-from ledgermq.remoting.tls.contexts import client_tls, server_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.certificates import Authority
 

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.remoting.bodies.consumer import ConsumerIdList, ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.bodies.route import NODE, KVTable
@@ -10,7 +11,6 @@ from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support.brokers import GROUP, HOST, Brokers
 from tests.support.ports import reserve_port

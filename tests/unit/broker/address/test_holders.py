@@ -6,10 +6,10 @@ import socket
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.address import holder, shared_socket
 from ledgermq.broker.address.holder import CommandHolder
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.errors import CallerError
 from tests.support import until
 from tests.support.brokers import GROUP, HOST, Brokers
 from tests.unit.broker.config.config_files import load

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.listening import port_trouble
 from ledgermq.broker import __main__ as main
 from ledgermq.broker.app import BrokerApp
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.listening import port_trouble
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 from tests.support.brokers import HOST, Brokers
 from tests.support.requests import send_request

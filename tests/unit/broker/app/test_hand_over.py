@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.group import hand_over
-from ledgermq.broker.group.hand_over import HandOver
+from ledgermq.broker.group import leadership_transfer as hand_over
+from ledgermq.broker.group.leadership_transfer import LeadershipTransfer
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData, ProducerData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
@@ -56,7 +56,7 @@ async def test_events_alone_advance_a_hand_over(
         leader = await group.leader()
         await group.create_topic("T")
         leader.node.commit_offset("G", "T", 0, 1)
-        await HandOver(leader.node, leader.log, leader.gate, leader.registrar, set).run()
+        await LeadershipTransfer(leader.node, leader.log, leader.gate, leader.registrar, set).run()
         assert leader.node.leader_address
 
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError, LedgerMQError, StorageError
 from ledgermq.broker import __main__ as main
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group.dispatch import Dispatcher
 from ledgermq.dledger.store.last_run import LastRunFile
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.errors import CallerError, LedgerMQError, StorageError
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 from tests.support.output import read_line

@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import pytest
 
+from ledgermq.base import iteration_limit
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
-from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies import base
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList

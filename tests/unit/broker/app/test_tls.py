@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 import ledgermq
+from ledgermq.base.net.tls.contexts import client_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.tls.contexts import client_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, start_name_server
 from tests.support.certificates import Authority

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from ledgermq import Admin, Rule
-from ledgermq.broker.requests import user_sync
+from ledgermq.base.checksum import crc32
+from ledgermq.broker.requests.users import sync as user_sync
 from ledgermq.broker.state import features
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.users import User
-from ledgermq.remoting.checksum import crc32
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
 from tests.support import until

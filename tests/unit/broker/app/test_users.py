@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.access import read_access
 from ledgermq.broker.operation.backup import back_up, restore
 from ledgermq.broker.operation.export_store import write_java_store
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Metadata
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
@@ -26,7 +26,7 @@ from ledgermq.remoting.acl.user_table import UserTable
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import CallerError
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.access import APP, signed, write_rules
 from tests.support.brokers import Brokers

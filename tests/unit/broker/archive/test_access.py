@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import trustme
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.__main__ import main
 from ledgermq.broker.archive.access_check import check_archive
 from ledgermq.broker.archive.folder_store import MARK
 from ledgermq.broker.archive.open_store import open_store
 from ledgermq.broker.archive.store import DeniedError, UnavailableError
 from ledgermq.broker.config.archive_keys import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE
-from ledgermq.remoting.errors import CallerError
 from tests.support.ports import reserve_port
 from tests.support.s3 import ACCESS_KEY, SECRET_KEY, Minio, ScriptedS3, bucket_settings, s3_error
 from tests.unit.broker.config.config_files import load, read_standalone

@@ -1,10 +1,10 @@
 import pytest
 
+from ledgermq.base.checksum import crc32
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive import pieces
 from ledgermq.broker.archive.names import Kind, generation_name, parse_name
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.checksum import crc32
 
 from .entries import GENERATION, make_entries, make_piece
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.archive.local_log import LocalLog
 from ledgermq.broker.archive.pieces import join_piece
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.ledger import Ledger
 from ledgermq.dledger.store.recovery import open_ledger
-from ledgermq.remoting.errors import StorageError
 from tests.unit.dledger.logs import append, flip
 
 from .entries import GENERATION, make_entries

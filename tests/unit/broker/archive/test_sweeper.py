@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import format as fmt
-from ledgermq.broker.archive import sweeper, uploader
 from ledgermq.broker.archive.names import Kind, Name
+from ledgermq.broker.group.archiving import sweeper, uploader
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.operation import backup
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.archives import ARCHIVED, names_of, uploaded, using

@@ -9,8 +9,8 @@ from msgspec.structs import astuple
 
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import format as fmt
-from ledgermq.broker.archive import uploader
 from ledgermq.broker.archive.names import Kind, manifest_name
+from ledgermq.broker.group.archiving import uploader
 from ledgermq.broker.operation import backup
 from ledgermq.broker.state import features
 from ledgermq.broker.state.archive_state import ArchiveState

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from ledgermq.broker.config.load import BrokerConfig, load_config, read_config
-from ledgermq.remoting.process.reading import Reading
+from ledgermq.process.reading import Reading
 
 FIXTURES = Path(__file__).parent / "fixtures"
 ROOT = Path(__file__).parents[4]

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.config.properties import parse
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.config.own_address import own_address, seen_from_here
-from ledgermq.remoting.errors import CallerError
-from ledgermq.remoting.process.properties import parse
 
 from .config_files import FIXTURES, GROUP, ROOT, load
 

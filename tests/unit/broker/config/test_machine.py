@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.machine import (
     Findings,
     ThisMachine,
@@ -15,7 +16,6 @@ from ledgermq.broker.config.machine import (
     replace_marker_folders,
 )
 from ledgermq.dledger.disk import OsDisk
-from ledgermq.remoting.errors import CallerError
 from tests.golden.captured import rebuild
 
 from .config_files import GROUP, read_standalone, short

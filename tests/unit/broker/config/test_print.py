@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.config.values import show
 from ledgermq.broker import __main__ as main
 from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import (
@@ -17,7 +18,6 @@ from ledgermq.broker.config.load import (
     read_config,
 )
 from ledgermq.local.config_page import render
-from ledgermq.remoting.process.values import show
 from tests.support.ports import reserve_port
 
 from .config_files import GROUP, ROOT, SERVERS, load

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.config.values import show
 from ledgermq.broker.config.inert_keys import INERT
 from ledgermq.broker.config.load import KEYS, BrokerConfig, load_config
-from ledgermq.remoting.process.values import show
 
 from .config_files import FIXTURES, GROUP, SERVERS, load, read_standalone, short
 

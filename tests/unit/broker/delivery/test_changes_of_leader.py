@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message import decode_record, encode_properties
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.delivery.delay_rules import (
     DelayRules,
@@ -12,7 +13,6 @@ from ledgermq.broker.delivery.delay_rules import (
 )
 from ledgermq.broker.delivery.java_timer import NO_JAVA_TIMER, JavaTimer
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import SysFlag, decode_properties, join_properties
 
 START = 1_800_000_000_037

@@ -15,7 +15,7 @@ from ledgermq.broker.delivery import popped
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, InvisibleTable, Popped
 from ledgermq.broker.interfaces import OutgoingRecord, not_leader
-from ledgermq.broker.requests import pop
+from ledgermq.broker.requests.pop import pops as pop
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request

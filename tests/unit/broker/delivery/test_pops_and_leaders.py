@@ -8,10 +8,10 @@ from typing import ClassVar
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.app import BrokerApp
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import LedgerMQError
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.support import until
 from tests.support.brokers import Brokers

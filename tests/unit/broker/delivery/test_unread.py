@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery.unread import UnreadMessages
 from ledgermq.broker.state import features, topics
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers

@@ -2,13 +2,13 @@
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.filter.sql import (
     MAX_CHARS,
     MAX_COMPARISONS,
     MAX_DEPTH,
     compile_filter,
 )
-from ledgermq.remoting.errors import PeerError
 
 MESSAGE = {"a": "10", "b": "north", "c": "1.5", "t": "true", "q": "it's", "big": "3000000000"}
 

@@ -19,7 +19,6 @@ from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op, encode_op
 from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import Disk, OsDisk
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.host import Host
@@ -27,6 +26,7 @@ from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.begin import Begin
 from ledgermq.dledger.store.snapshots import Snapshot, SnapshotStore
 from ledgermq.remoting.message import MessageExt, decode_records, encode_record, pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.unit.broker.fakes import topic as topic_config
 

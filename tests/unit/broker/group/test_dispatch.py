@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group import dispatch, keeper
 from ledgermq.broker.group.dispatch import DispatchCallbacks, Dispatcher
@@ -24,7 +25,6 @@ from ledgermq.dledger.member import ServerCallbacks, ServerConfig
 from ledgermq.dledger.server import LogServer
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message import decode_records, java_hash
 from tests.golden.captured import files, manifest, rebuild
 from tests.support import until

@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group import dispatch, keeper
 from ledgermq.broker.group.dispatch import Dispatcher
 from ledgermq.broker.interfaces import AppendResult, Arrivals, OutgoingRecord
 from ledgermq.broker.queues.consume_queue import Unit
-from ledgermq.broker.state import topics
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import decode_record, java_hash, pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 from tests.unit.broker.fakes import topic as topic_config
@@ -89,7 +89,7 @@ def all_units(app: BrokerApp) -> dict[tuple[str, int], list[Unit]]:
     return {
         (row.topic, row.queue_id): queues.get(row.topic, row.queue_id).read(0, 1 << 20)
         for row in queues.rows()
-        if row.topic != topics.INTERNAL_TOPIC and row.max_offset
+        if row.topic != INTERNAL_TOPIC and row.max_offset
     }
 
 

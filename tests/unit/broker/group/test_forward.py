@@ -7,8 +7,9 @@ from typing import Any, cast
 
 import pytest
 
-from ledgermq.broker.group import forward
-from ledgermq.broker.group.forward import Gate
+from ledgermq.base.errors import ConnectionLostError, PeerError
+from ledgermq.broker.gate import forward
+from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.state.service import Event
 from ledgermq.dledger.errors import DiskFullError
@@ -16,7 +17,6 @@ from ledgermq.dledger.raft.core import RaftCore
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request
-from ledgermq.remoting.errors import ConnectionLostError, PeerError
 from ledgermq.remoting.forwarding import CLIENT_FIELD, HOLD_FIELD, HOP_FIELD, client_address
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all

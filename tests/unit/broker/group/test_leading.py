@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.state import topics
@@ -13,8 +14,8 @@ from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.raft.effects import Role, TransferWanted
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from ledgermq.remoting.message import pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 from tests.support.requests import send_request
@@ -64,7 +65,7 @@ async def test_ready_only_after_the_noop_and_the_system_topics(tmp_path: Path) -
         assert [(r, m) for r, _, m in seen] == [(True, set())]
         assert seen[0][1] >= len(topics.system_topics(app.config))
         assert applied[0] is False  # the no-op alone is not enough
-        assert app.reader.max_offset(topics.INTERNAL_TOPIC, 0) == 0  # hidden from readers
+        assert app.reader.max_offset(INTERNAL_TOPIC, 0) == 0  # hidden from readers
     finally:
         await group.__aexit__()
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.group.member_changes import (
     MemberChanges,
     RequestedChange,
@@ -19,7 +20,6 @@ from ledgermq.broker.state.parts.log import MembersPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.membership import Member, MemberList, Members, configured
-from ledgermq.remoting.errors import PeerError
 from tests.unit.broker.fakes import topic
 
 from .replicas import FakeLog

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.group import forward, offset_relay
-from ledgermq.broker.group.offset_relay import OffsetRelay
+from ledgermq.base.errors import LedgerMQError, RequestTimeoutError
+from ledgermq.broker.gate import forward, offset_relay
+from ledgermq.broker.gate.offset_relay import OffsetRelay
 from ledgermq.broker.state.service import Event
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import OnReply
-from ledgermq.remoting.errors import LedgerMQError, RequestTimeoutError
 from ledgermq.remoting.forwarding import HOP_FIELD
 from tests.support import until
 from tests.support.brokers import Brokers

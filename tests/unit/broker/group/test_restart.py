@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.group import rebuild as rebuild_module
 from ledgermq.broker.queues.queue_builder import QueueBuilder
 from ledgermq.broker.queues.queue_snapshot import (
@@ -25,7 +26,6 @@ from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.record import RecordPeek
 from tests.support import until
 from tests.unit.broker.fakes import topic

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.group import keeper
 from ledgermq.broker.group.queue_mark import QueueMark
 from ledgermq.broker.queues.queue_snapshot import (
@@ -23,12 +24,11 @@ from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.groups import OffsetsPut
 from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.broker.state.parts.topics import TopicDelete
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import CallerError, DiskFullError
 from ledgermq.dledger.store.slots import SlotFile, write_values
 from ledgermq.dledger.store.snapshots import Snapshot
-from ledgermq.remoting.errors import StorageError
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.disks import FaultyDisk
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records

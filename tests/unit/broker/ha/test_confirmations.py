@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.client.routing.failure import Step, classify_outcome
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records, parse_offset_msg_id

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.key_index.index_builder import IndexBuilder
 from ledgermq.broker.key_index.index_file import ENTRY_BYTES, HEADER_BYTES, IndexFile, Search, Shape
 from ledgermq.broker.key_index.record_keys import pack_keys
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DamagedError, DiskFullError
-from ledgermq.remoting.errors import StorageError
 from tests.support.disks import FaultyDisk, PowerCut
 
 from .indexes import EVER, FIRST_MS

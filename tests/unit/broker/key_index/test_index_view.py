@@ -16,12 +16,12 @@ from ledgermq.broker.key_index.index_file import IndexFile, Shape
 from ledgermq.broker.key_index.index_view import Feed, IndexView, Records
 from ledgermq.broker.key_index.record_keys import PACKED_KEY, read_keys
 from ledgermq.broker.standalone.feed import StandaloneFeed
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.store.begin import Begin
 from ledgermq.remoting.message import encode_record, pack_host
 from ledgermq.remoting.message.record import peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.disks import FaultyDisk
 from tests.unit.broker.group.replicas import FakeLog

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.key_index import key_index
 from ledgermq.broker.key_index.key_index import KeyIndex
 from ledgermq.broker.key_index.record_keys import key_hash, keys_of
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message import java_hash
 from tests.support.disks import FaultyDisk, PowerCut
 from tests.unit.dledger.power import PowerDisk

@@ -3,8 +3,8 @@
 import pytest
 
 from ledgermq.broker.key_index.record_keys import key_hash, read_keys, unpack_keys
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.message.record import encode_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 
 def record(topic: str, properties: str, sys_flag: int = 0, ms: int = 7) -> bytes:

@@ -5,6 +5,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from ledgermq.base.net.tls.contexts import client_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.client.admin.layouts import change_layout
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.consumer import LockBatchBody
@@ -14,8 +16,6 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from ledgermq.remoting.message import decode_records
-from ledgermq.remoting.tls.contexts import client_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, start_name_server
 from tests.support.requests import pull_request, topic_request

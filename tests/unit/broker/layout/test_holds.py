@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from ledgermq import Consumer
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.layout import progress, service, topic_keeper
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import order_locks
@@ -20,14 +22,12 @@ from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, Subs
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
     NotificationRequest,
     PopMessageRequest,
 )
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 from tests.support.access import ADMIN
 from tests.support.brokers import GROUP, with_accounts

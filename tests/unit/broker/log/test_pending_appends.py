@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group import node as node_module
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.dledger.errors import DiskFullError
 from ledgermq.dledger.store.ledger import Ledger
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import pack_host
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all

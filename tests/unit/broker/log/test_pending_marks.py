@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.pending_appends import PendingAppends
 from ledgermq.broker.log.record_builder import RecordBuilder
-from ledgermq.remoting.errors import PeerError
 from tests.unit.broker.fakes import BROKER
 
 MESSAGE = OutgoingRecord("T", 0, b"x", b"", 0, 0, 0, bytes(8))

@@ -5,15 +5,15 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.log.reader import is_recent
 from ledgermq.broker.queues import pulls as pulls_module
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullResult, PullStatus
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.clock import wall_ms
 from ledgermq.remoting.message import decode_records, encode_record, pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support.brokers import Brokers, pull_all
 from tests.support.requests import pull_request, send_request
 

@@ -8,15 +8,15 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.group import keeper
 from ledgermq.broker.group.record_check import GroupCheck
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullStatus
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.errors import DamagedError
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.errors import PeerError, StorageError
 from ledgermq.remoting.message import encode_record, pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.group.replicas import (
     SEGMENT_BYTES,
     FakeLog,

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.config.load import BrokerConfig, load_config
 from ledgermq.broker.log.retention_rules import (
     AgeClock,
@@ -15,7 +16,6 @@ from ledgermq.broker.log.retention_rules import (
     disk_used_ratio,
     local_hour,
 )
-from ledgermq.remoting.errors import CallerError
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS

@@ -2,8 +2,8 @@
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.stored_message import offset_id, read_stored
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import SysFlag, decode_properties, pack_host
 from tests.unit.broker.fakes import record
 

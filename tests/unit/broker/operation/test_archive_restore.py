@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import ledgermq.admin.commands.archive  # noqa: F401 (before `using` replaces what it imports)
+from ledgermq.base.clock import wall_ms
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive.folder_store import FolderStore
 from ledgermq.broker.archive.generations import ArchiveReader
@@ -18,7 +19,6 @@ from ledgermq.broker.archive.names import Kind
 from ledgermq.broker.archive.verify import Verified, Verifier
 from ledgermq.broker.operation.archive_restore import Restored, restore_from_archive
 from ledgermq.dledger.errors import CallerError
-from ledgermq.remoting.clock import wall_ms
 from tests.support import until
 from tests.support.archives import ARCHIVED, local_entries, names_of, uploaded, using
 from tests.support.brokers import Brokers, pull_all

@@ -13,11 +13,11 @@ from typing import Any, Protocol
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues import queue_files
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.queue_table import ConsumeQueues, QueueRow
 from ledgermq.dledger.errors import DiskFullError
-from ledgermq.remoting.errors import StorageError
 from tests.golden.captured import files, manifest
 from tests.support import until
 from tests.support.disks import FaultyDisk

@@ -5,10 +5,10 @@ import pytest
 from ledgermq.broker.queues.consume_queue import pack_unit
 from ledgermq.broker.queues.queue_batches import QueueBatch, read_batches
 from ledgermq.broker.queues.tags_codes import TagsCodes
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.properties import java_hash
 from ledgermq.remoting.message.record import encode_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 
 ROLLBACK = 0xC
 

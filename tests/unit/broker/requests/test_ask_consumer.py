@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq.broker.requests import ask_consumer
+from ledgermq.base.errors import ConnectionLostError, RequestTimeoutError
+from ledgermq.broker.requests.consumers import ask_consumer
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import ConnectionLostError, RequestTimeoutError
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support.requests import send_request

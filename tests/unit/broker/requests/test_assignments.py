@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ledgermq.broker.requests import assignments
+from ledgermq.broker.requests.consumers import assignments
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.parts.groups import GroupPut
 from ledgermq.broker.state.parts.topics import TopicPut

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 import ledgermq
-from ledgermq.broker.requests import broker_info
+from ledgermq.broker.requests.admin import broker_info
 from ledgermq.broker.services import Services
 from ledgermq.broker.state.stats import BrokerStats, StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion

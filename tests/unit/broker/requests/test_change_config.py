@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from ledgermq.base.config.paths import path_of
 from ledgermq.broker.config.load import KEYS, load_config
-from ledgermq.broker.requests import change_config
+from ledgermq.broker.requests.admin import change_config
 from ledgermq.namesrv.config import NamesrvConfig
-from ledgermq.remoting.process.paths import path_of
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.unit.broker.fakes import Bench
 

@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base import iteration_limit
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import not_leader
-from ledgermq.broker.requests import client_manager, clients
-from ledgermq.broker.requests.client_manager import ClientManager
+from ledgermq.broker.requests.consumers import client_manager, clients
+from ledgermq.broker.requests.consumers.client_manager import ClientManager
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.parts.groups import GroupPut
-from ledgermq.remoting import iteration_limit
 from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.heartbeat import (
@@ -25,7 +26,6 @@ from ledgermq.remoting.bodies.heartbeat import (
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import PeerError
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.unit.broker.fakes import BROKER, Bench, client, topic

@@ -5,12 +5,11 @@ from dataclasses import replace
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.requests import groups
+from ledgermq.broker.requests.admin import consumer_groups as groups
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.consumer import (
     ConsumerConnection,
     GroupList,
@@ -36,6 +35,7 @@ from ledgermq.remoting.bodies.stats import (
     OffsetWrapper,
 )
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import BROKER, Bench, topic
 
 

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.requests import long_polling
-from ledgermq.broker.requests.long_polling import HeldPull, LongPolling
-from ledgermq.remoting.clock import mono_ms
+from ledgermq.base.clock import mono_ms
+from ledgermq.broker.requests.pull import long_polling
+from ledgermq.broker.requests.pull.long_polling import HeldPull, LongPolling
 from tests.support import until
 
 FAR_MS = 1 << 60

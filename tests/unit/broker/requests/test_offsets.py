@@ -6,11 +6,11 @@ from dataclasses import replace
 import pytest
 
 from ledgermq.broker.config.fields import BrokerConfig
-from ledgermq.broker.requests import offsets
+from ledgermq.broker.requests.consumers import offsets
 from ledgermq.broker.state.parts.groups import GroupPut
 from ledgermq.broker.state.parts.topics import TopicPut
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupConfig
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import BROKER, Bench, topic
 
 QUEUE = {"consumerGroup": "g", "topic": "T", "queueId": "1"}

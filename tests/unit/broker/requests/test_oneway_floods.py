@@ -3,7 +3,7 @@
 import pytest
 
 from ledgermq.broker.delivery import transaction_ends
-from ledgermq.broker.group import forward
+from ledgermq.broker.gate import forward
 from ledgermq.broker.state.service import Event
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgermq.broker.requests import order_lock
+from ledgermq.broker.requests.consumers import order_lock
 from ledgermq.broker.state import order_locks
 from ledgermq.broker.state.order_locks import GONE_MS, LOCK_LIVE_MS, OrderLocks
 from ledgermq.broker.state.parts.topics import TopicPut

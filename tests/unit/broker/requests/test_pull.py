@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import ConnectionLostError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group.rebuild import Rebuild
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.dledger.disk import OsDisk, gather_cached
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -20,8 +20,8 @@ from ledgermq.remoting.bodies.stats import ConsumeStats
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import ConnectionLostError
 from ledgermq.remoting.message import decode_records
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits
 from tests.support.requests import pull_request, send_request
@@ -452,7 +452,7 @@ async def test_held_pulls_of_a_closed_connection_are_removed(tmp_path: Path) -> 
 async def test_pull_over_the_limit_of_held_pulls_is_answered_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.requests.long_polling.MAX_HELD", 2)
+    monkeypatch.setattr("ledgermq.broker.requests.pull.long_polling.MAX_HELD", 2)
     async with Brokers(tmp_path) as group:
         app = await filled(group)
         tasks = [asyncio.create_task(group.ask(app, waiting(5))) for _ in range(2)]

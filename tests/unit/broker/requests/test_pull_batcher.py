@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.requests import pull_batcher
+from ledgermq.broker.requests.pull import batcher as pull_batcher
 from ledgermq.dledger.disk import OsDisk, gather_cached
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_records
@@ -64,7 +64,7 @@ async def test_usual_pulls_are_served_held_and_counted_without_the_handler(
 ) -> None:
     app = await group.leader()
     monkeypatch.delattr(pull_batcher, "Pull")
-    monkeypatch.setattr("ledgermq.broker.requests.pull.Pull", None)
+    monkeypatch.setattr("ledgermq.broker.requests.pull.pulls.Pull", None)
     got = app.requests.stats.got.total
     found = await group.ask(app, pull_request("T", 60, sys_flag=WAIT | 1, commit_offset=59))
     assert [m.queue_offset for m in decode_records(found.body)] == list(range(60, 70))

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from ledgermq.broker.key_index.key_index import Found
-from ledgermq.broker.requests import query
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
+from ledgermq.broker.requests.admin import query
 from ledgermq.remoting.message import decode_records
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import BROKER, Bench, client, record
 
 STORED_MS = 1_700_000_000_456

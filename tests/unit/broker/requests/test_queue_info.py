@@ -2,8 +2,8 @@
 
 import pytest
 
-from ledgermq.broker.requests import queue_info
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
+from ledgermq.broker.requests.admin import queue_info
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import Bench, record
 
 QUEUE = {"topic": "T", "queueId": "1"}

@@ -4,14 +4,13 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.broker.delivery.delay_rules import TIMER_OUT
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.pending_appends import ignore
-from ledgermq.broker.requests import recent_sends
-from ledgermq.broker.requests.recent_sends import Sent
-from ledgermq.broker.state.topics import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
+from ledgermq.broker.requests.send import recent_sends
+from ledgermq.broker.requests.send.recent_sends import Sent
 from ledgermq.remoting.client import RemotingClient
-from ledgermq.remoting.clock import mono_ms
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
@@ -19,6 +18,7 @@ from ledgermq.remoting.message.batch import BatchItem, encode_batch
 from ledgermq.remoting.message.ids import pack_host, parse_offset_msg_id
 from ledgermq.remoting.message.recall_handle import RecallHandle
 from ledgermq.remoting.message.record import decode_record
+from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits, pull_all
 from tests.support.requests import send_request

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.client import RemotingClient
@@ -18,6 +17,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from ledgermq.remoting.message import MessageExt, offset_msg_id
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.golden.captured import frames
 from tests.support import until
 from tests.support.brokers import HOST, Brokers, pull_all

@@ -7,16 +7,16 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
-from ledgermq.broker.requests import send_back
+from ledgermq.broker.requests.send import send_back
 from ledgermq.broker.state.parts.groups import GroupPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import SysFlag, decode_properties, offset_msg_id, pack_host
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
 from tests.unit.broker.fakes import BROKER, Bench, record, topic
 

@@ -5,10 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ledgermq.broker.requests import topics
+from ledgermq.broker.requests.admin import topics
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.broker.state.stats import BrokerStats
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.registration import (
     TopicConfig,
     TopicConfigList,
@@ -17,6 +16,7 @@ from ledgermq.remoting.bodies.registration import (
 from ledgermq.remoting.bodies.route import TopicList
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
 from ledgermq.remoting.command import response
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import Bench, topic
 
 CREATE = {

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.standalone.appends import does_not_wait
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.message import pack_host
 from tests.support import until
 from tests.support.disks import FaultyDisk

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.broker.standalone import dispatch as module
@@ -20,7 +21,6 @@ from ledgermq.broker.standalone.places import Places
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DamagedError
-from ledgermq.remoting.errors import StorageError
 from ledgermq.remoting.message.properties import java_hash
 from tests.support import until
 from tests.unit.remoting.messages import record

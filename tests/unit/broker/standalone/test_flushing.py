@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.standalone.flushing import PAGE_BYTES, Flusher, FlushPolicy
 from ledgermq.dledger.host import Host
-from ledgermq.remoting.errors import StorageError
 from tests.support import until
 
 from .standalone_logs import open_standalone, put

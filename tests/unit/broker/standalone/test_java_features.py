@@ -2,8 +2,8 @@
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.broker.operation.import_store import import_java_store
-from ledgermq.remoting.errors import CallerError
 from tests.support.brokers import Brokers
 from tests.support.standalone import StandaloneBroker
 from tests.unit.broker.operation.test_import_store import SIZE, content, java_store, quiet

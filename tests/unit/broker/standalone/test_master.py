@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import CallerError, StorageError
 from ledgermq.broker.standalone.checkpoint import Checkpoint
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.errors import DamagedError, DiskFullError
 from ledgermq.dledger.store.last_run import LastRunFile
-from ledgermq.remoting.errors import CallerError, StorageError
 from tests.support import until
 from tests.support.output import read_line
 from tests.support.requests import send_request

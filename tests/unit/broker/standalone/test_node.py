@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.standalone import tables
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.errors import LedgerMQError, PeerError
 from tests.support import until
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
@@ -377,7 +377,7 @@ async def test_offsets_that_found_no_room_are_saved_by_the_stop(
         await with_group(broker)
         broker.disk.room = 0
         await broker.commit(3)
-        told = "consumer offsets are in memory only"
+        told = "offsets are in memory only"
         await until(lambda: told in caplog.text)
         enough = len(broker.disk.failed) + 3
         await until(lambda: len(broker.disk.failed) >= enough)

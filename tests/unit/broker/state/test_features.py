@@ -4,11 +4,11 @@ from itertools import permutations
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.state.features import WORDS, Feature, require, require_all_in_use
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.log import MembersPut
-from ledgermq.remoting.errors import PeerError
 
 
 def with_member_list() -> Metadata:

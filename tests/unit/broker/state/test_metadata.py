@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.errors import StorageError
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import PAYLOAD_VERSION, Op, encode_op
 from ledgermq.broker.state.parts.base import Change, ChangeKind, MetadataError
@@ -19,7 +20,6 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupTable,
 )
 from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
-from ledgermq.remoting.errors import StorageError
 from tests.unit.broker.fakes import topic
 
 

@@ -7,11 +7,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.state.offset_buffer import OffsetBuffer, OnDone
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import OffsetsPut
-from ledgermq.remoting.errors import PeerError
 from tests.support import until
 
 APPLIED = AppendResult(0, 0)

@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.state import topics as rules
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.errors import PeerError
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import BROKER, topic
 
 
@@ -42,7 +43,7 @@ def test_group_names(name: str, is_good: bool) -> None:
     [
         ("TBW102", True),
         ("RMQ_SYS_TRANS_HALF_TOPIC", True),
-        (rules.INTERNAL_TOPIC, True),
+        (INTERNAL_TOPIC, True),
         ("rmq_sys_wheel_timer", True),
         ("RaftCluster", True),
         ("RaftNode00", True),
@@ -61,7 +62,7 @@ def test_is_system(name: str, is_system: bool) -> None:
         pytest.param("a b", 29, id="bad name"),
         pytest.param("SCHEDULE_TOPIC_XXXX", 16, id="schedule"),
         pytest.param("RMQ_SYS_TRANS_HALF_TOPIC", 16, id="half"),
-        pytest.param(rules.INTERNAL_TOPIC, 16, id="internal"),
+        pytest.param(INTERNAL_TOPIC, 16, id="internal"),
     ],
 )
 def test_refuses_sends_to_invalid_and_closed_topics(name: str, code: int) -> None:
@@ -78,7 +79,7 @@ def test_accepts_sends(name: str) -> None:
 def test_refuses_the_internal_topic_among_other_names() -> None:
     rules.refuse_internal("T", None, "%RETRY%g")
     with pytest.raises(PeerError) as e:
-        rules.refuse_internal("T", None, rules.INTERNAL_TOPIC)
+        rules.refuse_internal("T", None, INTERNAL_TOPIC)
     assert e.value.code == 16
 
 
@@ -124,7 +125,7 @@ def test_system_topics() -> None:
         "RMQ_SYS_LEDGERMQ_POP": (1, 6),
         "TBW102": (8, 7),
     }
-    assert rules.INTERNAL_TOPIC not in table
+    assert INTERNAL_TOPIC not in table
 
 
 def test_system_topics_depend_on_the_configuration() -> None:

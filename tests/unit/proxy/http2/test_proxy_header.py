@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ledgermq.base.net.tls.contexts import server_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.proxy_header import parse_header, read_balancers
-from ledgermq.remoting.tls.contexts import server_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 
 from .client import HELLO, Wire
 from .service import Service

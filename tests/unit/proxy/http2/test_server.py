@@ -6,13 +6,13 @@ import ssl
 
 import pytest
 
+from ledgermq.base.errors import CallerError
+from ledgermq.base.net.tls.contexts import server_tls
+from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.proxy.http2 import server as server_module
 from ledgermq.proxy.http2.limits import Limits
 from ledgermq.proxy.http2.server import GrpcServer
-from ledgermq.remoting.errors import CallerError
 from ledgermq.remoting.shared_limits import SharedLimits
-from ledgermq.remoting.tls.contexts import server_tls
-from ledgermq.remoting.tls.settings import TlsSettings
 from tests.support import until
 
 from .client import (

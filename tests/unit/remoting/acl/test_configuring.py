@@ -5,11 +5,11 @@ from typing import Any, cast
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.registry import ProcessorRegistry
 
 

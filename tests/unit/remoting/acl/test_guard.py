@@ -6,6 +6,7 @@ from typing import cast
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.guard import AccessGuard
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -14,7 +15,6 @@ from ledgermq.remoting.acl.rules import Rules
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.errors import PeerError
 from ledgermq.remoting.registry import ProcessorRegistry
 from tests.support.access import ADMIN, APP, READER, signed, write_rules
 

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.base.errors import CallerError
 from ledgermq.remoting.acl import rule_files
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.acl.rule_files import RuleFiles, find_folder
 from ledgermq.remoting.acl.rules import Rule
-from ledgermq.remoting.errors import CallerError
 from tests.support.access import ADMIN, APP, RULES, write_rules
 
 SECOND = "accounts:\n- accessKey: second1\n  secretKey: 0123456\n  admin: on\n"

@@ -4,6 +4,7 @@ from itertools import product
 
 import pytest
 
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.remoting.acl import users
 from ledgermq.remoting.acl.file_accounts import read_account
@@ -15,7 +16,6 @@ from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.bodies.acl import UserInfo
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.errors import PeerError
 from tests.support.access import signed
 from tests.support.requests import send_request
 from tests.support.users import INNER, SHOP, SHOP_RULES

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ledgermq.broker.requests import send_batcher
-from ledgermq.broker.requests.send_encoder import SendEncoder
+from ledgermq.broker.requests.send import batcher as send_batcher
+from ledgermq.broker.requests.send.encoder import SendEncoder
 from ledgermq.compiled import PAIRS
 
 

@@ -5,9 +5,9 @@ from typing import Any, cast
 
 from hypothesis import strategies as st
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import topic
 
 MAX_BODY = 64

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from ledgermq.broker.state.topics import INTERNAL_TOPIC
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.layout import Phase, TopicLayout
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import MAX_PROPERTIES_BYTES
 from ledgermq.remoting.message.batch import BatchItem
 from ledgermq.remoting.message.record import decode_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.golden.captured import frames as golden_frames
 from tests.support.fuzz import attacked, mutated
 from tests.unit.broker.fakes import topic

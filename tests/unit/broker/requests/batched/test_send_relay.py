@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, cast
 import pytest
 from hypothesis import example, given
 
-from ledgermq.broker.group import send_relay
-from ledgermq.broker.group.forwarded_sends import ForwardedSends, Origin
+from ledgermq.broker.gate import send_relay
+from ledgermq.broker.gate.forwarded_sends import ForwardedSends, Origin
 from ledgermq.broker.state.service import Event
 from ledgermq.compiled import PAIRS
 from ledgermq.remoting import frame

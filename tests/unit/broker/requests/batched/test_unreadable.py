@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
-from ledgermq.broker.group.forward import Gate
+from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.state.service import ServiceState
 from ledgermq.remoting import frame
 from ledgermq.remoting.command import response

@@ -1,0 +1,1 @@
+"""Runs, forwards or holds the requests that only a leader may serve."""

@@ -1,0 +1,532 @@
+"""The gate before every handler that only the leader may run.
+
+The ready leader runs the handler. A follower forwards the request, on one pipelined connection.
+Without a leader the request waits: clients learn of a new leader late (Java queries the route every
+30 s), and with a short wait here their sends do not fail. If the leader is lost before it responds
+to a send, the follower forwards that send to the next leader, which detects duplicates: see
+`requests/recent_sends.py`. Source: docs/internals/architecture.md, "Requests at a follower".
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.tasks import cancel_all
+from ledgermq.broker.interfaces import NOT_LEADER, not_leader
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state.service import Event, Service
+from ledgermq.remoting import frame
+from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.codes import RequestCode, ResponseCode, Where
+from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request, response
+from ledgermq.remoting.connection import Connection, Handler, HandlerResult
+from ledgermq.remoting.forwarding import (
+    CLIENT_FIELD,
+    HOLD_FIELD,
+    HOP_FIELD,
+    REPEAT_FIELD,
+    client_address,
+    max_fields_bytes,
+    refuse_oversized,
+    with_fields,
+)
+from ledgermq.remoting.message.properties import whole_number
+from ledgermq.remoting.pending_calls import Outcome
+from ledgermq.remoting.registry import ProcessorRegistry
+
+from .forwarded_sends import Origin
+from .offset_relay import OffsetRelay
+from .send_relay import SendRelay
+
+log = logging.getLogger(__name__)
+
+# Time for the leader's work, after the wait for a leader. Clients wait 3 s for a send.
+_WORK_MS = 1000
+# Time for which a replaced leader may still respond; then its connection is closed.
+_REPLACED_S = 0.2
+# Ordinal of V5_3_1. Later clients connect again after GO_AWAY, or send to another broker name.
+_LAST_WITHOUT_GO_AWAY = 475
+# If no request arrives for this long, the rejected clients have moved to other nodes.
+_QUIET_MS = 100
+_MAX_HELD = 10_000
+_MAX_HELD_BYTES = 64 << 20
+# Above this many unsent bytes nothing more is forwarded. If the leader has also sent nothing for
+# `_SILENCE_MS`, the connection is aborted and another one is opened.
+_MAX_BACKLOG_BYTES = 64 << 20
+_SILENCE_MS = 3000
+# Above this many, one-way requests wait in their connections, so that they do not delay the others.
+_MAX_ONEWAY_BACKLOG_BYTES = 1 << 20
+_SWEEP_S = 0.02
+# Maximum sends that are forwarded in one write; other connections are served in between.
+_MAX_RELAYED = 256
+
+_LEASE_CODES = frozenset(code for code in RequestCode if Where.LEADER in code.row.where)
+_SEND_CODES = frozenset(
+    {RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE}
+)
+
+
+class _Held(NamedTuple):
+    """A request for the leader; `repeated`: an earlier leader may have carried it out."""
+
+    connection: Connection
+    command: RemotingCommand
+    handler: Handler
+    deadline_ms: int
+    size: int
+    repeated: bool = False
+
+
+class Gate:
+    """Runs, forwards or holds requests.
+
+    Invariant: at most `_MAX_HELD` requests with `_MAX_HELD_BYTES` are held, and as many are in
+    flight to the leader.
+
+    Attributes:
+        hold_ms: longest wait of a request for a leader.
+        changed: is set when the role, pending appends or held requests may have changed; a stop
+            waits for it.
+    """
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        hold_ms: int = 2000,
+        access: Access | None = None,
+        *,
+        tls: ClientTls | None = None,
+        knows_consumers: bool = False,
+    ) -> None:
+        """Create the gate of `node`.
+
+        Args:
+            node: this node.
+            hold_ms: longest wait of a request for a leader.
+            access: signs what is sent to the leader.
+            tls: of the connection to the leader.
+            knows_consumers: this node knows all consumers also as a follower.
+        """
+        self._knows_consumers = knows_consumers
+        self._node = node
+        self._access = access or Access()
+        self.hold_ms = hold_ms
+        self.changed = asyncio.Event()
+        self._relay = SendRelay(self._on_relayed, self.changed.set)
+        responses = ProcessorRegistry()
+        responses.add_batched(ResponseCode.SUCCESS, self._relay.respond)
+        self._client = RemotingClient(responses, tls=tls)
+        self._handlers: dict[int, Handler] = {}
+        self._held: deque[_Held] = deque()
+        self._held_bytes = 0
+        self._sweeper: asyncio.TimerHandle | None = None
+        self._connecting: dict[str, asyncio.Task[None]] = {}
+        # Where requests were forwarded last.
+        self._linked_to: str | None = None
+        # Clients whose sends get no response because this node stops.
+        self._unanswered: set[Connection] = set()
+        # Clients whose sends were forwarded.
+        self._senders: set[Connection] = set()
+        self._unreachable: str | None = None
+        # Forwarded requests, without the sends of the relay.
+        self._in_flight = 0
+        self._in_flight_bytes = 0
+        self._refused_ms = 0
+        self._clogged_since_ms: int | None = None
+        self._offsets = OffsetRelay(
+            self._link_with_room,
+            may_apply=self._takes_offsets,
+            apply=self._apply_offset,
+            mark=self._mark,
+        )
+
+    def wrap(self, code: int, handler: Handler) -> Handler:
+        """A handler that runs only where this node leads, and forwards the request elsewhere."""
+        needs_lease = code in _LEASE_CODES
+        self._handlers[code] = handler
+
+        def gated(connection: Connection, command: RemotingCommand) -> HandlerResult:
+            if self._may_run(needs_lease=needs_lease):
+                return handler(connection, command)
+            # Malformed fields must close this client's connection, not the one to the leader, which
+            # has other clients' requests in flight.
+            command.check_ext()
+            error = refuse_oversized(command)
+            if error is not None:
+                return error
+            size = max_fields_bytes(command) + len(command.body)
+            deadline_ms = mono_ms() + self._hold_ms(command)
+            self._pass_on(_Held(connection, command, handler, deadline_ms, size))
+            return None
+
+        return gated
+
+    def is_open(self) -> bool:
+        """Whether this node runs the leader's handlers now."""
+        return self._node.service.now is Service.SERVING and self._node.takes_appends
+
+    def _may_run(self, *, needs_lease: bool) -> bool:
+        return self.is_open() and (not needs_lease or self._node.leads_surely)
+
+    # --- forwarding ---------------------------------------------------------------------------
+
+    def forward_sends(self, connection: Connection, frames: list[bytes], at: int) -> int:
+        """Forward the sends from `frames[at]` on together; return the position of the first left.
+
+        The handlers of `wrap` get the others, and all sends that need an access check or must wait.
+        """
+        if self._access.guard is not None or self._held or self._node.service.refuses:
+            return at
+        link, room = self._link_with_room(), self._room()
+        if link is None or room <= 0:
+            return at
+        origin = Origin(connection, mono_ms() + self.hold_ms)
+        fields = _forwarding_fields(connection.remote, self.hold_ms)
+        sends = frames[at : at + min(room, _MAX_RELAYED)]
+        count = self._relay.forward(link, origin, sends, fields, self.hold_ms + _WORK_MS)
+        if count:
+            self._add_sender(connection)
+        return at + count
+
+    def _on_relayed(self, origin: Origin, data: bytes, outcome: Outcome) -> None:
+        command = frame.decode(data)
+        handler = self._handlers[command.code]
+        self._finish(_Held(origin.client, command, handler, origin.deadline_ms, len(data)), outcome)
+
+    def _room(self) -> int:
+        """Return how many more requests may be in flight to the leader."""
+        if self._in_flight_bytes + self._relay.sends.size >= _MAX_HELD_BYTES:
+            return 0
+        return _MAX_HELD - self._in_flight - len(self._relay.sends)
+
+    @property
+    def _has_in_flight(self) -> bool:
+        return self._in_flight + len(self._relay.sends) > 0
+
+    def _link(self) -> Connection | None:
+        """The open connection to the leader; None while it is being opened."""
+        address = self._node.leader_address
+        if address is None:
+            return None
+        self._link_to(address)
+        connection = self._client.peek(address)
+        if connection is not None and not connection.closed:
+            return connection
+        if address not in self._connecting:
+            task = asyncio.get_running_loop().create_task(self._open(address))
+            self._connecting[address] = task
+        return None
+
+    def _link_to(self, address: str | None) -> None:
+        """Forward requests there from now on, or nowhere because this node leads."""
+        if self._linked_to not in (None, address):
+            asyncio.get_running_loop().call_later(_REPLACED_S, self._unlink, self._linked_to)
+        self._linked_to = address
+
+    def _unlink(self, address: str) -> None:
+        """Disconnect from a replaced leader that has not responded; its requests are repeated."""
+        link = self._client.peek(address)
+        if link is not None and address != self._linked_to and self._has_in_flight:
+            link.abort("it no longer leads and has not responded to all requests")
+
+    def _link_with_room(self) -> Connection | None:
+        """The open connection to the leader, if its backlog has room."""
+        link = self._link()
+        return link if link is not None and self._has_room(link) else None
+
+    def _has_room(self, link: Connection) -> bool:
+        if link.backlog_bytes <= _MAX_BACKLOG_BYTES:
+            self._clogged_since_ms = None
+            return True
+        now_ms = mono_ms()
+        if self._clogged_since_ms is None:
+            self._clogged_since_ms = now_ms
+        elif now_ms - max(self._clogged_since_ms, link.last_activity_ms) > _SILENCE_MS:
+            self._clogged_since_ms = None
+            link.abort("the leader neither reads nor responds")
+        return False
+
+    def _pass_on(self, held: _Held) -> None:
+        if self._node.service.refuses:
+            self._turn_away(held)
+            return
+        link = self._link() if held.command.field(HOP_FIELD) is None else None
+        if link is None:
+            self._hold(held)
+        else:
+            self._forward(link, held)
+
+    def _forward(self, link: Connection, held: _Held) -> None:
+        command, size = held.command, held.size
+        left_ms = max(held.deadline_ms - mono_ms(), 0)
+        added = _forwarding_fields(client_address(held.connection, command), left_ms)
+        if held.repeated:
+            added[REPEAT_FIELD] = "1"
+        copy = with_fields(command, added)
+        self._access.vouch(copy)
+        has_room = self._has_room(link)
+        if command.flag & ONEWAY_FLAG:
+            if has_room and link.backlog_bytes <= _MAX_ONEWAY_BACKLOG_BYTES:
+                link.oneway(copy)
+            else:
+                _overload(held, "the leader has not read the earlier requests")
+            return
+        if not has_room or self._room() <= 0:
+            _overload(held, "too many requests are in flight to the leader")
+            return
+        self._in_flight += 1
+        self._in_flight_bytes += size
+
+        def on_reply(outcome: Outcome) -> None:
+            self._in_flight -= 1
+            self._in_flight_bytes -= size
+            self._finish(held, outcome)
+
+        encoded = frame.EncodedRequest(copy.opaque, copy.code, frame.encode(copy))
+        link.call_encoded(encoded, left_ms + _WORK_MS, on_reply, reads_fields=True)
+        if command.code in _SEND_CODES:
+            self._add_sender(held.connection)
+
+    def _finish(self, held: _Held, outcome: Outcome) -> None:
+        """Pass the leader's response on to the client, or hold a send for the next leader."""
+        self.changed.set()
+        if _lost_leader(outcome) and self._may_repeat(held):
+            self._hold(held._replace(repeated=True))
+            return
+        if isinstance(outcome, Exception):
+            outcome = response(
+                ResponseCode.SYSTEM_ERROR,
+                f"the leader was lost while it worked on this request ({outcome}): it may"
+                " have been carried out; send it again",
+            )
+        held.connection.reply(held.command, outcome)
+
+    def _add_sender(self, connection: Connection) -> None:
+        self._senders.add(connection)
+        if connection.closed:
+            self.connection_closed(connection)
+
+    def connection_closed(self, connection: Connection) -> None:
+        """Report that a client's last responses may be lost, unless it has unregistered."""
+        self._unanswered.discard(connection)
+        if connection not in self._senders:
+            return
+        self._senders.discard(connection)
+        link = self._link()
+        if link is not None and not connection.unregistered:
+            lost = request(RequestCode.CLIENT_LOST, {"client": connection.remote})
+            self._access.sign(lost)
+            link.oneway(lost)
+
+    def _may_repeat(self, held: _Held) -> bool:
+        """Whether to forward a request again that a leader may have carried out.
+
+        Only sends: the next leader detects duplicates of those.
+        """
+        is_send = held.command.code in _SEND_CODES
+        return is_send and not self._node.service.refuses and mono_ms() < held.deadline_ms
+
+    def _hold_ms(self, command: RemotingCommand) -> int:
+        """How long a request may wait for a leader; a forwarded one has waited before."""
+        left = command.field(HOLD_FIELD) or ""
+        return min(whole_number(left, self.hold_ms), self.hold_ms)
+
+    async def _open(self, address: str) -> None:
+        try:
+            await self._client.connect(address)
+        except LedgerMQError as e:
+            # The next sweep tries again, as long as requests are held.
+            if self._unreachable != address:
+                log.warning("cannot forward to the leader yet: %s", e)
+            self._unreachable = address
+            return
+        finally:
+            del self._connecting[address]
+        self._unreachable = None
+        self.release()
+
+    # --- holding ------------------------------------------------------------------------------
+
+    def _hold(self, held: _Held) -> None:
+        if len(self._held) >= _MAX_HELD or self._held_bytes >= _MAX_HELD_BYTES:
+            _overload(held, "no leader, and too many requests wait for one")
+            return
+        self._held.append(held)
+        self._held_bytes += held.size
+        self._plan_sweep()
+
+    def _plan_sweep(self) -> None:
+        if self._held and self._sweeper is None:
+            self._sweeper = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+
+    def _sweep(self) -> None:
+        self._sweeper = None
+        now_ms = mono_ms()
+        late = [h for h in self._held if h.deadline_ms <= now_ms]
+        if late:
+            self._keep([h for h in self._held if h.deadline_ms > now_ms])
+            for held in late:
+                # After this code, Java clients of all versions send to another broker name.
+                is_send = held.command.code in _SEND_CODES
+                _refuse(held, ResponseCode.SYSTEM_ERROR if is_send else None)
+        self.release()
+
+    def _keep(self, held: Iterable[_Held]) -> None:
+        self._held = deque(held)
+        self._held_bytes = sum(h.size for h in self._held)
+
+    def release(self) -> None:
+        """Try the held requests again, in order, after a change of role, lease, link or queues."""
+        self.changed.set()
+        self._offsets.flush()
+        if self.is_open():
+            self._link_to(None)
+        if not self._held:
+            return
+        if self._may_run(needs_lease=False) or self._link() is not None:
+            held = [one for one in self._held if not _is_abandoned(one)]
+            self._keep(())
+            for one in held:
+                if self._may_run(needs_lease=one.command.code in _LEASE_CODES):
+                    one.connection.serve(one.command, one.handler)
+                else:
+                    self._pass_on(one)
+        self._plan_sweep()
+
+    @property
+    def holding(self) -> bool:
+        """Whether requests or offsets wait for a leader."""
+        return bool(self._held) or self._offsets.busy
+
+    @property
+    def quiet(self) -> bool:
+        """After `refuse`: whether all responses are sent, and no request came for `_QUIET_MS`."""
+        return not self.busy and mono_ms() - self._refused_ms >= _QUIET_MS
+
+    @property
+    def busy(self) -> bool:
+        """Whether requests or offsets are held or in flight to the leader."""
+        return self.holding or self._has_in_flight
+
+    def refuse(self) -> None:
+        """Reject held and new requests at once as a node that does not lead, because it stops."""
+        self._node.service.on(Event.REFUSES)
+        self._refused_ms = mono_ms()
+        held = list(self._held)
+        self._keep(())
+        for one in held:
+            self._turn_away(one)
+
+    def _turn_away(self, held: _Held) -> None:
+        """Reject a request; leave a client's send without a response until `disconnect_senders`.
+
+        Java clients repeat an asynchronous send after a lost connection, but not after an error.
+        They may also forget a send on a lost connection, so newer ones get GO_AWAY.
+        """
+        if held.command.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP and self._knows_consumers:
+            # The Go client takes an error for an empty list, and drops its queues.
+            held.connection.serve(held.command, held.handler)
+            return
+        is_send = held.command.code in _SEND_CODES and held.command.field(HOP_FIELD) is None
+        if is_send and held.command.version <= _LAST_WITHOUT_GO_AWAY:
+            self._unanswered.add(held.connection)
+            return
+        self._refused_ms = mono_ms()
+        _refuse(held, ResponseCode.GO_AWAY if is_send else None)
+
+    @property
+    def has_senders(self) -> bool:
+        """Whether a client with an unanswered send still sends, or gets an earlier response.
+
+        A client that writes while its connection is reset may forget what it has sent before.
+        """
+        since_ms = mono_ms() - _QUIET_MS
+        waiting = (c for c in self._unanswered if not c.closed)
+        return any(
+            c.last_activity_ms > since_ms or c.backlog_bytes or c.unacknowledged_ms() is not None
+            for c in waiting
+        )
+
+    def disconnect_senders(self) -> None:
+        """Reset the connections with unanswered sends."""
+        for connection in list(self._unanswered):
+            connection.abort()
+
+    def _mark(self, command: RemotingCommand) -> None:
+        """Mark a request of this node itself, which the leader must not forward."""
+        command.ext[HOP_FIELD] = "1"
+        self._access.sign(command)
+
+    def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        """Commit a consumer offset that came with a pull, here or at the leader.
+
+        While leadership is handed over it waits for the next leader: the client does not repeat it.
+        """
+        if self._takes_offsets():
+            self._node.commit_offset(group, topic, queue_id, offset)
+        else:
+            self._offsets.put(group, topic, queue_id, offset)
+
+    def _takes_offsets(self) -> bool:
+        is_handing_over = self._node.service.now is Service.HANDING_OVER
+        return self._node.takes_appends and not is_handing_over
+
+    def keep_offsets(self) -> None:
+        """Commit the waiting offsets here, on a leader that stops without a successor."""
+        if self._node.takes_appends:
+            self._offsets.keep_here()
+
+    def _apply_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
+        """Commit an offset that had to wait, unless the group has read further since."""
+        known = self._node.query_offset(group, topic, queue_id)
+        if known is None or known < offset:
+            self._node.commit_offset(group, topic, queue_id, offset)
+
+    async def close(self) -> None:
+        """Close the link to the leader."""
+        self.refuse()
+        self._offsets.close()
+        if self._sweeper:
+            self._sweeper.cancel()
+        await cancel_all(*self._connecting.values())
+        await self._client.close()
+
+
+def _forwarding_fields(client: str, left_ms: int) -> dict[str, str]:
+    """Return the fields that a forwarded request gets. The leader expects them in this order."""
+    return {HOP_FIELD: "1", CLIENT_FIELD: client, HOLD_FIELD: str(left_ms)}
+
+
+def _is_abandoned(held: _Held) -> bool:
+    """Whether a follower forwarded this send, and has lost the connection since.
+
+    The follower or its client then repeats the send at another leader. Storing it here later would
+    only create a duplicate, which may even arrive after the message was recalled.
+    """
+    command = held.command
+    is_forwarded_send = command.code in _SEND_CODES and command.field(HOP_FIELD) is not None
+    return held.connection.closed and is_forwarded_send and not command.is_oneway
+
+
+def _lost_leader(outcome: Outcome) -> bool:
+    """Whether the leader was lost, or no longer leads, before it responded."""
+    if isinstance(outcome, Exception):
+        return True
+    return outcome.code != ResponseCode.SUCCESS and (outcome.remark or "").startswith(NOT_LEADER)
+
+
+def _refuse(held: _Held, code: ResponseCode | None = None) -> None:
+    error = not_leader()
+    held.connection.reply(held.command, response(code or error.code, error.remark))
+
+
+def _overload(held: _Held, reason: str) -> None:
+    """Reject a request; the client's connection retries a one-way request."""
+    busy = response(ResponseCode.SYSTEM_BUSY, f"[OVERLOAD]{reason}")
+    held.connection.reply(held.command, busy)

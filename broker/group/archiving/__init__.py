@@ -1,0 +1,1 @@
+"""What the leader of a broker group does for its archive: upload, expire, report."""

@@ -1,0 +1,136 @@
+"""Hands leadership over before a stop, so that no send fails.
+
+The leader holds new sends, transfers leadership, forwards the held sends to the new leader, and
+waits until name servers list it. When all nodes are stopped at once no other node can lead, and the
+last one must not wait: docker and systemd kill processes that take long to stop.
+Source: docs/internals/architecture.md, "SIGTERM".
+
+Java and Go producers ask for the route every 30 s. Until then they send to the old leader, unless
+their route has a group address or write aliases; Go producers never get aliases. While such a
+producer is connected, the node forwards its sends as a follower, and stops when all have asked.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.tasks import cancel_all, wait_up_to
+from ledgermq.broker.gate.forward import Gate
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.state.service import Event, Service
+from ledgermq.dledger.server import LogServer
+from ledgermq.remoting.bodies.route import ALIAS_LANGUAGES, OWN_LANGUAGE
+
+log = logging.getLogger(__name__)
+
+# Longest wait of a step.
+_STEP_S = 1.5
+# Without a majority for this long no step can succeed; a connection that was reset is back sooner.
+_ALONE_S = 0.3
+_ROUTES_S = 2.0
+# Longest time for which a producer uses an old route, and some for its requests.
+_OLD_ROUTES_S = 35.0
+# No event reports that time has passed, that a client's host has acknowledged a response, or that
+# another node has disconnected. So a wait polls at this interval.
+_LOOK_S = 0.02
+
+
+class LeadershipTransfer:
+    """One attempt of one node."""
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        log_server: LogServer,
+        gate: Gate,
+        registrar: Registrar,
+        languages: Callable[[], set[str]],
+    ) -> None:
+        """`languages` returns those of the connected producers."""
+        self._node = node
+        self._log = log_server
+        self._gate = gate
+        self._registrar = registrar
+        # Producers at a group address follow the leader without a new route.
+        self._languages = set if registrar.routes_have_group_address() else languages
+
+    async def run(self) -> None:
+        """Hand leadership over, if this node leads; forward the sends of old routes."""
+        rerouted = {OWN_LANGUAGE}
+        if not await self._hand_over() or self._languages() <= rerouted:
+            return
+        if not await self._registrar.lacks_write_aliases():
+            rerouted |= ALIAS_LANGUAGES
+        if self._languages() <= rerouted:
+            return
+        log.info(
+            "%s producers know only this node: it forwards their sends for up to %d s, until they"
+            " know the new leader",
+            ", ".join(sorted(self._languages() - rerouted)),
+            _OLD_ROUTES_S,
+        )
+        await self._wait(lambda: self._node.ready or self._languages() <= rerouted, _OLD_ROUTES_S)
+        await self._hand_over()  # a preferred leader may have got leadership back
+
+    async def _hand_over(self) -> bool:
+        """Hand leadership over, if this node leads; whether another one leads instead."""
+        # No offset can be written until a transfer to a preferred leader has ended.
+        await self._wait(lambda: not self._log.core.transferring)
+        if not self._node.ready:
+            return False
+        self._node.service.on(Event.HANDS_OVER)
+        # Twice: a request that was running when the gate closed may have changed an offset since.
+        for _ in range(2):
+            self._node.flush_offsets()
+            await self._wait(lambda: self._node.pending_count == 0)
+        if len(self._log.members.voters) == 1:
+            return False
+        self._log.transfer()
+        await self._wait(self._is_over)
+        if self._node.leader_address is None:
+            log.warning("leadership could not be handed over; the other nodes will elect a leader")
+            return False
+        await self._wait(lambda: not self._gate.holding)
+        await self._wait_for_routes()
+        return True
+
+    def _is_over(self) -> bool:
+        """Whether another node leads, or the transfer has failed."""
+        is_kept = self._node.service.now is Service.SERVING
+        return is_kept or self._node.leader_address is not None
+
+    async def _wait_for_routes(self) -> None:
+        """Wait until name servers list the new leader: clients query them after the stop."""
+        asking = asyncio.create_task(self._registrar.wait_for_leader_elsewhere())
+        asking.add_done_callback(lambda _: self._gate.changed.set())
+        await self._wait(asking.done, _ROUTES_S)
+        await cancel_all(asking)
+
+    async def _wait(self, condition: Callable[[], bool], most_s: float = _STEP_S) -> None:
+        members = self._log.members
+        await wait_for(condition, self._gate.changed, lambda: members.sees_majority, most_s)
+
+
+async def wait_for(
+    condition: Callable[[], bool],
+    changed: asyncio.Event,
+    can_come: Callable[[], bool],
+    most_s: float = _STEP_S,
+) -> bool:
+    """Wait for `condition`; False after `most_s`, or when `can_come` was false for `_ALONE_S`.
+
+    `changed` is set when `condition` may have changed.
+    """
+    now_ms = mono_ms()
+    end_ms, could_ms = now_ms + int(most_s * 1000), now_ms
+    while not condition():
+        now_ms = mono_ms()
+        if can_come():
+            could_ms = now_ms
+        if now_ms > min(end_ms, could_ms + int(_ALONE_S * 1000)):
+            return False
+        await wait_up_to(_LOOK_S, changed.wait())
+        changed.clear()
+    return True

@@ -1,0 +1,1 @@
+"""Requests of operators: topics, consumer groups, queries, and the broker itself."""

@@ -1,0 +1,97 @@
+"""Queries of messages by key."""
+
+from ledgermq.broker.key_index.key_index import Found
+from ledgermq.broker.key_index.record_keys import keys_of
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.query import QueryMessageRequest, QueryMessageResponse
+from ledgermq.remoting.message import peek_record
+
+# Most messages in the answer to a query by message id. Source: defaultQueryMaxNum.
+_UNIQUE_KEY_COUNT = 32
+# Clients refuse frames of more than 16 MiB.
+_MAX_ANSWER_BYTES = 15 << 20
+_NOT_FOUND = "can not find message, maybe time range not correct"
+_ANSWERED_ELSEWHERE = "the leader answers this query, once"
+
+
+@serves(RequestCode.QUERY_MESSAGE)
+async def query_message(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The records with a key, oldest first.
+
+    Java's client asks every broker name of a route and shows all results, and the write aliases
+    name a group several times. So the leader serves the query for the group, and only one of the
+    equal queries that a client sends at once. Followers serve it while there is no leader.
+    """
+    header = QueryMessageRequest.of(command)
+    topics.refuse_internal(header.topic)
+    query = connection, tuple(command.ext.values())
+    if query in broker.running_queries or not _answers(broker, connection, command):
+        return response(ResponseCode.QUERY_NOT_FOUND, _ANSWERED_ELSEWHERE)
+    broker.running_queries.add(query)
+    try:
+        await connection.limits.answers.wait(_MAX_ANSWER_BYTES)
+        found, records = await find(broker, header)
+    finally:
+        broker.running_queries.discard(query)
+    # As in upstream, the end of the index is 0 when it had no match.
+    ends = (found.last_store_ms, found.last_offset) if found.offsets else (0, 0)
+    answer = QueryMessageResponse(
+        index_last_update_timestamp=ends[0], index_last_update_phyoffset=ends[1]
+    )
+    if not records:
+        return response(ResponseCode.QUERY_NOT_FOUND, _NOT_FOUND, ext=answer.to_ext())
+    return response(ResponseCode.SUCCESS, ext=answer.to_ext(), body=records)
+
+
+def _answers(broker: RequestContext, connection: Connection, command: RemotingCommand) -> bool:
+    """Whether this node serves a query for its group.
+
+    A route with a group address also names the leader's own address, and Java asks both. Only a
+    shared socket has a port that tells the two apart.
+    """
+    config = broker.config
+    is_shared = config.has_group_address and config.group_address_socket_dir
+    if is_shared and command.language == "JAVA" and broker.registrar.routes_have_group_address():
+        port = config.group_place[1]
+        return int(connection.local.rpartition(":")[2]) in {port, port - 2}
+    return broker.node.leader_address is None
+
+
+async def find(broker: RequestContext, header: QueryMessageRequest) -> tuple[Found, bytes]:
+    """The index's result, and the records that match the query, in the order of the log."""
+    wanted = _UNIQUE_KEY_COUNT if header.unique_key_query else header.max_num
+    count = min(wanted, broker.config.max_msgs_num_batch)
+    index = broker.engine.index
+    if index is None or count <= 0:
+        return Found([], 0, 0), b""
+    found = await index.query(
+        header.topic, header.key, count, header.begin_timestamp, header.end_timestamp
+    )
+    records: list[bytes] = []
+    room = _MAX_ANSWER_BYTES
+    for offset in dict.fromkeys(found.offsets):  # a record may contain the key twice
+        record = await broker.reader.read_record(offset)
+        if record is None or not _matches(header, record) or broker.has_expired(record):
+            continue
+        room -= len(record)
+        if room < 0 and records:
+            break
+        records.append(record)
+    return found, b"".join(reversed(records))
+
+
+def _matches(header: QueryMessageRequest, record: bytes) -> bool:
+    """Whether the record has the topic, key and time; the index has only hashes and seconds."""
+    peek = peek_record(record)
+    return (
+        peek.topic == header.topic.encode(errors="replace")
+        and header.begin_timestamp <= peek.store_timestamp_ms <= header.end_timestamp
+        and header.key in (key.decode(errors="replace") for key in keys_of(peek.properties))
+    )

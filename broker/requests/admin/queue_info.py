@@ -1,0 +1,145 @@
+"""Offsets, units and single messages of queues."""
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.bodies.consumer import ConsumeQueueBody, ConsumeQueueUnit
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.offset import (
+    EarliestStoreTimeResponse,
+    OffsetResponse,
+    QueueOffsetRequest,
+    SearchOffsetRequest,
+)
+from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessageRequest
+from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
+from ledgermq.remoting.names import INTERNAL_TOPIC
+
+# Assumed size of a record before it is read; from the default maxMessageSize.
+_LONG_RECORD_BYTES = 4 << 20
+_INTERNAL_TOPIC_BYTES = INTERNAL_TOPIC.encode()
+_MAX_UNITS = 10_000
+
+
+@serves(RequestCode.SEARCH_OFFSET_BY_TIMESTAMP)
+async def search_offset(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The queue offset at a store time."""
+    header = SearchOffsetRequest.of(command)
+    topics.refuse_internal(header.topic)
+    upper = (header.boundary_type or "").lower() == "upper"
+    offset = await broker.reader.offset_by_time(
+        header.topic, header.queue_id, header.timestamp, upper
+    )
+    return _offset(offset)
+
+
+@serves(RequestCode.GET_MAX_OFFSET)
+def max_offset(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The offset of the next message; 0 for a queue without messages."""
+    header = _queue(command)
+    return _offset(broker.reader.max_offset(header.topic, header.queue_id))
+
+
+@serves(RequestCode.GET_MIN_OFFSET)
+async def min_offset(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The offset of the oldest message kept."""
+    header = _queue(command)
+    return _offset(await broker.reader.first_offset(header.topic, header.queue_id))
+
+
+@serves(RequestCode.GET_EARLIEST_MSG_STORETIME)
+async def earliest_store_time(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The store time of the oldest message kept; -1 for a queue without messages."""
+    header = _queue(command)
+    oldest = await broker.reader.first_offset(header.topic, header.queue_id)
+    stored_ms = await broker.reader.store_time_at(header.topic, header.queue_id, oldest)
+    answer = EarliestStoreTimeResponse(timestamp=-1 if stored_ms is None else stored_ms)
+    return response(ResponseCode.SUCCESS, ext=answer.to_ext())
+
+
+@serves(RequestCode.VIEW_MESSAGE_BY_ID)
+async def view_message(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The record at a commitlog offset, which is part of a message id."""
+    header = ViewMessageRequest.of(command)
+    await connection.limits.answers.wait(_LONG_RECORD_BYTES)
+    record = await broker.reader.find_record(header.offset)
+    if record is None or peek_record(record).topic == _INTERNAL_TOPIC_BYTES:
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR, f"no message begins at commitlog offset {header.offset}"
+        )
+    topic = _topic_of(record)
+    if not broker.access.allows(connection, command, Need.topic(topic, Perm.SUB | Perm.GET)):
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"AclException: No permission to read this message: it needs SUB of topic {topic}",
+        )
+    if broker.has_expired(record):
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR,
+            f"the message at commitlog offset {header.offset} has expired in topic {topic}",
+        )
+    return response(ResponseCode.SUCCESS, body=record)
+
+
+@serves(RequestCode.QUERY_CONSUME_QUEUE)
+async def query_queue(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Up to `count` units, and the subscription of a group if the request names one."""
+    header = QueryConsumeQueueRequest.of(command)
+    topic, queue_id = header.topic, header.queue_id
+    topics.refuse_internal(topic)
+    topics.check_queue(broker.metadata.topics, topic, queue_id)
+    found = await broker.reader.find_later(
+        topic,
+        queue_id,
+        header.index,
+        max_count=max(1, min(header.count, _MAX_UNITS)),
+        max_bytes=1 << 62,
+        codes=None,
+    )
+    body = ConsumeQueueBody(
+        queue_data=[
+            ConsumeQueueUnit(
+                physic_offset=u.physical_offset, physic_size=u.size, tags_code=u.tags_code
+            )
+            for u in found.units
+        ],
+        min_queue_index=await broker.reader.first_offset(topic, queue_id),
+        max_queue_index=found.max_offset,
+    )
+    if header.consumer_group:
+        body.subscription_data = broker.clients.subscription(header.consumer_group, topic)
+        if body.subscription_data is None:
+            body.filter_data = f"{header.consumer_group}@{topic} is not online!"
+    return response(ResponseCode.SUCCESS, body=body.encode())
+
+
+def _topic_of(record: bytes) -> str:
+    """The topic for which a message was sent, also while it waits in an internal one."""
+    peek = peek_record(record)
+    return decode_properties(peek.properties).get(PropertyName.REAL_TOPIC) or peek.topic.decode()
+
+
+def _queue(command: RemotingCommand) -> QueueOffsetRequest:
+    header = QueueOffsetRequest.of(command)
+    topics.refuse_internal(header.topic)
+    return header
+
+
+def _offset(offset: int) -> RemotingCommand:
+    return response(ResponseCode.SUCCESS, ext=OffsetResponse(offset=offset).to_ext())

@@ -1,0 +1,292 @@
+"""Topics, for operators."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import NamedTuple
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
+from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import attributes
+from ledgermq.broker.state import topics as rules
+from ledgermq.broker.state.features import Feature
+from ledgermq.remoting.bodies.layout import parse_layout
+from ledgermq.remoting.bodies.registration import (
+    KEEP_UNREAD_FOR,
+    MESSAGE_TYPE,
+    RESERVE_TIME,
+    RESERVE_TIME_IN_EFFECT,
+    TopicConfig,
+    TopicConfigList,
+    TopicConfigSerializeWrapper,
+)
+from ledgermq.remoting.bodies.route import TopicList
+from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.names import PERM_INHERIT, PERM_RW
+
+from .setting_lists import put_several
+
+_FILTER_TYPES = frozenset({"SINGLE_TAG", "MULTI_TAG"})
+
+
+class _Settings(NamedTuple):
+    """The checked settings of a topic; `is_timed`: the request sets its retention time."""
+
+    topic: TopicConfig
+    is_timed: bool
+
+
+def features_of(command: RemotingCommand) -> Iterator[Feature]:
+    """Yield the features that a topic's settings use."""
+    changes = command.field("attributes") or ""
+    if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
+        yield Feature.PRIORITIES
+    if attributes.sets_reserve_time(changes):
+        yield Feature.RESERVE_TIME
+
+
+@serves(RequestCode.UPDATE_AND_CREATE_TOPIC, uses=features_of)
+async def put_topic(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Create a topic or replace its settings; the answer follows the commit."""
+    header = CreateTopicRequest.of(command)
+    topic = TopicConfig(
+        topic_name=header.topic,
+        read_queue_nums=header.read_queue_nums,
+        write_queue_nums=header.write_queue_nums,
+        perm=header.perm,
+        topic_filter_type=header.topic_filter_type,
+        topic_sys_flag=header.topic_sys_flag,
+        order=header.order,
+    )
+    queues = parse_layout(header.layout or "")
+    if queues is None:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"topic {header.topic}: give the layout as name:queues;name:queues, or omit it",
+        )
+    await _put(broker, _checked(broker, topic, header.attributes or ""), queues)
+    return response(ResponseCode.SUCCESS)
+
+
+@serves(RequestCode.UPDATE_AND_CREATE_TOPIC_LIST)
+async def put_topics(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The same for several topics; one that is refused stops no other."""
+    topics = TopicConfigList.decode(command.body).topic_config_list
+
+    def checked(topic: TopicConfig) -> _Settings:
+        return _checked(broker, topic, attributes.as_changes(topic.attributes))
+
+    return await put_several(
+        ((topic.topic_name, partial(checked, topic)) for topic in topics),
+        partial(_put, broker),
+        connection.limits.iteration,
+    )
+
+
+async def _put(
+    broker: RequestContext, settings: _Settings, queues: dict[str, int] | None = None
+) -> None:
+    put = broker.node.put_timed_topic if settings.is_timed else broker.node.put_topic
+    await broker.layouts.stored.put_settings(settings.topic, put, queues or {})
+
+
+def _checked(broker: RequestContext, topic: TopicConfig, changes: str) -> _Settings:
+    """The topic with its attributes after the changes; refuses settings that are not possible."""
+    _refuse_system_topic(broker, topic.topic_name)
+    problem = _settings_problem(topic)
+    if problem:
+        raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {topic.topic_name}: {problem}")
+    known = broker.metadata.topics.get(topic.topic_name)
+    topic.attributes = attributes.of_topic(known.attributes if known else {}, changes)
+    if topic.has_priorities:
+        _check_priorities(broker, topic)
+    if known and known.has_priorities:
+        _check_removed_levels(broker.reader, known, topic.read_queue_nums)
+    group = topic.attributes.get(KEEP_UNREAD_FOR)
+    if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
+        raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
+    is_timed = attributes.sets_reserve_time(changes) and topic.reserve_hours > 0
+    if is_timed:
+        _check_reserve_time(broker, topic)
+    return _Settings(topic, is_timed)
+
+
+def _check_reserve_time(broker: RequestContext, topic: TopicConfig) -> None:
+    config, hours = broker.config, topic.reserve_hours
+    is_changed = hours != broker.metadata.expiry.hours(topic.topic_name)
+    if not config.in_group:
+        problem = (
+            "a standalone broker keeps all topics for fileReservedTime. Omit the attribute, or use"
+            " a broker group, which may have a single node"
+        )
+    elif is_changed and hours > config.file_reserved_hours and not config.has_archive:
+        problem = (
+            f"log files are removed after {config.file_reserved_hours} hours. Raise"
+            " fileReservedTime, or configure an archive (objectStoreBucket or tieredStoreFilePath)"
+        )
+    else:
+        broker.node.require(Feature.RESERVE_TIME)
+        return
+    raise PeerError(
+        ResponseCode.INVALID_PARAMETER,
+        f"topic {topic.topic_name}: {RESERVE_TIME}={hours}: {problem}",
+    )
+
+
+def _check_priorities(broker: RequestContext, topic: TopicConfig) -> None:
+    name = topic.topic_name
+    if rules.is_retry(name) or rules.is_dlq(name):
+        problem = "the broker chooses the queues of retries and dead letters; omit the type"
+    elif topic.read_queue_nums < topic.write_queue_nums:
+        problem = (
+            f"consumers would never read the levels from {topic.read_queue_nums} on; give at least"
+            f" {topic.write_queue_nums} read queues"
+        )
+    else:
+        broker.node.require(Feature.PRIORITIES)
+        return
+    raise PeerError(ResponseCode.INVALID_PARAMETER, f"topic {name} of type PRIORITY: {problem}")
+
+
+def _check_removed_levels(reader: MessageReader, known: TopicConfig, read_queues: int) -> None:
+    """Reject removing a level that is in use: a tool may send its default of 8 queues."""
+    name = known.topic_name
+    for level in range(read_queues, known.write_queue_nums):
+        if reader.max_offset(name, level) > reader.known_first_offset(name, level):
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER,
+                f"topic {name} of type PRIORITY: with {read_queues} read queues, consumers would"
+                f" not read the messages of level {level}; keep {known.read_queue_nums} read"
+                " queues. To remove levels, lower the write queues first, and the read queues when"
+                " the upper levels are consumed",
+            )
+
+
+@serves(RequestCode.DELETE_TOPIC_IN_BROKER)
+async def delete_topic(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Delete a topic and its retry topics of pops; an unknown one is no error.
+
+    A retry topic that another group shares stays, and the deleted topic's group skips its messages.
+    """
+    topic = TopicRequest.of(command).topic
+    _refuse_system_topic(broker, topic)
+    known, groups = broker.metadata.topics, broker.metadata.groups
+    names, shared = [topic] if topic in known else [], list[GroupQueue]()
+    for group in groups:
+        retry = rules.pop_retry_topic(group, topic)
+        if retry == topic or retry not in known:
+            continue
+        if is_needed_by_others(retry, group, groups, known):
+            shared += retry_queues(known, group, topic)
+        else:
+            names.append(retry)
+    async with broker.popped.overruled(lambda queue: queue.topic in names or queue in shared):
+        for name in names:
+            await broker.node.delete_topic(name)
+        for queue in shared:
+            await broker.popped.discard(queue)
+    return response(ResponseCode.SUCCESS)
+
+
+@serves(RequestCode.GET_ALL_TOPIC_CONFIG)
+def all_topics(
+    broker: RequestContext, connection: Connection, _command: RemotingCommand
+) -> HandlerResult:
+    """The settings of all topics."""
+
+    def table() -> TopicConfigSerializeWrapper:
+        body = broker.metadata.topic_table()
+        body.deleted_topics = broker.engine.deleted_topics() or None
+        return body
+
+    return connection.answer(table)
+
+
+@serves(RequestCode.GET_TOPIC_CONFIG)
+def topic_config(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The settings of one topic."""
+    topic = _existing(broker, TopicRequest.of(command).topic)
+    hours = broker.metadata.expiry.hours(topic.topic_name)
+    ext = {RESERVE_TIME_IN_EFFECT: str(hours)} if hours else None
+    return response(ResponseCode.SUCCESS, ext=ext, body=topic.encode())
+
+
+@serves(RequestCode.GET_TOPIC_STATS_INFO)
+async def topic_stats(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """First and next offset of each queue, and the store time of its last message."""
+    topic = _existing(broker, TopicRequest.of(command).topic)
+    table = TopicStatsTable(topic_put_tps=broker.stats.topic_puts.per_second(topic.topic_name))
+    for queue_id in range(max(topic.read_queue_nums, topic.write_queue_nums)):
+        queue = MessageQueue(
+            topic=topic.topic_name, broker_name=broker.config.broker_name, queue_id=queue_id
+        )
+        table.offset_table[queue] = await _queue_stats(broker.reader, queue)
+        await connection.limits.iteration.pause()
+    standard = command.reads_quoted_queue_keys
+    return await connection.answer_parts(table.encode_parts(standard=standard))
+
+
+@serves(RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
+def system_topics(
+    broker: RequestContext, _connection: Connection, _command: RemotingCommand
+) -> RemotingCommand:
+    """The system topics, see `is_system`."""
+    names = sorted(t for t in broker.metadata.topics if rules.is_system(t, broker.config))
+    return response(ResponseCode.SUCCESS, body=TopicList(topic_list=names).encode())
+
+
+async def _queue_stats(queues: MessageReader, queue: MessageQueue) -> TopicOffset:
+    end = queues.max_offset(queue.topic, queue.queue_id)
+    stored_ms = None
+    if end > 0:
+        stored_ms = await queues.store_time_at(queue.topic, queue.queue_id, end - 1)
+    return TopicOffset(
+        min_offset=await queues.first_offset(queue.topic, queue.queue_id),
+        max_offset=end,
+        last_update_timestamp=stored_ms or 0,
+    )
+
+
+def _existing(broker: RequestContext, name: str) -> TopicConfig:
+    topic = broker.metadata.topics.get(name)
+    if topic is None:
+        raise PeerError(ResponseCode.TOPIC_NOT_EXIST, f"topic {name} does not exist on this broker")
+    return topic
+
+
+def _refuse_system_topic(broker: RequestContext, name: str) -> None:
+    problem = rules.topic_name_problem(name)
+    if not problem and rules.is_system(name, broker.config):
+        problem = f"{name} is a system topic; only the broker may change it"
+    if problem:
+        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+
+
+def _settings_problem(topic: TopicConfig) -> str | None:
+    for what, number in (("read", topic.read_queue_nums), ("write", topic.write_queue_nums)):
+        if not 0 <= number <= rules.MAX_QUEUES:
+            return f"{number} {what} queues; choose 0 to {rules.MAX_QUEUES}"
+    if topic.read_queue_nums == topic.write_queue_nums == 0:
+        return "no queues; choose at least one"
+    if not 0 <= topic.perm <= PERM_RW | PERM_INHERIT:
+        return f"permission {topic.perm}; use 2 (write), 4 (read) or 6 (both)"
+    if topic.topic_filter_type not in _FILTER_TYPES:
+        return f"filter type {topic.topic_filter_type!r}; use SINGLE_TAG or MULTI_TAG"
+    return None

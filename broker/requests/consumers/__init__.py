@@ -1,0 +1,1 @@
+"""Clients, their shares of the queues, and their offsets."""

@@ -1,0 +1,101 @@
+"""Requests of clients about themselves and their groups."""
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.filter.sql import filter_of
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state.clients import HeartbeatChange
+from ledgermq.remoting.bodies.consumer import CheckClientBody, ConsumerIdList
+from ledgermq.remoting.bodies.heartbeat import HeartbeatData
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.headers.client import (
+    ConsumerListRequest,
+    HeartbeatResponse,
+    UnregisterClientRequest,
+)
+
+# Ordinal of V5_0_0. Clients from then on notice a regular close at once. After a reset they may
+# open another connection first, and then wait in vain for the responses expected on the old one.
+_NOTICES_CLOSE_VERSION = 413
+
+
+@serves(RequestCode.HEART_BEAT)
+def heartbeat(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """A heartbeat with the client's id, groups and subscriptions.
+
+    The client joins at once, not in a task: its next request may be the one by which it leaves.
+    """
+    data = HeartbeatData.decode(command.body)
+    if not data.client_id:
+        raise PeerError(ResponseCode.SYSTEM_ERROR, "heartbeat: field 'clientID' is missing")
+    change = HeartbeatChange()
+    connection.unregistered = False
+    connection.reset_when_killed(enabled=command.version < _NOTICES_CLOSE_VERSION)
+    if not connection.closed:  # else the client would stay in its groups until it expires
+        change = broker.clients.heartbeat(
+            connection,
+            data,
+            address=connection.remote,
+            language=command.language,
+            version=command.version,
+            now_ms=broker.manager.now_ms(),
+        )
+    broker.manager.notify(change)
+    return _answer_heartbeat(broker, data, change)
+
+
+async def _answer_heartbeat(
+    broker: RequestContext, data: HeartbeatData, change: HeartbeatChange
+) -> RemotingCommand:
+    for consumer in data.consumer_data_set:
+        await broker.manager.ensure_group(consumer.group_name)
+    # Only 5.x clients that omit their topics read this field; upstream sends "true" to all others.
+    resend = change.resend if data.heartbeat_fingerprint else True
+    return response(ResponseCode.SUCCESS, ext=HeartbeatResponse(is_sub_change=resend).to_ext())
+
+
+@serves(RequestCode.UNREGISTER_CLIENT)
+def unregister(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Remove a client from groups."""
+    header = UnregisterClientRequest.of(command)
+    change = broker.clients.unregister(connection, header.producer_group, header.consumer_group)
+    if header.consumer_group and broker.clients.disinherit(
+        header.consumer_group, header.client_id or ""
+    ):
+        change.changed_groups.append(header.consumer_group)
+    # Several clients may share a connection.
+    connection.unregistered = not broker.clients.has_member(connection)
+    broker.manager.notify(change)
+    return response(ResponseCode.SUCCESS)
+
+
+@serves(RequestCode.GET_CONSUMER_LIST_BY_GROUP)
+def consumer_list(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The client ids of a group, from which each consumer computes its share of the queues."""
+    header = ConsumerListRequest.of(command)
+    ids = broker.clients.shown_ids(header.consumer_group)
+    if not ids:
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR, f"no consumer of group {header.consumer_group} is connected"
+        )
+    return response(ResponseCode.SUCCESS, body=ConsumerIdList(consumer_id_list=ids).encode())
+
+
+@serves(RequestCode.CHECK_CLIENT_CONFIG)
+def check_client(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Whether a consumer's filter is valid; refuses it otherwise."""
+    found = CheckClientBody.decode(command.body).subscription_data
+    if found is not None:
+        enabled = broker.config.enable_property_filter
+        filter_of(found.sub_string, found.expression_type, sql_enabled=enabled)
+    return response(ResponseCode.SUCCESS)

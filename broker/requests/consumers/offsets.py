@@ -1,0 +1,119 @@
+"""Consumer offsets."""
+
+import asyncio
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.pull.rules import may_commit
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.remoting.bodies.group import DelayOffsetTable
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.headers.offset import (
+    QueryConsumerOffsetRequest,
+    QueryConsumerOffsetResponse,
+    UpdateConsumerOffsetRequest,
+)
+
+from .group_creation import find_or_create
+
+_GO_ANSWER_DELAY_S = 0.1
+
+
+@serves(RequestCode.QUERY_CONSUMER_OFFSET)
+def query_offset(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The queue offset that a group reads next.
+
+    Without a stored offset the answer is 0 if the queue's first message is still recent, so that
+    the group misses no message of a young queue. Otherwise it is code 22, and the client applies
+    its own policy. Source: ConsumerManageProcessor of RocketMQ.
+    """
+    header = QueryConsumerOffsetRequest.of(command)
+    topics.refuse_internal(header.topic)
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    offset = broker.node.query_offset(group, topic, queue_id)
+    if offset is None and header.set_zero_if_not_found is not False:
+        is_young = broker.reader.min_offset(topic, queue_id) <= 0
+        if is_young and broker.reader.first_in_memory(topic, queue_id):
+            offset = 0
+    if offset is None:
+        raise PeerError(
+            ResponseCode.QUERY_NOT_FOUND,
+            f"group {group} has no offset in queue {queue_id} of topic {topic} yet",
+        )
+    return response(ResponseCode.SUCCESS, ext=QueryConsumerOffsetResponse(offset=offset).to_ext())
+
+
+@serves(RequestCode.UPDATE_CONSUMER_OFFSET)
+def update_offset(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """Store a consumer offset. Java clients send it one-way, others wait for the response.
+
+    Admin tools send it, too, for a group without members. They get the response once no failover
+    can undo the change. Members lose little: they commit again soon.
+    """
+    header = UpdateConsumerOffsetRequest.of(command)
+    topics.refuse_internal(header.topic)
+    is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
+    is_member = broker.clients.consumer_group(header.consumer_group) is not None
+    if not is_known or not (is_member or command.is_oneway):
+        return _set(broker, header, command)
+    _check_queue(broker, header)
+    if may_commit(broker, header.topic, header.queue_id, header.commit_offset):
+        broker.node.commit_offset(*_key(header), header.commit_offset)
+    return _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
+
+
+async def _set(
+    broker: RequestContext, header: UpdateConsumerOffsetRequest, command: RemotingCommand
+) -> RemotingCommand:
+    """Store the offset of a group without members, which may be new."""
+    _check_queue(broker, header)
+    key = _key(header)
+    await find_or_create(broker.node, broker.config, header.consumer_group)
+    if header.commit_offset >= 0:
+        await broker.layouts.rewind({key: header.commit_offset})
+        async with broker.popped.overruled(lambda queue: queue == key):
+            await broker.node.put_offsets({key: header.commit_offset})
+    return await _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
+
+
+def _check_queue(broker: RequestContext, header: UpdateConsumerOffsetRequest) -> None:
+    topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
+
+
+def _key(header: UpdateConsumerOffsetRequest) -> tuple[str, str, int]:
+    return header.consumer_group, header.topic, header.queue_id
+
+
+async def _answer_to_go() -> RemotingCommand:
+    """Delay the answer until a client that shuts down has closed its connection.
+
+    The Go client sends its last offsets and closes without reading the answers. Closing a socket
+    with unread data discards what the client's system has not sent yet: further offsets.
+    """
+    await asyncio.sleep(_GO_ANSWER_DELAY_S)
+    return response(ResponseCode.SUCCESS)
+
+
+@serves(RequestCode.GET_ALL_CONSUMER_OFFSET)
+def all_offsets(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """The offsets of all groups."""
+    return connection.answer(broker.node.offset_table, standard=command.reads_standard_json)
+
+
+@serves(RequestCode.GET_ALL_DELAY_OFFSET)
+def delay_offsets(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The progress of delayed messages, for slaves."""
+    table = DelayOffsetTable(offset_table=broker.metadata.delay_offsets())
+    body = table.encode(standard=command.reads_standard_json)
+    return response(ResponseCode.SUCCESS, body=body)

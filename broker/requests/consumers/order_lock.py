@@ -1,0 +1,82 @@
+"""Locks on queues for orderly consumption. One client at a time holds a queue of a group.
+
+The locks are only in the leader's memory, as upstream keeps them: after a change of leader the
+consumers lock again within 20 s. Source: RebalanceLockManager of RocketMQ. Divergence: the lock of
+a client that has left the group ends after 5 s instead of 60 s.
+"""
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
+from ledgermq.remoting.bodies.stats import MessageQueue
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection, HandlerResult
+
+
+@serves(RequestCode.LOCK_BATCH_MQ)
+def lock(broker: RequestContext, connection: Connection, command: RemotingCommand) -> HandlerResult:
+    """Lock queues or renew their locks; the answer lists the queues that the client holds."""
+    body = _body(command)
+    if new := _unrecorded(broker, body):
+        return _record_and_lock(broker, connection, body, new)
+    held = _lock(broker, body)
+    return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+
+
+def _unrecorded(broker: RequestContext, body: LockBatchBody) -> list[str]:
+    """Return the topics whose layouts must change, because the group is ordered or no longer is."""
+    group, ordered = body.consumer_group, not body.unordered
+    topics = {queue.topic for queue in body.mq_set}
+    new = [t for t in topics if not broker.layouts.is_recorded(group, t, ordered=ordered)]
+    if ordered:
+        return new
+    settings = broker.metadata.groups.get(group)
+    if settings and settings.consume_message_orderly:
+        return []
+    return [topic for topic in new if not broker.locks.groups(topic).get(group)]
+
+
+async def _record_and_lock(
+    broker: RequestContext, connection: Connection, body: LockBatchBody, topics: list[str]
+) -> RemotingCommand:
+    """Lock once the layouts of these topics say whether the consumer group must wait at cuts."""
+    for topic in topics:
+        await broker.layouts.record(body.consumer_group, topic, ordered=not body.unordered)
+    held = LockOkBody(lock_ok_mq_set=_lock(broker, body))
+    return await connection.answer_parts(held.encode_parts())
+
+
+def _lock(broker: RequestContext, body: LockBatchBody) -> list[MessageQueue]:
+    counts = {name: _queue_count(broker, name) for name in {q.topic for q in body.mq_set}}
+    queues = [queue for queue in body.mq_set if 0 <= queue.queue_id < counts[queue.topic]]
+    members = set(broker.clients.consumer_ids(body.consumer_group))
+    return broker.locks.lock(
+        body.consumer_group, body.client_id, queues, mono_ms(), members, ordered=not body.unordered
+    )
+
+
+@serves(RequestCode.UNLOCK_BATCH_MQ)
+def unlock(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Release locks; some clients send it one-way."""
+    body = _body(command)
+    broker.locks.unlock(body.consumer_group, body.client_id, body.mq_set)
+    return response(ResponseCode.SUCCESS)
+
+
+def _body(command: RemotingCommand) -> LockBatchBody:
+    body = LockBatchBody.decode(command.body)
+    if not body.consumer_group or not body.client_id:
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR, "lock request: consumerGroup or clientId is missing"
+        )
+    return body
+
+
+def _queue_count(broker: RequestContext, topic: str) -> int:
+    known = broker.metadata.topics.get(topic)
+    return max(known.read_queue_nums, known.write_queue_nums) if known else 0

@@ -1,0 +1,190 @@
+"""Offsets for operators: move a consumer group in time, copy its offsets, show them.
+
+A consumer keeps its offsets in memory, so the broker sends the new ones to the connected consumers
+(220). For a group without members upstream's tools set the offsets themselves (15).
+Source: Broker2Client and AdminBrokerProcessor of RocketMQ.
+"""
+
+import asyncio
+from collections.abc import Iterable
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.broker.state.clients import Member
+from ledgermq.broker.state.offset_keys import FlatOffsets
+from ledgermq.remoting.bodies.consumer import (
+    ConsumerStatusBody,
+    QueueOffset,
+    ResetOffsetBody,
+    ResetOffsetBodyForC,
+)
+from ledgermq.remoting.bodies.stats import MessageQueue
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.forwarding import HOP_FIELD
+from ledgermq.remoting.headers.offset import (
+    CloneOffsetsRequest,
+    ConsumerStatusRequest,
+    InvokeResetOffsetRequest,
+    ResetOffsetRequest,
+)
+
+from .answered_reset import AnsweredReset
+from .group_creation import find_or_create
+
+_STATUS_TIMEOUT_MS = 5000
+# Offsets that are written in one loop iteration.
+_STORED_AT_ONCE = 1000
+
+
+@serves(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET)
+async def reset(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Let the consumers of a group continue at another time or offset."""
+    header, iteration = InvokeResetOffsetRequest.of(command), connection.limits.iteration
+    forwarded = command.field(HOP_FIELD) is not None
+    last = broker.last_reset
+    # With a group address the leader has two names in the route, and gets two requests directly.
+    may_repeat = forwarded or broker.config.has_group_address
+    if last is not None and last.is_repeated(header, may_repeat) and _holds(broker, last):
+        return response(ResponseCode.SUCCESS, body=last.body)
+    topics.refuse_internal(header.topic)
+    topic = topics.check_queue(broker.metadata.topics, header.topic, max(header.queue_id, 0))
+    # After an error, Java's mqadmin moves an offline group by itself, once for each write alias.
+    is_known = topics.find_group(broker.metadata.groups, header.group) is not None
+    if not (_members(broker, header.group) or is_known or header.queue_id >= 0):
+        raise PeerError(
+            ResponseCode.CONSUMER_NOT_ONLINE,
+            f"Consumer not online, so can not reset offset, Group: {header.group}"
+            f" Topic: {header.topic} Timestamp: {header.timestamp}",
+        )
+    queue_ids = range(topic.read_queue_nums) if header.queue_id < 0 else [header.queue_id]
+    offsets = {}
+    for queue_id in queue_ids:
+        queue = MessageQueue(
+            broker_name=broker.config.broker_name, queue_id=queue_id, topic=header.topic
+        )
+        offsets[queue] = await _target(broker, header, queue_id)
+        await iteration.pause()
+    # Members commit it too, but a queue may have none at this moment.
+    stored = {(header.group, q.topic, q.queue_id): offset for q, offset in offsets.items()}
+    await _store(broker, stored)
+    ext = ResetOffsetRequest(
+        topic=header.topic, group=header.group, timestamp=header.timestamp, is_force=header.is_force
+    ).to_ext()
+    # Consumers can read only the form that Java writes.
+    body = await iteration.join(ResetOffsetBody(offset_table=offsets).encode_parts(standard=False))
+    broker.last_reset = AnsweredReset(header, forwarded, mono_ms(), stored, body)
+    for_c = ResetOffsetBodyForC(offset_table=[QueueOffset.of(q, at) for q, at in offsets.items()])
+    for client, member in _members(broker, header.group):
+        own = for_c.encode() if member.language == "CPP" else body
+        client.oneway(request(RequestCode.RESET_CONSUMER_CLIENT_OFFSET, dict(ext), own))
+        await iteration.pause()
+    return response(ResponseCode.SUCCESS, body=body)
+
+
+def _holds(broker: RequestContext, last: AnsweredReset) -> bool:
+    """Whether the group has not moved since."""
+    return all(broker.node.query_offset(*key) == offset for key, offset in last.offsets.items())
+
+
+async def _store(broker: RequestContext, offsets: FlatOffsets) -> None:
+    """Set offsets; return when no change of leader can undo it."""
+    rows = list(offsets.items())
+    await broker.layouts.rewind(offsets)
+    async with broker.popped.overruled(lambda queue: queue in offsets):
+        for at in range(0, len(rows), _STORED_AT_ONCE):
+            await broker.node.put_offsets(dict(rows[at : at + _STORED_AT_ONCE]))
+
+
+def _members(broker: RequestContext, group: str) -> list[tuple[Connection, Member]]:
+    known = broker.clients.consumer_group(group)
+    return list(known.clients().items()) if known else []
+
+
+async def _target(broker: RequestContext, header: InvokeResetOffsetRequest, queue_id: int) -> int:
+    """The offset at which the group continues; without `is_force` it never skips messages."""
+    queues, topic = broker.reader, header.topic
+    if header.queue_id >= 0 and header.offset >= 0:
+        if header.offset < queues.min_offset(topic, queue_id):
+            return max(header.offset, await queues.first_offset(topic, queue_id))
+        return min(header.offset, queues.max_offset(topic, queue_id))
+    if header.timestamp < 0:
+        wanted = queues.max_offset(topic, queue_id)
+    else:
+        wanted = await queues.offset_by_time(topic, queue_id, header.timestamp, upper=False)
+    present = broker.node.query_offset(header.group, topic, queue_id)
+    return wanted if header.is_force or present is None else min(wanted, present)
+
+
+@serves(RequestCode.INVOKE_BROKER_TO_GET_CONSUMER_STATUS)
+async def status(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """The offsets that the members of a group have in memory."""
+    header = ConsumerStatusRequest.of(command)
+    members = [
+        (connection, member)
+        for connection, member in _members(broker, header.group)
+        if header.client_addr in {None, "", member.client_id}
+    ]
+    if not members:
+        raise PeerError(
+            ResponseCode.SYSTEM_ERROR,
+            f"No Any Consumer online in the consumer group: [{header.group}]",
+        )
+    ext = ConsumerStatusRequest(topic=header.topic, group=header.group).to_ext()
+    tables = await asyncio.gather(*(_ask(connection, ext) for connection, _ in members))
+    found = {
+        member.client_id: table
+        for (_, member), table in zip(members, tables, strict=True)
+        if table is not None
+    }
+    body = ConsumerStatusBody(consumer_table=found).encode(standard=False)
+    return response(ResponseCode.SUCCESS, body=body)
+
+
+async def _ask(connection: Connection, ext: dict[str, str]) -> dict[MessageQueue, int] | None:
+    """One member's offsets; None if it does not answer."""
+    question = request(RequestCode.GET_CONSUMER_STATUS_FROM_CLIENT, dict(ext))
+    try:
+        answer = await connection.request(question, _STATUS_TIMEOUT_MS)
+        return ConsumerStatusBody.decode(answer.body).message_queue_table
+    except LedgerMQError:
+        return None
+
+
+@serves(RequestCode.CLONE_GROUP_OFFSET)
+async def clone(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Give a group the offsets of another one, in one topic or in all."""
+    header = CloneOffsetsRequest.of(command)
+    topics.refuse_internal(header.topic)
+    await find_or_create(broker.node, broker.config, header.dest_group)
+    found: FlatOffsets = {}
+    for topic in _topics_to_clone(broker, header):
+        known = broker.metadata.topics.get(topic)  # None: deleted meanwhile
+        for queue_id in range(known.read_queue_nums if known else 0):
+            offset = broker.node.query_offset(header.src_group, topic, queue_id)
+            if offset is not None:
+                found[header.dest_group, topic, queue_id] = offset
+        await connection.limits.iteration.pause()
+    if found:
+        await _store(broker, found)
+    return response(ResponseCode.SUCCESS)
+
+
+def _topics_to_clone(broker: RequestContext, header: CloneOffsetsRequest) -> Iterable[str]:
+    """Without `offline`, only topics that the connected members of the source still read."""
+    named = [header.topic] if header.topic else list(broker.metadata.topics)
+    source = broker.clients.consumer_group(header.src_group)
+    read = set(source.subscriptions) if source and not header.offline else None
+    for topic in named:
+        if topic in broker.metadata.topics and (read is None or topic in read):
+            yield topic

@@ -1,0 +1,177 @@
+"""The broker's components and shared state, as its request handlers see them."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from ledgermq.base.override import override
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.services import DeliveryServices
+from ledgermq.broker.interfaces import Arrivals
+from ledgermq.broker.layout.other_groups import OtherGroups
+from ledgermq.broker.layout.service import Layouts
+from ledgermq.broker.log.engine import Engine
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.services import BrokerService, Job, Services
+from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.order_locks import OrderLocks
+from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.bodies.replication import ReplicationInfo
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.message import peek_record
+
+from .consumers.answered_reset import AnsweredReset
+from .consumers.client_manager import ClientManager
+from .pop.ack_batcher import AckBatcher
+from .pop.waiting_pops import WaitingPops
+from .pull.leader_hint import LeaderHint
+from .pull.long_polling import LongPolling
+from .send.appender import SendAppender
+from .send.recent_sends import RecentSends
+from .send.responses import SendResponses
+from .send.topic_creation import TopicCreation
+from .users.changes import UserChanges
+from .users.sync import UserSync
+
+_CHECK_AGAIN_S = 1.0
+_EXPIRE_CLIENTS_S = 10.0
+
+
+class RequestContext(BrokerService):
+    """The components of one broker, and the state that its request handlers share.
+
+    Attributes:
+        commit_offset: stores a consumer offset, on any node.
+        services: all of this broker.
+        replication: returns a master's slaves, or a slave's master; None in a group.
+        polling: the held pulls.
+        waiting_pops: the held pops.
+        waiting_notifications: the held requests that ask whether a pop would find a message.
+        acks: batches the acks of popped messages.
+        manager: applies the changes of the client table.
+        recent: recognises sends that repeat an earlier one.
+        leader_hint: suggests to consumers from which node to pull next.
+        last_reset: the last reset of offsets.
+        running_queries: the queries by key that are in progress.
+    """
+
+    appends = True
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        engine: Engine,
+        delivery: DeliveryServices,
+        clients: ClientTable[Connection],
+        access: Access,
+        registrar: Registrar,
+        *,
+        commit_offset: Callable[[str, str, int, int], None],
+        other_groups: OtherGroups,
+    ) -> None:
+        self.config = config
+        self.engine = engine
+        self.node = engine.node
+        self.metadata = engine.metadata
+        self.reader = engine.reader
+        self.stats = engine.stats
+        self.delivery = delivery
+        self.popped = delivery.popped
+        self.clients = clients
+        self.access = access
+        self.registrar = registrar
+        self.services = Services()
+        self.replication: Callable[[], ReplicationInfo] | None = None
+        self.commit_offset = commit_offset
+        self.polling = LongPolling()
+        self.waiting_pops = WaitingPops()
+        self.waiting_notifications = WaitingPops()
+        self.acks = AckBatcher(delivery.popped)
+        self.locks = OrderLocks()
+        self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
+        self.manager = ClientManager(clients, engine.node, config)
+        self.answers = SendResponses(config)
+        self.recent = RecentSends(engine.reader.read_queued_record)
+        self.appender = SendAppender(engine.node, self.answers, self.recent, self.layouts)
+        self.new_topics = TopicCreation(engine.node, config)
+        self.user_changes = UserChanges(engine.node, access)
+        self.user_sync = UserSync(config, engine.node, access, self.user_changes, other_groups)
+        self.leader_hint = LeaderHint(config.dleger_self_id)
+        self.last_reset: AnsweredReset | None = None
+        self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
+        delivery.popped.on_lease_end = self._lease_ended
+
+    def has_expired(self, record: bytes) -> bool:
+        """Whether a message has expired, although the log or the archive still has it."""
+        peek = peek_record(record)
+        first = self.metadata.expiry.first_offset(peek.topic.decode(), peek.queue_id)
+        return peek.queue_offset < first
+
+    # --- events -------------------------------------------------------------------------------
+
+    @override
+    def jobs(self) -> Iterable[Job]:
+        return [(_EXPIRE_CLIENTS_S, self.manager.expire)]
+
+    @override
+    def lead(self, ready: bool) -> None:
+        self.layouts.lead(ready)
+        if ready:
+            self.recent.take_over(self.engine.unanswered_records())
+        else:
+            self.waiting_pops.wake_all()
+            self.waiting_notifications.wake_all()
+            self.locks.clear()
+
+    @override
+    async def close(self) -> None:
+        """Respond to the held pops."""
+        self.waiting_pops.close()
+        self.waiting_notifications.close()
+        await self.layouts.close()
+
+    def topic_changed(self, name: str) -> None:
+        """Apply a change of a topic: held requests may now reach a cut, or pass one."""
+        self.layouts.topic_changed(name)
+        if name not in self.metadata.topics:
+            # Their consumers return to offset 0, before a new topic of this name has messages.
+            # Not at once: a leader trusts its queue ends only after it has applied the record.
+            asyncio.get_running_loop().call_soon(self.polling.wake_topic, name)
+        elif self.layouts.stored.get(name) is not None:
+            self.polling.wake_topic(name)
+            self.waiting_pops.wake_topic(name)
+            self.waiting_notifications.wake_topic(name)
+
+    def user_changed(self, name: str) -> None:
+        """Apply a change of a user to its held requests and its connected clients."""
+        if self.access.users.authenticates:
+            self._check_again(name)
+            # A request that passed the guard just before the change may be held a moment later.
+            asyncio.get_running_loop().call_later(_CHECK_AGAIN_S, self._check_again, name)
+
+    def _check_again(self, name: str) -> None:
+        for held in (self.polling, self.waiting_pops, self.waiting_notifications):
+            held.reject(partial(self.access.rejection, name))
+        # Otherwise consumers keep their queues and producers get checks until they expire.
+        for connection in self.clients.connections():
+            if connection.account != name:
+                continue
+            if self.access.is_revoked(connection):
+                self.manager.connection_closed(connection)
+            for group, known in self.clients.groups_of(connection).items():
+                if not self.access.may_consume(connection, group, known.subscriptions):
+                    self.manager.notify(self.clients.unregister(connection, consumer_group=group))
+
+    def arrived(self, arrivals: Arrivals | None) -> None:
+        """Run held pulls and pops for new messages; None: run all."""
+        if arrivals is None or self.polling.held:
+            self.polling.arrived(arrivals)
+        if arrivals is None or self.waiting_pops.names or self.waiting_notifications.names:
+            self.waiting_pops.arrived(arrivals)
+            self.waiting_notifications.arrived(arrivals)
+
+    def _lease_ended(self, queue: GroupQueue) -> None:
+        """Wake the held requests that wait for the end of a queue's ordered lease."""
+        self.waiting_pops.lease_ended(queue)
+        self.waiting_notifications.lease_ended(queue)

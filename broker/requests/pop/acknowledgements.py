@@ -1,0 +1,147 @@
+"""Acknowledgements of popped messages, and changes of their invisible time.
+
+Source: AckMessageProcessor and ChangeInvisibleTimeProcessor of RocketMQ.
+"""
+
+import base64
+import binascii
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.invisible import GroupQueue, Handle, check_invisible_time
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.headers.pop import (
+    AckMessageRequest,
+    ChangeInvisibleTimeRequest,
+    ChangeInvisibleTimeResponse,
+)
+
+# Maximum length of the base64 text of a batch acknowledgement, which has a bit for each offset.
+_MAX_BITS_CHARS: Final = 1 << 16
+
+
+@serves(RequestCode.ACK_MESSAGE)
+def acknowledge(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """Acknowledge one message."""
+    if not broker.popped.is_ready:
+        return _when_ready(broker, partial(_add_ack, broker, connection, command))
+    _add_ack(broker, connection, command)
+    return None
+
+
+def _add_ack(broker: RequestContext, connection: Connection, command: RemotingCommand) -> None:
+    header = AckMessageRequest.of(command)
+    key = header.consumer_group, header.topic, header.queue_id, *header.extra_info.split(" ", 2)[:2]
+    handle, offsets = broker.acks.checked.get(key) or (None, ())
+    if handle is None or header.offset not in offsets:
+        offsets = _check_offset(broker, header)
+        handle = _handle(header)
+        broker.acks.checked[key] = handle, offsets
+    broker.acks.add(connection, command, ((handle, (header.offset,)),))
+
+
+@serves(RequestCode.BATCH_ACK_MESSAGE)
+def acknowledge_batch(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """Acknowledge several messages."""
+    acks = BatchAckRequest.decode(command.body).acks
+    if not acks:
+        raise PeerError(ResponseCode.NO_MESSAGE, "the request acknowledges no message")
+    add = partial(broker.acks.add, connection, command, [_batch_ack(ack) for ack in acks])
+    if not broker.popped.is_ready:
+        return _when_ready(broker, add)
+    add()
+    return None
+
+
+async def _when_ready(broker: RequestContext, add: Callable[[], None]) -> None:
+    await broker.popped.ready()
+    add()
+
+
+@serves(RequestCode.CHANGE_MESSAGE_INVISIBLETIME)
+async def change_time(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Restart the invisible time of a message, with a new duration."""
+    header = ChangeInvisibleTimeRequest.of(command)
+    _check_offset(broker, header)
+    check_invisible_time(header.invisible_time)
+    await broker.popped.ready()
+    changed = await broker.popped.change(
+        _handle(header), header.offset, header.invisible_time, failed=not header.suspend
+    )
+    if changed is None:
+        raise PeerError(
+            ResponseCode.NO_MESSAGE,
+            f"message {header.offset} of {header.topic}/{header.queue_id} is not invisible any"
+            " more: it was acknowledged, or its invisible time has expired and it is redelivered",
+        )
+    await broker.node.confirm()
+    pop_ms, invisible_ms = changed
+    reply = ChangeInvisibleTimeResponse(pop_time=pop_ms, invisible_time=invisible_ms, revive_qid=0)
+    return response(ResponseCode.SUCCESS, ext=reply.to_ext())
+
+
+def _check_offset(broker: RequestContext, header: AckMessageRequest) -> range:
+    """Check the queue and the offset of a request; return the valid offsets of the queue."""
+    topics.refuse_internal(header.topic)
+    start = broker.reader.known_first_offset(header.topic, header.queue_id)
+    end = broker.reader.max_offset(header.topic, header.queue_id)
+    if not end:  # a queue with messages may have been removed from the topic since the pop
+        topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
+    if not start <= header.offset <= end:
+        raise PeerError(
+            ResponseCode.NO_MESSAGE,
+            f"{header.topic}/{header.queue_id} has the messages {start} to {end - 1}, not"
+            f" {header.offset}",
+        )
+    return range(start, end + 1)
+
+
+def _handle(header: AckMessageRequest) -> Handle:
+    """Parse the handle in the property POP_CK: "start popTime …"."""
+    with suppress(ValueError):
+        start, pop_ms = map(int, header.extra_info.split(" ", 2)[:2])
+        return Handle(
+            GroupQueue(header.consumer_group, header.topic, header.queue_id), start, pop_ms
+        )
+    raise PeerError(
+        ResponseCode.MESSAGE_ILLEGAL,
+        f"extraInfo={header.extra_info[:100]!r} is not the property POP_CK of a message",
+    )
+
+
+def _batch_ack(ack: BatchAck) -> tuple[Handle, list[int]]:
+    topic = ack.topic
+    if ack.retry != "0":
+        topic = topics.pop_retry_topic(ack.consumer_group, ack.topic)
+    try:
+        if len(ack.bits) > _MAX_BITS_CHARS:
+            raise ValueError("too long")
+        bits = base64.b64decode(ack.bits, validate=True)
+    except (binascii.Error, ValueError) as e:
+        raise PeerError(
+            ResponseCode.MESSAGE_ILLEGAL,
+            f"the acknowledged offsets (b) cannot be read: {e}",
+        ) from e
+    offsets = [
+        ack.start_offset + 8 * i + bit
+        for i, byte in enumerate(bits)
+        for bit in range(8)
+        if byte >> bit & 1
+    ]
+    queue = GroupQueue(ack.consumer_group, topic, ack.queue_id)
+    return Handle(queue, ack.start_offset, ack.pop_time), offsets

@@ -1,0 +1,110 @@
+"""Notification requests (is there a message to pop?) and polling information.
+
+A proxy serves many clients with one such request. Source: NotificationProcessor and
+PollingInfoProcessor of RocketMQ.
+"""
+
+from collections.abc import Iterator
+from functools import partial
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.retries import retry_queues
+from ledgermq.broker.requests.consumers.group_creation import find_or_create
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.pull.long_polling import HeldPull
+from ledgermq.broker.requests.serving import serves
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.forwarding import refuse_oversized
+from ledgermq.remoting.headers.pop import (
+    NotificationRequest,
+    NotificationResponse,
+    PollingInfoRequest,
+    PollingInfoResponse,
+)
+
+from .rules import check_reader, deadline_of, waits_in_order
+from .waiting_pops import ANY_QUEUE
+
+
+@serves(RequestCode.NOTIFICATION)
+async def notify(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand | None:
+    """Respond as soon as there is a message for the group, or at the deadline."""
+    header = NotificationRequest.of(command)
+    await _ensure_group(broker, header.consumer_group)
+    return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
+
+
+async def _ensure_group(broker: RequestContext, group: str) -> None:
+    if broker.node.ready:
+        await find_or_create(broker.node, broker.config, group)
+
+
+async def _run(
+    broker: RequestContext,
+    connection: Connection,
+    command: RemotingCommand,
+    header: NotificationRequest,
+    deadline_ms: int,
+) -> RemotingCommand | None:
+    if not broker.node.takes_appends:
+        return _response(has_message=False)  # the client retries, and reaches the leader
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    check_reader(broker.config, broker.metadata, group, topic, queue_id)
+    await broker.popped.ready()
+    if any(_has_message(broker, header, queue) for queue in _queues(broker, header)):
+        return _response(has_message=True)
+    if mono_ms() >= deadline_ms or refuse_oversized(command) is not None:
+        return _response(has_message=False)
+
+    def wake(time_is_over: bool) -> None:
+        connection.serve(
+            command, lambda _c, _r: _response(has_message=False) if time_is_over else again()
+        )
+
+    again = partial(_run, broker, connection, command, header, deadline_ms)
+    held = HeldPull(
+        deadline_ms, None, wake, lambda: connection.closed, request=(connection, command)
+    )
+    if broker.waiting_notifications.hold(group, topic, max(queue_id, ANY_QUEUE), held):
+        return None
+    return _response(has_message=False, is_full=True)
+
+
+def _queues(broker: RequestContext, header: NotificationRequest) -> Iterator[GroupQueue]:
+    """Yield the queues from which the next pop would take messages."""
+    group, topic = header.consumer_group, header.topic
+    if header.queue_id > ANY_QUEUE:
+        yield GroupQueue(group, topic, header.queue_id)
+    else:
+        for queue_id in range(broker.metadata.topics[topic].read_queue_nums):
+            yield GroupQueue(group, topic, queue_id)
+    yield from retry_queues(broker.metadata.topics, group, topic)
+
+
+def _has_message(broker: RequestContext, header: NotificationRequest, queue: GroupQueue) -> bool:
+    popped = broker.popped
+    waits = waits_in_order(popped, broker.metadata, broker.layouts, header, queue, {})
+    return not (waits or popped.is_full(queue)) and popped.has_unread(queue)
+
+
+def _response(*, has_message: bool, is_full: bool = False) -> RemotingCommand:
+    ext = NotificationResponse(has_msg=has_message, polling_full=is_full).to_ext()
+    return response(ResponseCode.SUCCESS, ext=ext)
+
+
+@serves(RequestCode.POLLING_INFO)
+async def polling_info(
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """How many pops of a group wait for a message of a queue."""
+    header = PollingInfoRequest.of(command)
+    await _ensure_group(broker, header.consumer_group)
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    check_reader(broker.config, broker.metadata, group, topic, queue_id)
+    number = broker.waiting_pops.count(group, topic, max(queue_id, ANY_QUEUE))
+    return response(ResponseCode.SUCCESS, ext=PollingInfoResponse(polling_num=number).to_ext())

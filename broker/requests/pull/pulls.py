@@ -1,0 +1,325 @@
+"""Pulls, with filters and long polling. Every node serves committed messages.
+
+Most pulls bypass the handler `pull`; see `pull_batcher`.
+"""
+
+from collections.abc import Awaitable
+from contextlib import suppress
+
+from msgspec import UNSET
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.queues.pulls import (
+    PullResult,
+    PullStatus,
+    bytes_of,
+    keep_matches,
+    shorten,
+    sql_limits,
+    stop_at,
+)
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state import topics
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.forwarding import refuse_oversized
+from ledgermq.remoting.headers.pull import PullMessageRequest
+from ledgermq.remoting.message.properties import decode_properties
+from ledgermq.remoting.message.record import peek_record
+
+from .long_polling import HeldPull
+from .response import send_response
+from .rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
+
+_AT_END = PullStatus.OFFSET_OVERFLOW_ONE
+_MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
+# A pull at a cut is held only briefly until its offset is committed, which the next pull does.
+_AT_CUT_MS = 1000
+
+# The rest of a pull, to be run as a task; None if it has responded, or waits without a task.
+Rest = Awaitable[None] | None
+
+
+@serves(RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE)
+def pull(broker: RequestContext, connection: Connection, command: RemotingCommand) -> Rest:
+    """The next messages of a queue, at once or when they arrive."""
+    header = PullMessageRequest.of(command)
+    if not topics.find_group(broker.metadata.groups, header.consumer_group) and broker.node.ready:
+        group = topics.new_group(header.consumer_group, broker.config)
+        return _start_with_new_group(broker, connection, command, header, group)
+    return _start(broker, connection, command, header)
+
+
+async def _start_with_new_group(
+    broker: RequestContext,
+    connection: Connection,
+    command: RemotingCommand,
+    header: PullMessageRequest,
+    group: SubscriptionGroupConfig,
+) -> None:
+    # The pull works even if the group cannot be stored, for example on a full disk.
+    with suppress(PeerError):
+        await broker.node.create_group(group)
+    if rest := _start(broker, connection, command, header):
+        await rest
+
+
+def _start(
+    broker: RequestContext,
+    connection: Connection,
+    command: RemotingCommand,
+    header: PullMessageRequest,
+) -> Rest:
+    checked = check_pull(broker, header, command.code)
+    # Only now: when a held pull resumes, its offset may be outdated.
+    commit_offset(broker, header)
+    return Pull(broker, connection, command, header, checked).run(connection, command)
+
+
+class Pull:
+    """An accepted pull until its response. It needs a task only for the disk or the archive."""
+
+    __slots__ = (
+        "_broker", "_checked", "_command", "_connection", "_deadline_ms", "_has_room", "_header",
+        "_is_at_cut", "_may_wait", "_offset",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        broker: RequestContext,
+        connection: Connection,
+        command: RemotingCommand,
+        header: PullMessageRequest,
+        checked: CheckedPull,
+    ) -> None:
+        self._broker = broker
+        self._connection = connection
+        self._command = command
+        self._header = header
+        self._checked = checked
+        # The queue offset to read from; it moves past messages that the filter has rejected.
+        self._offset = header.queue_offset
+        # Whether it is held if it finds no message, and until when; 0 before it is held.
+        self._may_wait = bool(header.sys_flag & SUSPEND_BIT)
+        self._deadline_ms = 0
+        # It has waited for memory for its response, and there is some now.
+        self._has_room = False
+        self._is_at_cut = False
+
+    # --- finding and reading ------------------------------------------------------------------
+
+    def run(self, connection: Connection, command: RemotingCommand) -> Rest:
+        """Look for messages, and respond or wait; a handler for `Connection.serve`."""
+        if connection.closed:
+            return None
+        broker, header = self._broker, self._header
+        stops = broker.node.service.refuses
+        if stops and broker.config.has_group_address and command.language != OWN_LANGUAGE:
+            # After any other response the consumer pulls again at once. That pull would be lost
+            # with the connection, and Go, C++ and Java 4 would wait 30 s. After an error they
+            # pause first.
+            raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this node stops; pull again")
+        count, size = self._scan_limits()
+        found = broker.reader.find(
+            header.topic, header.queue_id, self._offset,
+            max_count=count, max_bytes=size, codes=self._checked.codes,
+        )  # fmt: skip
+        return self._find_in_thread() if found is None else self._read(found)
+
+    async def _find_in_thread(self) -> None:
+        if rest := self._read(await self._find_later()):
+            await rest
+
+    async def _find_later(self) -> PullResult:
+        header = self._header
+        count, size = self._scan_limits()
+        return await self._broker.reader.find_later(
+            header.topic, header.queue_id, self._offset,
+            max_count=count, max_bytes=size, codes=self._checked.codes,
+        )  # fmt: skip
+
+    def _scan_limits(self) -> tuple[int, int]:
+        """Return the maximum number and size of the records to read."""
+        if self._checked.sql is not None:
+            return sql_limits(self._checked.sql.comparisons)
+        return self._response_limits(recent=True)
+
+    def _response_limits(self, *, recent: bool) -> tuple[int, int]:
+        """Return the maximum number and size of the records in the response."""
+        config = self._broker.config
+        if recent:
+            count, size = config.max_transfer_count_in_memory, config.max_transfer_bytes_in_memory
+        else:
+            count, size = config.max_transfer_count_in_disk, config.max_transfer_bytes_in_disk
+        return max(1, min(self._header.max_msg_nums, count)), size
+
+    def _before_cut(self, found: PullResult) -> PullResult:
+        """Return what the consumer group may read until it passes its next cut."""
+        header, offset = self._header, self._offset
+        limit = self._broker.layouts.pull_limit(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        self._is_at_cut = limit is not None and offset >= limit and found.status not in _MOVED
+        if self._is_at_cut and found.status is not PullStatus.NO_MESSAGE_IN_QUEUE:
+            return PullResult(_AT_END, [], offset, found.min_offset, found.max_offset)
+        if limit is not None:
+            stop_at(found, limit)
+        return found
+
+    def _read(self, found: PullResult) -> Rest:
+        # Not `_checked.topic`: the layout may have changed while the pull was held.
+        topic = self._broker.metadata.topics.get(self._header.topic)
+        if topic is not None and topic.stored_layout is not UNSET:
+            found = self._before_cut(found)
+        if not found.units:
+            self._finish_empty(found)
+            return None
+        reader, header = self._broker.reader, self._header
+        if self._checked.sql is None and not reader.is_recent(found.units[0].physical_offset):
+            shorten(found, *self._response_limits(recent=False))
+        if self._connection.closed or not (self._has_room or self._admit(bytes_of(found.units))):
+            return None
+        body = reader.read_nowait(header.topic, header.queue_id, found)
+        if body is None:
+            return self._read_in_thread(found)
+        self._finish(found, body)
+        return None
+
+    async def _read_in_thread(self, found: PullResult) -> None:
+        reader, header = self._broker.reader, self._header
+        body = await reader.read(header.topic, header.queue_id, found)
+        if body is not None:
+            self._finish(found, body)
+            return
+        # The messages were removed meanwhile: respond with the offset from which to continue.
+        found = await self._find_later()
+        if found.units:
+            found.next_offset = self._offset
+            self._respond(ResponseCode.PULL_RETRY_IMMEDIATELY, found, b"")
+        else:
+            self._may_wait = False
+            self._finish_empty(found)
+
+    # --- waiting ------------------------------------------------------------------------------
+
+    def _admit(self, size: int) -> bool:
+        """Return whether there is memory for the response; if not, resume when there is."""
+        return self._connection.limits.answers.admit(size, self._on_room)
+
+    def _on_room(self) -> None:
+        # While the consumer does not read its responses, the pull waits and then asks again.
+        self._has_room, self._may_wait = self._connection.serves_now(), False
+        self._connection.serve(self._command, self.run)
+
+    def _hold(self, found: PullResult) -> bool:
+        """Hold the pull until a message arrives; return False if it must respond now."""
+        broker, header, command = self._broker, self._header, self._command
+        if found.status is not _AT_END and self._cannot_wait_at(found):
+            return False
+        if not self._deadline_ms:
+            if refuse_oversized(command) is not None:
+                return False
+            # No longer needed; they would use memory while the pull is held.
+            command.body, command.remark = b"", None
+            self._deadline_ms = mono_ms() + hold_ms(broker.config, header)
+        if self._is_at_cut and not self._is_committed():
+            self._deadline_ms = min(self._deadline_ms, mono_ms() + _AT_CUT_MS)
+        self._offset, self._has_room = found.next_offset, False
+        held = HeldPull(
+            self._deadline_ms,
+            () if self._is_at_cut else self._checked.codes,
+            self.wake,
+            self._connection.lost.is_set,
+            header.consumer_group,
+            (self._connection, command),
+        )
+        broker.clients.pulled(header.consumer_group, header.topic, header.queue_id, self._offset)
+        return broker.polling.hold(header.topic, header.queue_id, held)
+
+    def _is_committed(self) -> bool:
+        header = self._header
+        stored = self._broker.node.query_offset(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        return (stored or 0) >= self._offset
+
+    def _cannot_wait_at(self, found: PullResult) -> bool:
+        """Whether the consumer must correct its offset, or more messages are left to scan."""
+        if found.status is not PullStatus.NO_MATCHED_MESSAGE:
+            return self._code_of_empty(found) == ResponseCode.PULL_OFFSET_MOVED
+        # A pull that was held already keeps waiting if it has scanned all new messages.
+        end = self._broker.reader.max_offset(self._header.topic, self._header.queue_id)
+        return not self._deadline_ms or found.next_offset != end
+
+    def wake(self, time_is_over: bool) -> None:
+        """Continue after the pull was held; see `HeldPull`."""
+        # A message with the right tag may still fail the SQL92 filter.
+        self._may_wait = self._checked.sql is not None and not time_is_over
+        self._connection.serve(self._command, self.run)
+
+    # --- responding ---------------------------------------------------------------------------
+
+    def _finish(self, found: PullResult, body: bytes) -> None:
+        """Respond with the records that match the filter."""
+        sql = self._checked.sql
+        if sql is not None:
+            recent = self._broker.reader.is_recent(found.units[0].physical_offset)
+            body = keep_matches(
+                found,
+                body,
+                lambda record: sql.matches(decode_properties(peek_record(record).properties)),
+                *self._response_limits(recent=recent),
+            )
+            if not body:
+                self._finish_empty(found)
+                return
+        self._respond(ResponseCode.SUCCESS, found, body)
+
+    def _finish_empty(self, found: PullResult) -> None:
+        """Hold the pull, or respond that it has found no message."""
+        if found.status is not _AT_END and self._may_be_ahead(found):
+            # With a smaller offset the consumer would read messages again.
+            found.next_offset = self._offset
+        elif found.status is PullStatus.OFFSET_OVERFLOW_BADLY:
+            found.next_offset = self._offset_in_shorter_queue(found)
+        if not (self._may_wait and self._hold(found)):
+            self._respond(self._code_of_empty(found), found, b"")
+
+    def _offset_in_shorter_queue(self, found: PullResult) -> int:
+        """Return where a consumer continues whose queue was restored or created again.
+
+        At the end it would skip the messages since then. Tools, which do not wait, continue there.
+        """
+        header = self._header
+        if not header.sys_flag & SUSPEND_BIT:
+            return found.max_offset
+        stored = self._broker.node.query_offset(
+            header.consumer_group, header.topic, header.queue_id
+        )
+        return min(max(stored or 0, found.min_offset), found.max_offset)
+
+    def _code_of_empty(self, found: PullResult) -> int:
+        """The response code without messages. Source: PullMessageProcessor of RocketMQ."""
+        status = found.status
+        if status is _AT_END or (status is PullStatus.NO_MESSAGE_IN_QUEUE and self._offset == 0):
+            return ResponseCode.PULL_NOT_FOUND
+        if status is PullStatus.NO_MATCHED_MESSAGE or self._may_be_ahead(found):
+            return ResponseCode.PULL_RETRY_IMMEDIATELY
+        return ResponseCode.PULL_OFFSET_MOVED
+
+    def _may_be_ahead(self, found: PullResult) -> bool:
+        """Whether an offset after this node's last message may be right; see `leads_surely`."""
+        past_end = (PullStatus.NO_MESSAGE_IN_QUEUE, PullStatus.OFFSET_OVERFLOW_BADLY)
+        return found.status in past_end and not self._broker.node.leads_surely
+
+    def _respond(self, code: int, found: PullResult, body: bytes) -> None:
+        if not self._command.is_oneway:
+            send_response(
+                self._broker, self._connection, self._command.opaque, self._header, self._checked,
+                code, found, body,
+            )  # fmt: skip

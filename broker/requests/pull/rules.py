@@ -1,0 +1,154 @@
+"""Rules of pulls: permissions, filters, and how long a pull is held."""
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.delivery.retries import own_copies
+from ledgermq.broker.filter.sql import Filter, filter_of
+from ledgermq.broker.queues.tags_codes import tag_codes
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.state import topics
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.pull import PullMessageRequest
+from ledgermq.remoting.names import PERM_READ
+
+# Bits of a pull's system flag; see `PullMessageRequest`.
+COMMIT_BIT: Final = 1
+SUSPEND_BIT: Final = 2
+_SUBSCRIPTION_BIT = 4
+_MAX_SUSPEND_MS = 60_000
+
+# The tags codes that a consumer wants; None for all.
+Codes = Collection[int] | None
+
+
+class CheckedPull(NamedTuple):
+    """The topic and consumer group of an accepted pull, and its filter by tags or by SQL92."""
+
+    topic: TopicConfig
+    group: SubscriptionGroupConfig
+    codes: Codes
+    sql: Filter | None
+
+
+def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) -> CheckedPull:
+    """Check a pull with request code `code`, in upstream's order.
+
+    Source: PullMessageProcessor of RocketMQ.
+
+    Raises:
+        PeerError: the pull is rejected.
+    """
+    if not broker.config.broker_permission & PERM_READ:
+        raise PeerError(ResponseCode.NO_PERMISSION, "this broker is not readable")
+    if not broker.config.lite_pull_message_enable and code == RequestCode.LITE_PULL_MESSAGE:
+        raise PeerError(ResponseCode.NO_PERMISSION, "lite pulls: litePullMessageEnable=false")
+    topics.refuse_internal(header.topic)
+    group = topics.find_group(broker.metadata.groups, header.consumer_group)
+    if group is None:
+        # The leader may have created it a moment ago, or it could not be stored.
+        group = topics.new_group(header.consumer_group, broker.config)
+    if not group.consume_enable:
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"subscription group no permission, {header.consumer_group}",
+        )
+    topic = broker.metadata.topics.get(header.topic)
+    if topic is None:
+        raise PeerError(
+            ResponseCode.TOPIC_NOT_EXIST, f"topic[{header.topic}] not exist, apply first please!"
+        )
+    if not topic.perm & PERM_READ:
+        raise PeerError(
+            ResponseCode.NO_PERMISSION, f"the topic[{header.topic}] pulling message is forbidden"
+        )
+    if not 0 <= header.queue_id < topic.read_queue_nums:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"queueId[{header.queue_id}] is illegal, topic:[{header.topic}]"
+            f" topicConfig.readQueueNums:[{topic.read_queue_nums}]",
+        )
+    forbidden = broker.metadata.forbidden.get(header.consumer_group, {})
+    if forbidden.get(header.topic, 0) & PERM_READ:
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"the consumer group[{header.consumer_group}] is forbidden for topic[{header.topic}]",
+        )
+    codes, sql = _filter(broker, header, may_broadcast=group.consume_broadcast_enable)
+    if header.topic == topics.retry_topic(header.consumer_group):
+        sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups, sql)
+    return CheckedPull(topic, group, codes, sql)
+
+
+def commit_offset(broker: RequestContext, header: PullMessageRequest) -> None:
+    """Commit the consumer offset in a pull, if it has one; a follower forwards it to the leader."""
+    topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
+    if header.sys_flag & COMMIT_BIT and may_commit(broker, topic, queue_id, offset):
+        broker.commit_offset(header.consumer_group, topic, queue_id, offset)
+
+
+def may_commit(broker: RequestContext, topic: str, queue_id: int, offset: int) -> bool:
+    """Whether a consumer's offset may be stored; a follower leaves the decision to the leader.
+
+    An offset beyond the end is from before a restore, or from a deleted topic of the same name. It
+    would skip the messages that the queue gets until it reaches that offset.
+    """
+    if offset < 0:
+        return False
+    return offset <= broker.reader.max_offset(topic, queue_id) or not broker.node.leads_surely
+
+
+def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:
+    """Return how long a pull waits for a message."""
+    if config.long_polling_enable:
+        return min(header.suspend_timeout_millis, _MAX_SUSPEND_MS)
+    return config.short_polling_time_ms
+
+
+def _filter(
+    broker: RequestContext, header: PullMessageRequest, *, may_broadcast: bool
+) -> tuple[Codes, Filter | None]:
+    """The tags codes that the consumer wants, None for all, and its SQL92 filter.
+
+    They come from the subscription in the pull or, without one, from that of the heartbeat. The
+    pull's expression type does not count then: the Go client sends TAG for a SQL92 subscription.
+    """
+    sql_enabled = broker.config.enable_property_filter
+    if header.sys_flag & _SUBSCRIPTION_BIT:
+        expression = header.subscription or ""
+        sql = filter_of(expression, header.expression_type, sql_enabled=sql_enabled)
+        return None if sql else tag_codes(expression), sql
+    model = broker.clients.message_model(header.consumer_group)
+    if model is None:
+        raise PeerError(
+            ResponseCode.SUBSCRIPTION_NOT_EXIST,
+            f"the consumer's group info not exist: {header.consumer_group}",
+        )
+    if model == "BROADCASTING" and not may_broadcast:
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"the consumer group[{header.consumer_group}] can not consume by broadcast way",
+        )
+    found = broker.clients.subscription(header.consumer_group, header.topic)
+    if found is None:
+        raise PeerError(
+            ResponseCode.SUBSCRIPTION_NOT_EXIST,
+            f"the consumer's subscription not exist: {header.topic}",
+        )
+    if found.sub_version < header.sub_version:
+        raise PeerError(
+            ResponseCode.SUBSCRIPTION_NOT_LATEST, "the consumer's subscription not latest"
+        )
+    if found.class_filter_mode:
+        return None, None
+    try:
+        sql = filter_of(found.sub_string, found.expression_type, sql_enabled=sql_enabled)
+    except PeerError as e:
+        if e.code == ResponseCode.SUBSCRIPTION_PARSE_FAILED:
+            raise PeerError(ResponseCode.FILTER_DATA_NOT_EXIST, e.remark) from e
+        raise
+    return None if sql else tag_codes(found.sub_string), sql

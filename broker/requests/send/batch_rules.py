@@ -1,0 +1,125 @@
+"""Decides which sends the batched path takes, and where it stores delayed and half messages.
+
+The batched path never rejects a send. It leaves every invalid or unusual one to the handlers in
+`send.py`, so the checks here only have to be at least as strict as theirs.
+"""
+
+from collections.abc import Callable
+from functools import lru_cache
+
+from msgspec import UNSET
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state import layouts, topics
+from ledgermq.remoting.bodies.registration import retired_topic
+from ledgermq.remoting.message.ids import pack_host
+from ledgermq.remoting.message.types import SysFlag
+from ledgermq.remoting.names import INTERNAL_TOPIC
+
+from .responses import SendResponses
+from .rules import check_message, is_closed
+
+_PLAIN_FLAGS = int(SysFlag.COMPRESSED | SysFlag.MULTI_TAGS | SysFlag.COMPRESSION_MASK)
+_KNOWN_FLAGS = int(_PLAIN_FLAGS | SysFlag.TRANSACTION_MASK)
+# "DEL" is part of the name of every property that delays a message. For the zero byte, see
+# `RecordBuilder.misfit`.
+_SPECIAL_TEXTS = (b"DEL", b"TRAN_MSG", INTERNAL_TOPIC.encode(), b"\0")
+
+# Topic, queue id and properties of the record, and the recall handle for the response, or "".
+Destination = tuple[str, int, bytes, str]
+
+
+class BatchRules:
+    """Everything that a `SendEncoder`, in Python or Cython, needs from the broker.
+
+    Attributes:
+        answers: encodes responses, and has the property that the broker adds to each message.
+        store_host: packed address of this broker.
+        records: knows how records are laid out in the log.
+        plain_flags: system flags that are stored unchanged. Other flags make a send special.
+        special_texts: a send is special if its properties contain one of them.
+        admits: whether the client at an address may send a frame; None without access control.
+        next_offset: returns the next offset of a queue, not counting the open batch.
+        next_offsets: what it returns for the queues that have been appended to.
+        born_host: packs a client's address for its record; returns None if it is invalid.
+    """
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        config: BrokerConfig,
+        answers: SendResponses,
+        hold: Callable[[OutgoingRecord], OutgoingRecord],
+        admits: Callable[[str, bytes], bool] | None,
+    ) -> None:
+        """`hold` addresses a delayed or half message to the internal queue where it waits."""
+        self._node = node
+        self._config = config
+        self._hold = hold
+        self._retired = retired_topic(config.broker_name)
+        self.answers = answers
+        self.store_host = config.store_host.packed
+        self.records = node.records
+        self.plain_flags = _PLAIN_FLAGS
+        self.special_texts = _SPECIAL_TEXTS
+        self.admits = admits
+        self.next_offset = node.pending.next_offset
+        self.next_offsets = node.pending.next_offsets
+        self.born_host = _born_host
+
+    def admission(self, topic: str) -> tuple[int, int]:
+        """Return how many queues batched sends may use, and the `layouts.required_mark`.
+
+        With 0 queues, the topic is left to the handlers.
+        """
+        if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
+            return 0, 0
+        known = self._node.metadata.topics
+        if self._retired in known:
+            return 0, 0
+        found = known[topic]
+        # The first operands save two calls for most topics.
+        is_special = (found.attributes and found.has_priorities) or (
+            found.order and is_closed(self._config, found)
+        )
+        layout = found.stored_layout
+        mark = 0 if layout is UNSET else layouts.required_mark(layout)
+        return 0 if is_special else found.write_queue_nums, mark
+
+    def destination(
+        self, topic: str, queue_id: int, sys_flag: int, properties: bytes
+    ) -> Destination | None:
+        """Return how the message of a special send is stored; None leaves it to the handlers."""
+        if sys_flag & ~_KNOWN_FLAGS:
+            return None
+        stored = self.answers.properties(properties)
+        try:
+            check_message(self._config, sys_flag, properties.decode())
+            held = self._hold(OutgoingRecord(topic, queue_id, b"", stored, 0, 0, 0, b""))
+        except PeerError:
+            return None
+        if self._node.refuse_topic(held.topic) or self._node.records.misfit(held):
+            return None
+        return held.topic, held.queue_id, held.properties, self.answers.recall_handle(held)
+
+
+@lru_cache(maxsize=4096)
+def _is_ordinary(topic: str) -> bool:
+    """Whether producers may send to a topic of this name, and it is no retry topic."""
+    try:
+        topics.refuse_internal(topic)
+        topics.check_sendable(topic)
+    except PeerError:
+        return False
+    return not topics.is_retry(topic)
+
+
+@lru_cache(maxsize=4096)
+def _born_host(address: str) -> bytes | None:
+    try:
+        return pack_host(address)
+    except PeerError:
+        return None

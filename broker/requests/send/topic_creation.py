@@ -1,0 +1,61 @@
+"""Creates the topics of sends, each of them once for all sends that wait for it."""
+
+import asyncio
+from collections.abc import Callable
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import ResponseCode
+
+
+class TopicCreation:
+    """The topics that are being created, and how many sends wait for them."""
+
+    def __init__(self, node: BrokerNode, config: BrokerConfig) -> None:
+        self._node = node
+        self._config = config
+        self._running: dict[str, asyncio.Task[None]] = {}
+        self._waiting = 0
+        self._waiting_bytes = 0
+
+    def then(
+        self, wanted: TopicConfig, size: int, proceed: Callable[[PeerError | None], None]
+    ) -> None:
+        """Create a topic, then call `proceed`, with the error if the creation failed.
+
+        Args:
+            wanted: the topic.
+            size: bytes of the send that waits.
+            proceed: is called even if the client has disconnected: its one-way sends must not be
+                lost.
+
+        Raises:
+            PeerError: too many sends wait.
+        """
+        if (
+            self._waiting >= self._config.send_queue_capacity
+            or self._waiting_bytes + size > self._config.max_pending_send_bytes
+        ):
+            raise PeerError(
+                ResponseCode.SYSTEM_BUSY, "too many sends wait for a topic to be created; try again"
+            )
+        name = wanted.topic_name
+        task = self._running.get(name)
+        if task is None:
+            task = asyncio.get_running_loop().create_task(self._node.create_topic(wanted))
+            self._running[name] = task
+            task.add_done_callback(lambda _: self._running.pop(name))
+        self._waiting += 1
+        self._waiting_bytes += size
+
+        def created(task: asyncio.Task[None]) -> None:
+            self._waiting -= 1
+            self._waiting_bytes -= size
+            error = None if task.cancelled() else task.exception()
+            if error is not None and not isinstance(error, PeerError):
+                raise error
+            proceed(error)
+
+        task.add_done_callback(created)

@@ -1,0 +1,1 @@
+"""Users and rules: their requests, their changes, and their exchange between brokers."""

@@ -1,0 +1,1 @@
+"""What all other packages build on; it knows nothing of RocketMQ's protocol."""

@@ -1,0 +1,1 @@
+"""Reads properties files and the values of their keys."""

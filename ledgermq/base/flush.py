@@ -1,0 +1,55 @@
+"""Flushes files and folders to the disk; no other module calls fsync."""
+
+import errno
+import fcntl
+import os
+from pathlib import Path
+
+# The file system has no F_FULLFSYNC, for example a network share. SQLite falls back to fsync after
+# any error; here a failed write must stay an error, since a second flush may not report it again.
+_UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL})
+
+
+def flush_to_disk(fd: int, *, data_only: bool = False) -> None:
+    """Make what was written to a file, or the names in a folder, survive a loss of power.
+
+    On macOS fsync leaves the data in the drive's cache, and F_FULLFSYNC empties it. Source: Apple's
+    fsync(2).
+
+    Args:
+        fd: the open file or folder.
+        data_only: the file's times need not be flushed.
+
+    Raises:
+        OSError: the data may be lost.
+    """
+    if full_fsync := getattr(fcntl, "F_FULLFSYNC", None):
+        try:
+            fcntl.fcntl(fd, full_fsync)
+        except OSError as e:
+            if e.errno not in _UNSUPPORTED:
+                raise
+            os.fsync(fd)
+    elif data_only and hasattr(os, "fdatasync"):
+        os.fdatasync(fd)
+    else:
+        os.fsync(fd)
+
+
+def flush_folder(folder: os.PathLike[str]) -> None:
+    """Make the names in a folder survive a loss of power."""
+    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        flush_to_disk(fd)
+    finally:
+        os.close(fd)
+
+
+def replace_durably(fresh: Path, path: Path) -> None:
+    """Rename `fresh`, whose content is flushed to disk, to `path`, and fsync the folder.
+
+    Raises:
+        OSError: the file may have either content after a loss of power.
+    """
+    fresh.replace(path)
+    flush_folder(path.parent)

@@ -1,0 +1,197 @@
+"""Loads certificates and keys from files; an error names the file, its cause and the next step."""
+
+import re
+import ssl
+import subprocess
+from base64 import b64decode
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, Literal
+
+from ledgermq.base.errors import CallerError, why_unreadable
+
+from .settings import TlsSettings
+
+Side = Literal["server", "client"]
+
+_NEW_TEST_CERTIFICATE: Final = (
+    *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
+    *("-nodes", "-days", "3650", "-subj", "/CN=ledgermq test mode"),
+)
+# The two times of a certificate, each with its type and length: UTCTime or GeneralizedTime.
+_VALIDITY: Final = re.compile(rb"(?:\x17\x0d|\x18\x0f)\d+Z(?:\x17\x0d|\x18\x0f)(\d+)Z")
+_WARNING_DAYS: Final = 21
+_BEGIN_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
+# Object identifiers of the ciphers that OpenSSL 3 has moved to its provider "legacy": those of
+# PKCS 5 and 12 that name a hash, too, then DES-CBC and RC2-CBC. They are at the start of a key.
+_OLD_CIPHER: Final = re.compile(
+    rb"\x2a\x86\x48\x86\xf7\x0d(?:\x01(?:\x05[\x01\x03\x04\x06\x0a\x0b]|\x0c\x01[\x01\x02\x05\x06])"
+    rb"|\x03\x02)|\x2b\x0e\x03\x02\x07"
+)
+_ALGORITHM_BYTES: Final = 120
+_OLD_DEK: Final = re.compile(rb"DEK-Info: (?:DES-CBC|RC2|RC4|IDEA|SEED|BF|CAST)")
+
+
+def trust_key(settings: TlsSettings, side: Side) -> str:
+    """Return the key that names the authorities for the other side's certificate."""
+    key = f"tls.{side}.trustCertPath"
+    return key if settings.is_set(key) else "tls.server.trustCertPath"
+
+
+def _end_of(file: Path) -> datetime | None:
+    """Return until when the first certificate in a file is valid; None: there is no good one."""
+    try:
+        text = file.read_text("latin-1")
+        body, footer, _ = text.partition(ssl.PEM_HEADER)[2].partition(ssl.PEM_FOOTER)
+        found = footer and _VALIDITY.search(b64decode(body))
+        if not found:
+            return None
+        digits = found[1].decode()
+        digits = digits if len(digits) > 12 else f"20{digits}"
+        return datetime.strptime(f"{digits}+0000", "%Y%m%d%H%M%S%z")
+    except (OSError, ValueError):
+        return None
+
+
+def warn_of_end(certificate: Path) -> str:
+    """Return a warning if a certificate has expired, or will soon; else ""."""
+    end, now = _end_of(certificate), datetime.now(UTC)
+    if end is None or end - now > timedelta(days=_WARNING_DAYS):
+        return ""
+    when = "has expired" if end < now else "expires"
+    return (
+        f"the certificate {certificate} {when} on {end:%Y-%m-%d}: whoever checks it refuses to"
+        " connect from then on. Put a new one in its place; a restart is not necessary"
+    )
+
+
+def load_certificate(context: ssl.SSLContext, settings: TlsSettings, side: Side) -> None:
+    """Give a context the certificate of this process, with its key.
+
+    Raises:
+        CallerError: a file is missing or wrong.
+    """
+    cert_key, key_key, password_key = (
+        f"tls.{side}.{name}" for name in ("certPath", "keyPath", "keyPassword")
+    )
+    certificate = _readable(settings, cert_key)
+    private_key = _readable(settings, key_key) if settings.is_set(key_key) else certificate
+    try:
+        # With a function OpenSSL never asks for the password at the terminal.
+        context.load_cert_chain(certificate, private_key, lambda: settings[password_key])
+    except ssl.SSLError as e:
+        raise CallerError(_trouble(settings, side, e)) from e
+
+
+def _trouble(settings: TlsSettings, side: Side, error: ssl.SSLError) -> str:
+    """Return why a certificate and its key cannot be used, and what to do."""
+    cert_key, key_key = f"tls.{side}.certPath", f"tls.{side}.keyPath"
+    certificate = _readable(settings, cert_key)
+    private_key = _readable(settings, key_key) if settings.is_set(key_key) else certificate
+    if error.reason == "KEY_VALUES_MISMATCH":
+        return (
+            f"{settings.place(key_key)}: {private_key} is not the key of the certificate in"
+            f" {certificate}. Put the two that belong together there"
+        )
+    if _BEGIN_CERTIFICATE not in certificate.read_bytes():
+        return (
+            f"{settings.place(cert_key)}: {certificate} holds no certificate in PEM format, which"
+            " begins with -----BEGIN CERTIFICATE-----. Convert it: openssl x509 -inform der"
+        )
+    if error.reason:  # OpenSSL gives none for files that it cannot read
+        return (
+            f"{settings.place(cert_key)}: OpenSSL refuses {certificate}:"
+            f" {error.reason.lower().replace('_', ' ')}. Issue a stronger one"
+        )
+    if _is_damaged(certificate):
+        return f"{settings.place(cert_key)}: {certificate} is damaged. Copy it there again"
+    text = private_key.read_bytes()
+    if b"PRIVATE KEY-----" not in text:
+        return (
+            f"{settings.place(key_key)}: {private_key} holds no private key in PEM format. Name the"
+            " file with -----BEGIN PRIVATE KEY-----"
+        )
+    if ssl.OPENSSL_VERSION_INFO >= (3,) and _has_old_cipher(text):
+        return (
+            f"{settings.place(key_key)}: {private_key} is encrypted with a cipher that OpenSSL 3"
+            f" does not have. Write it with another one: openssl pkey -provider legacy -provider"
+            f" default -in {private_key} -aes256 -out {private_key}.new"
+        )
+    if b"ENCRYPTED" in text:
+        return (
+            f"{settings.place(f'tls.{side}.keyPassword')} does not open {private_key}. Set the"
+            " password with which that file was written"
+        )
+    return f"{settings.place(key_key)}: {private_key} is damaged. Copy it there again"
+
+
+def _is_damaged(certificates: Path) -> bool:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(certificates)
+    except ssl.SSLError:
+        return True
+    return False
+
+
+def _has_old_cipher(key_file: bytes) -> bool:
+    """Whether a private key is encrypted with DES, RC2 or RC4, for example by PBE-SHA1-RC4-128."""
+    if _OLD_DEK.search(key_file):
+        return True
+    body = key_file.partition(b"-----BEGIN ENCRYPTED PRIVATE KEY-----")[2].partition(b"-----")[0]
+    try:
+        return bool(_OLD_CIPHER.search(b64decode(body)[:_ALGORITHM_BYTES]))
+    except ValueError:
+        return False
+
+
+def load_authorities(context: ssl.SSLContext, settings: TlsSettings, side: Side) -> None:
+    """Let a context accept the certificates that the configured authorities have issued.
+
+    Raises:
+        CallerError: their file is missing or wrong.
+    """
+    key = trust_key(settings, side)
+    path = _readable(settings, key)
+    try:
+        context.load_verify_locations(path)
+    except ssl.SSLError as e:
+        if _BEGIN_CERTIFICATE in path.read_bytes():
+            problem = f"{path} is damaged. Copy it there again"
+        else:
+            problem = (
+                f"{path} holds no certificate in PEM format, which starts with"
+                " -----BEGIN CERTIFICATE-----. Name the file of the authority"
+            )
+        raise CallerError(f"{settings.place(key)}: {problem}") from e
+
+
+def _readable(settings: TlsSettings, key: str) -> Path:
+    path = settings.path(key)
+    assert path is not None
+    try:
+        with path.open("rb"):
+            return path
+    except OSError as e:
+        raise CallerError(
+            f"{settings.place(key)}: {path} cannot be read: {why_unreadable(e, 'Correct the path')}"
+        ) from e
+
+
+def load_test_certificate(context: ssl.SSLContext) -> None:
+    """Load a new self-signed certificate into a context.
+
+    Raises:
+        CallerError: there is no program openssl.
+    """
+    with TemporaryDirectory() as folder:
+        certificate, private_key = Path(folder, "cert.pem"), Path(folder, "key.pem")
+        command = (*_NEW_TEST_CERTIFICATE, "-out", certificate, "-keyout", private_key)
+        try:
+            subprocess.run(command, check=True, capture_output=True)
+        except (OSError, subprocess.CalledProcessError) as e:
+            raise CallerError(
+                f"no certificate for the test mode: the program openssl failed: {e}. Install it, or"
+                " set tls.server.certPath and tls.server.keyPath"
+            ) from e
+        context.load_cert_chain(certificate, private_key)

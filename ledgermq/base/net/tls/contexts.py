@@ -1,0 +1,232 @@
+"""TLS contexts for listeners and clients, from the keys `tls.*`; they follow changed files."""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.config.properties import DEFAULT
+from ledgermq.base.errors import CallerError
+
+from .certificates import (
+    Side,
+    load_authorities,
+    load_certificate,
+    load_test_certificate,
+    trust_key,
+    warn_of_end,
+)
+from .settings import TlsSettings
+
+log = logging.getLogger(__name__)
+
+_LOOK_INTERVAL_MS: Final = 1000
+# How long a closed connection waits for the other side's end of TLS.
+SHUTDOWN_S: Final = 2.0
+_TLS_ONLY: Final = (
+    "only TLS connections are served here (tls.server.mode=enforcing). Turn TLS on: in Java with"
+    " -Dtls.enable=true, in Python with tls=True"
+)
+_NO_CERTIFICATE: Final = (
+    "a certificate of the client is required here (tls.server.need.client.auth). Set"
+    " tls.client.certPath and tls.client.keyPath there"
+)
+
+# Warnings about certificates that expire; several contexts have the same ones.
+_logged_ends: set[str] = set()
+
+FileStamps = list[tuple[int, int, int] | None]
+
+
+class TlsContext:
+    """An `ssl.SSLContext` that follows its files: a new certificate needs no restart.
+
+    They are looked at when a connection is opened, at most once a second. If new ones cannot be
+    used, the error is logged, and the context of before stays.
+    """
+
+    def __init__(self, build: Callable[[], ssl.SSLContext], files: Iterable[Path]) -> None:
+        """Build the context for the first time.
+
+        Raises:
+            CallerError: a file is missing or wrong; the text names it.
+        """
+        self._build = build
+        self._files = list(files)
+        self._stamps = self._read_stamps()
+        self._looked_ms = mono_ms()
+        self._context = build()
+
+    def __call__(self) -> ssl.SSLContext:
+        """Return the context for a new connection."""
+        if self._files and mono_ms() - self._looked_ms >= _LOOK_INTERVAL_MS:
+            self._looked_ms = mono_ms()
+            stamps = self._read_stamps()
+            if stamps != self._stamps:
+                self._stamps = stamps
+                self._rebuild()
+            self._warn_of_ends()
+        return self._context
+
+    def _rebuild(self) -> None:
+        try:
+            self._context = self._build()
+        except CallerError as e:
+            log.error("%s. The certificates of before stay in use", str(e).rstrip("."))
+        else:
+            log.info("new certificates are in use: %s", ", ".join(map(str, self._files)))
+
+    def _warn_of_ends(self) -> None:
+        for warning in {warn_of_end(path) for path in self._files} - _logged_ends - {""}:
+            _logged_ends.add(warning)
+            log.warning("%s", warning)
+
+    def _read_stamps(self) -> FileStamps:
+        return [_stamp(path) for path in self._files]
+
+
+def _stamp(path: Path) -> tuple[int, int, int] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_size, found.st_ino
+
+
+class ServerTls:
+    """TLS of a listener.
+
+    Attributes:
+        context: returns the context for a new connection.
+        expects_plain: connections without TLS are expected, because TLS was not asked for.
+    """
+
+    def __init__(
+        self, settings: TlsSettings, *, client_auth: str = "", protocols: Sequence[str] = ()
+    ) -> None:
+        """Read the certificates.
+
+        Args:
+            settings: the keys `tls.*`.
+            client_auth: replaces `tls.server.need.client.auth`.
+            protocols: what is spoken within TLS, for clients that ask (ALPN).
+
+        Raises:
+            CallerError: a file is missing or wrong.
+        """
+        self._takes_plain = settings["tls.server.mode"] == "permissive"
+        self.expects_plain = settings.places.get("tls.server.mode") == DEFAULT
+        wanted = client_auth or settings["tls.server.need.client.auth"]
+        self._needs_certificate = wanted == "require"
+        self.context = TlsContext(
+            lambda: _server_context(settings, protocols, checks_clients=wanted != "none"),
+            _files(settings, "server"),
+        )
+
+    def refusal(self, transport: asyncio.BaseTransport) -> str:
+        """Return what to tell the other side when its requests must be refused, else ""."""
+        encrypted: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
+        if encrypted is None:
+            return "" if self._takes_plain else _TLS_ONLY
+        return _NO_CERTIFICATE if self._needs_certificate and not encrypted.getpeercert() else ""
+
+
+class ClientTls:
+    """TLS of outgoing connections.
+
+    Attributes:
+        context: returns the context for a new connection.
+        is_required: never connect without TLS; otherwise only if the other side has none.
+    """
+
+    def __init__(self, context: Callable[[], ssl.SSLContext], *, is_required: bool = True) -> None:
+        self.context = context
+        self.is_required = is_required
+
+
+def server_tls(
+    settings: TlsSettings, *, client_auth: str = "", protocols: Sequence[str] = ()
+) -> ServerTls | None:
+    """Return the TLS of a listener; None in the mode `disabled`. Arguments: see `ServerTls`.
+
+    Raises:
+        CallerError: a file is missing or wrong, or `settings` have problems.
+    """
+    if settings.problems:
+        raise CallerError("\n".join(settings.problems))
+    if settings["tls.server.mode"] == "disabled":
+        return None
+    return ServerTls(settings, client_auth=client_auth, protocols=protocols)
+
+
+def client_tls(settings: TlsSettings, *, checks_host: bool = False) -> ClientTls | None:
+    """Return the TLS with which a process connects to others; None: without.
+
+    `checks_host`: they need certificates that are valid for their hosts, whatever the keys say.
+
+    Raises:
+        CallerError: a file is missing or wrong.
+    """
+    mode, enabled = settings["tls.server.mode"], settings["tls.enable"]
+    if enabled == "false" or (mode == "disabled" and enabled != "true"):
+        return None
+    context = TlsContext(
+        lambda: _client_context(settings, checks_host=checks_host), _files(settings, "client")
+    )
+    is_required = checks_host or enabled == "true" or mode == "enforcing"
+    return ClientTls(context, is_required=is_required)
+
+
+def _own(settings: TlsSettings, side: Side) -> Side:
+    """Return whose certificate a side uses: a client without one that of the server."""
+    return side if settings.is_set(f"tls.{side}.certPath") else "server"
+
+
+def _files(settings: TlsSettings, side: Side) -> list[Path]:
+    own = _own(settings, side)
+    keys = f"tls.{own}.certPath", f"tls.{own}.keyPath", trust_key(settings, side)
+    return [path for path in map(settings.path, keys) if path is not None]
+
+
+def _server_context(
+    settings: TlsSettings, protocols: Sequence[str], *, checks_clients: bool
+) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    if protocols:
+        context.set_alpn_protocols(list(protocols))
+    if not settings.is_set("tls.server.certPath") or settings["tls.test.mode.enable"] == "true":
+        load_test_certificate(context)
+    else:
+        load_certificate(context, settings, "server")
+    if checks_clients:
+        if not settings.is_set("tls.server.trustCertPath"):
+            raise CallerError(
+                "certificates of clients are checked, and nothing says which are valid. Set"
+                " tls.server.trustCertPath to the file of the authority that issues them"
+            )
+        load_authorities(context, settings, "server")
+        # Not CERT_REQUIRED: that closes the connection without a word. See `ServerTls.refusal`.
+        context.verify_mode = ssl.CERT_OPTIONAL
+    return context
+
+
+def _client_context(settings: TlsSettings, *, checks_host: bool) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    has_authorities = settings.is_set(trust_key(settings, "client"))
+    checks = settings["tls.client.authServer"] or str(has_authorities).lower()
+    if checks_host or checks == "true":
+        if has_authorities:
+            load_authorities(context, settings, "client")
+        else:
+            context.load_default_certs()
+        context.check_hostname = checks_host or settings["tls.client.checkHostname"] == "true"
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    own = _own(settings, "client")
+    if settings.is_set(f"tls.{own}.certPath"):
+        load_certificate(context, settings, own)
+    return context

@@ -1,0 +1,61 @@
+"""Secrets that the nodes of a group share: each proves that it knows one, and none is ever sent."""
+
+import hmac
+import logging
+from collections.abc import Collection
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from ledgermq.base.errors import CallerError
+
+log = logging.getLogger(__name__)
+
+# A short secret could be found by trying, with a recorded proof.
+MIN_CHARS: Final = 32
+_NEW_SECRET: Final = "Write one: openssl rand -hex 32 > {}"
+
+
+class SharedSecret:
+    """The secrets in a file, one in each line.
+
+    A node proves all of them and accepts any, so that a group can change its secret while it runs:
+    first every file gets the new one as a second line, then the old one is removed.
+    """
+
+    def __init__(self, path: Path) -> None:
+        """Read the file.
+
+        Raises:
+            CallerError: it cannot be read, or a secret in it is too short.
+        """
+        self._path = path
+        self._secrets = self._read()
+
+    def prove(self, text: bytes) -> list[str]:
+        """Return a proof for each secret; `text` must have a fresh random value of the reader."""
+        try:
+            self._secrets = self._read()
+        except CallerError as e:
+            log.error("%s. The secret of before stays in use", e)
+        return [hmac.digest(secret, text, sha256).hex() for secret in self._secrets]
+
+    def is_proven(self, proofs: Collection[object], text: bytes) -> bool:
+        """Whether the other side knows one of the secrets."""
+        given = [p for p in proofs if isinstance(p, str) and p.isascii()]
+        return any(hmac.compare_digest(own, other) for own in self.prove(text) for other in given)
+
+    def _read(self) -> list[bytes]:
+        try:
+            lines = self._path.read_bytes().split()
+        except OSError as e:
+            raise CallerError(
+                f"the secret in {self._path} cannot be read: {e.strerror}."
+                f" {_NEW_SECRET.format(self._path)}"
+            ) from e
+        if not lines or min(map(len, lines)) < MIN_CHARS:
+            raise CallerError(
+                f"{self._path} needs a secret of at least {MIN_CHARS} characters without blanks."
+                f" {_NEW_SECRET.format(self._path)}"
+            )
+        return lines

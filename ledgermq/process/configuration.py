@@ -1,0 +1,113 @@
+"""The base classes of all servers' configurations. Each key is a field that `key()` makes."""
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from pathlib import Path
+from typing import ClassVar
+
+from ledgermq.base.config import values as v
+from ledgermq.base.config.keys import fields_of, key, keys_of
+from ledgermq.base.config.properties import DEFAULT, with_source
+from ledgermq.base.net.addresses import without_brackets
+from ledgermq.base.net.tls import settings as tls_settings
+
+from .restrictions import RESTRICTIONS
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerConfig:
+    """The configuration of a broker, a name server or a gRPC endpoint; subclasses add the keys.
+
+    Attributes:
+        PROGRAM: the server's command, for messages.
+        INERT: upstream's keys that have no effect in this server.
+        MAY_BE_EMPTY: the readers of keys for which an empty value means the default.
+        tls: the keys `tls.*`.
+        file: the file that was read.
+        sources: field name -> where it was set; a field that is absent has its default.
+        changes: how often live keys were changed.
+    """
+
+    PROGRAM: ClassVar[str]
+    INERT: ClassVar[Collection[str]]
+    MAY_BE_EMPTY: ClassVar[Collection[v.Reader]] = ()
+
+    tls: tls_settings.TlsSettings = field(default_factory=tls_settings.TlsSettings, repr=False)
+    file: Path | None = field(default=None, compare=False, repr=False)
+    sources: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+    changes: int = field(default=0, compare=False, repr=False)
+
+    def change(self, values: Mapping[str, object], place: str) -> None:
+        """Change live keys, by field name, while the server runs; see `Key.live`."""
+        sources = {**self.sources, **dict.fromkeys(values, place)}
+        for name, value in {**values, "sources": sources, "changes": self.changes + 1}.items():
+            object.__setattr__(self, name, value)
+
+    def shown(self) -> dict[str, tuple[str, str]]:
+        """Return key -> its value as text, and the source of the value."""
+        found = {name: (text, place or DEFAULT) for name, (text, place) in self.tls.shown().items()}
+        for name, k in keys_of(type(self)).items():
+            found[k.name] = v.show(getattr(self, name)), self.sources.get(name, DEFAULT)
+        return found
+
+    def items(self) -> dict[str, str]:
+        """Return key -> its value as text, sorted by key."""
+        return {name: text for name, (text, _) in sorted(self.shown().items())}
+
+    def lines(self, *, important: bool = False) -> list[str]:
+        """Return `key=value  # source` for every key, or the important ones: a valid file."""
+        wanted = {k.name for k in keys_of(type(self)).values() if k.important}
+        items = sorted(self.shown().items())
+        return [with_source(name, *item) for name, item in items if name in wanted or not important]
+
+    @classmethod
+    def known_keys(cls) -> list[str]:
+        """Return the keys that have an effect."""
+        return [*fields_of(cls), *tls_settings.KEYS]
+
+    @classmethod
+    def why_unknown(cls, name: str) -> str:
+        """Return the warning about a key that this server does not know; "" for a known key."""
+        known = [*cls.known_keys(), *cls.INERT, *RESTRICTIONS]
+        if name in known:
+            return ""
+        near = closest_key(name, known)
+        hint = f"Did you mean {near}?" if near else f"List the keys with: {cls.PROGRAM} -p"
+        return f"unknown key {name} is ignored. {hint}"
+
+
+def closest_key(name: str, known: Iterable[str]) -> str | None:
+    """Return the known key most similar to `name`, ignoring case; None when none is similar."""
+    by_lower = {k.lower(): k for k in known}
+    found = get_close_matches(name.lower(), by_lower, n=1, cutoff=0.75)
+    return by_lower[found[0]] if found else None
+
+
+@dataclass(frozen=True, kw_only=True)
+class OnePortConfig(ServerConfig):
+    """The keys that a name server and a gRPC endpoint share: both serve clients on one port."""
+
+    bind_address: str = key(
+        "bindAddress", v.text, "0.0.0.0",
+        "Address to listen on; 0.0.0.0 means every address, IPv6 included", important=True,
+    )  # fmt: skip
+    acl_enable: bool = key(
+        "aclEnable", v.boolean, False,
+        "Serve only the accounts and addresses of plain_acl.yml, which is in $ROCKETMQ_HOME/conf or"
+        " beside the configuration file",
+    )  # fmt: skip
+    metrics_prom_exporter_port: int = key(
+        "metricsPromExporterPort", v.exactly(0, 65535), 0,
+        "Port of `GET /metrics` for Prometheus; 0 serves none",
+    )  # fmt: skip
+
+    @property
+    def port(self) -> int:
+        """The port to listen on."""
+        raise NotImplementedError
+
+    @property
+    def host(self) -> str:
+        """The address to listen on, without brackets."""
+        return without_brackets(self.bind_address)

@@ -1,0 +1,217 @@
+"""Serves the metrics of a process as `GET /metrics`, in the text format of Prometheus.
+
+`prometheus_client` is imported with the first request, so a process without one needs no memory
+for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import accumulate, islice
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.latency import Histogram
+from ledgermq.base.net.listening import Listener, listen, stop_listening
+from ledgermq.base.single_flight import SingleFlight
+from ledgermq.base.tasks import cancel_all
+
+if TYPE_CHECKING:
+    from prometheus_client import CollectorRegistry
+
+log = logging.getLogger(__name__)
+
+_REQUEST_BYTES = 8192
+_REQUEST_S = 10.0
+# Lines per chunk: a response may have 50 MB, so it is built, kept and sent in chunks.
+_LINES = 500
+# Labels that only some samples have, and the value.
+Sample = tuple[Mapping[str, str], float]
+
+
+class Metric(NamedTuple):
+    """Values of one kind; `kind` is "gauge", "counter" or "histogram".
+
+    The samples of a histogram are its cumulative buckets; `total` is the sum of its values.
+    """
+
+    name: str
+    meaning: str
+    kind: str
+    samples: Iterable[Sample]
+    total: float = 0
+
+
+class Figures:
+    """The metrics of one response.
+
+    Thousands of samples should come from a generator: it runs in chunks while the response is
+    written, and other requests are served between the chunks.
+
+    Attributes:
+        common: labels that all samples have.
+        metrics: in the order of the response.
+    """
+
+    def __init__(self, **common: str) -> None:
+        self.common = common
+        self.metrics: list[Metric] = []
+
+    def gauge(self, name: str, meaning: str, samples: float | Iterable[Sample]) -> None:
+        """Add a value that rises and falls."""
+        self.metrics.append(Metric(name, meaning, "gauge", _samples(samples)))
+
+    def counter(self, name: str, meaning: str, samples: float | Iterable[Sample]) -> None:
+        """Add a total since the start; its name ends in _total."""
+        self.metrics.append(Metric(name, meaning, "counter", _samples(samples)))
+
+    def histogram(self, name: str, meaning: str, values: Histogram, **labels: str) -> None:
+        """Add the distribution of all values since the start."""
+        bounds = [*(str(float(bound)) for bound in values.bounds), "+Inf"]
+        counts = accumulate(values.counts)
+        buckets = [(labels | {"le": le}, count) for le, count in zip(bounds, counts, strict=True)]
+        self.metrics.append(Metric(name, meaning, "histogram", buckets, values.total))
+
+
+def _samples(samples: float | Iterable[Sample]) -> Iterable[Sample]:
+    return [({}, samples)] if isinstance(samples, int | float) else samples
+
+
+Collect = Callable[[], Awaitable[Figures]]
+
+
+class MetricsServer:
+    """Serves Prometheus; `collect` is called for each of its requests."""
+
+    def __init__(self, collect: Collect) -> None:
+        self._collect = collect
+        self._limit = IterationLimit()
+        # Concurrent scrapes share one rendered text.
+        self._texts = SingleFlight(self._make_text)
+        self._servers: list[Listener] = []
+        self._connections: set[asyncio.Task[None]] = set()
+
+    async def start(self, host: str, port: int) -> None:
+        """Listen. A taken port is reported in the log: it must not keep a broker from serving."""
+
+        def connection() -> asyncio.Protocol:
+            return asyncio.StreamReaderProtocol(
+                asyncio.StreamReader(limit=_REQUEST_BYTES), self._serve
+            )
+
+        try:
+            self._servers = await listen(connection, host, port)
+        except OSError as e:
+            log.warning(
+                "no /metrics: cannot listen on port %d: %s. Choose another metricsPromExporterPort",
+                port,
+                e.strerror or e,
+            )
+        else:
+            log.info("metrics: http://%s:%d/metrics", host, port)
+
+    async def close(self) -> None:
+        """Stop listening, and cancel the running responses."""
+        await stop_listening(self._servers)
+        await cancel_all(*self._connections)
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        task = cast("asyncio.Task[None]", asyncio.current_task())
+        self._connections.add(task)
+        writer.transport.set_write_buffer_limits(0)  # `drain` waits until all is read
+        is_answered = False
+        try:
+            with suppress(OSError, EOFError, asyncio.LimitOverrunError):
+                async with asyncio.timeout(_REQUEST_S):
+                    request = await reader.readuntil(b"\r\n\r\n")
+                    answer = await self._answer(request.decode("latin-1"))
+                    for part in answer:
+                        writer.write(part)
+                        await writer.drain()
+                    is_answered = True
+        finally:
+            self._connections.discard(task)
+            if is_answered:
+                writer.close()
+            else:  # an unread text would stay in memory
+                writer.transport.abort()
+
+    async def _answer(self, request: str) -> list[bytes]:
+        method, path, *_ = [*request.split("\r\n", 1)[0].split(" "), "", ""]
+        if path.partition("?")[0] != "/metrics":
+            return _response("404 Not Found", b"The metrics are at /metrics\n")
+        if method != "GET":
+            return _response("405 Method Not Allowed", b"Use GET\n")
+        try:
+            parts = await self._texts.run()
+        except (LedgerMQError, OSError) as e:
+            log.warning("no metrics for this request: %s", e)
+            return _response("503 Service Unavailable", f"{e}\n".encode())
+        return _response("200 OK", *parts)
+
+    async def _make_text(self) -> list[bytes]:
+        figures = await self._collect()
+        # In a thread, because the first import takes long.
+        parts, lines = [await asyncio.to_thread(_about_process)], _lines(figures)
+        while part := b"".join(islice(lines, _LINES)):
+            parts.append(part)
+            await self._limit.pause()
+        return parts
+
+
+def open_to_all(port: int) -> str:
+    """Return a warning for a server with accounts: its metrics need no account."""
+    return (
+        f"aclEnable=true does not protect port {port} (metricsPromExporterPort): any host that"
+        " reaches it can read metrics, with topic and group names. Let only Prometheus reach it"
+    )
+
+
+def _about_process() -> bytes:
+    from prometheus_client import ProcessCollector, generate_latest  # noqa: PLC0415
+
+    process = SimpleNamespace(collect=ProcessCollector(registry=None).collect)
+    return generate_latest(cast("CollectorRegistry", process))
+
+
+def _lines(figures: Figures) -> Iterator[bytes]:
+    # `generate_latest` takes five times as long, and a broker may have 100,000 samples.
+    common = _labels(figures.common)
+
+    def line(name: str, own: Mapping[str, str], value: float) -> bytes:
+        return f"{name}{{{','.join(common + _labels(own))}}} {float(value)}\n".encode()
+
+    for name, meaning, kind, samples, total in figures.metrics:
+        yield f"# HELP {name} {meaning}\n# TYPE {name} {kind}\n".encode()
+        if kind != "histogram":
+            yield from (line(name, *sample) for sample in samples)
+            continue
+        buckets = list(samples)
+        yield from (line(f"{name}_bucket", *bucket) for bucket in buckets)
+        labels, count = buckets[-1]
+        labels = {key: text for key, text in labels.items() if key != "le"}
+        yield line(f"{name}_count", labels, count)
+        yield line(f"{name}_sum", labels, total)
+
+
+def _labels(labels: Mapping[str, str]) -> list[str]:
+    return [f'{name}="{_escaped(text)}"' for name, text in labels.items()]
+
+
+def _escaped(text: str) -> str:
+    if text.isalnum():  # most are; this halves the time of a long text
+        return text
+    return text.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
+
+
+def _response(status: str, *body: bytes) -> list[bytes]:
+    head = (
+        f"HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+        f"Content-Length: {sum(map(len, body))}\r\nConnection: close\r\n\r\n"
+    )
+    return [head.encode(), *body]

@@ -1,0 +1,39 @@
+"""Changes a configuration file while a program runs."""
+
+import asyncio
+import shutil
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+
+from ledgermq.base.config.properties import decode, rewrite
+from ledgermq.base.flush import flush_to_disk, replace_durably
+
+# Held while a file is changed: each change begins with what the one before has written.
+_changing = threading.Lock()
+
+
+async def store_changes(path: Path, changes: Mapping[str, str]) -> None:
+    """Set keys in a file, which is created if it is missing; comments and other keys stay.
+
+    A crash leaves the old file or the new one.
+
+    Raises:
+        OSError: the file cannot be read or written; it is unchanged.
+    """
+    await asyncio.to_thread(_store, path, changes)
+
+
+def _store(path: Path, changes: Mapping[str, str]) -> None:
+    path = path.resolve()  # a link stays
+    temporary = path.with_name(f"{path.name}.tmp")
+    with _changing:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        text = decode(path.read_bytes(), str(path))[0] if path.exists() else ""
+        with temporary.open("w", encoding="utf-8") as file:
+            if path.exists():  # before the text, which may have passwords
+                shutil.copymode(path, temporary)
+            file.write(rewrite(text, changes))
+            file.flush()
+            flush_to_disk(file.fileno())
+        replace_durably(temporary, path)
