@@ -26,6 +26,10 @@ from rocketmq import (
     TransactionResolution,
 )
 from rocketmq.grpc_protocol import FilterType
+from rocketmq.v5.util.misc import Misc
+
+# The client would look up the route to a public address.
+Misc.get_local_ip = staticmethod(lambda: "127.0.0.1")
 
 # Leaders are killed meanwhile.
 PATIENCE_S = 60

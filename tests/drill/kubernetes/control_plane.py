@@ -2,10 +2,13 @@
 
 import json
 import os
+import re
 import ssl
 import subprocess
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPSConnection
+
+import pytest
 
 from tests.drill.kubernetes import CHART
 from tests.support import wait_until
@@ -16,7 +19,7 @@ NAMESPACE, RELEASE = "shop", "mq"
 # Machines and Services are in the hosts' network, so that pods reach them without routes.
 MACHINES = {f"machine-{n}": f"10.77.0.{n + 120}" for n in range(5)}
 SERVICE_RANGE = "10.77.0.128/25"
-_VOLUMES = 16
+_VOLUMES = 24
 _TOKEN = "administrator-of-this-test"
 _CONTROLLERS = (
     "statefulset", "deployment", "replicaset", "endpointslice", "disruption", "garbage-collector",
@@ -111,6 +114,17 @@ class ControlPlane:
         """Install or upgrade the chart; return its notes."""
         words = ("upgrade", "--install", release, str(chart), "--values=-", *options)
         return self.output("helm", *words, stdin=json.dumps(values))
+
+    def upgrade_from_rolling_updates(self, *arguments, **options):
+        """Upgrade; with Helm 4, first run the command that its error names."""
+        if not self.is_helm_3():
+            with pytest.raises(AssertionError, match="restarts no pod: ") as refusal:
+                self.upgrade(*arguments, **options)
+            self.output("sh", "-c", re.search("kubectl .*}'", str(refusal.value))[0])
+        self.upgrade(*arguments, **options)
+
+    def is_helm_3(self):
+        return self.output("helm", "version", "--short").startswith("v3")
 
     def enforce(self, level):
         """Set the Pod Security level of the namespace."""

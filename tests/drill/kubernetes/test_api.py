@@ -102,20 +102,21 @@ def test_up_creates_a_missing_slice_that_helm_can_upgrade(plane):
     assert plane.endpoints(SERVICE) == ["10.77.0.1"]
 
 
-@pytest.mark.parametrize("options", [(), ("--reuse-values",)])
-def test_upgrade_from_rolling_updates_stops_no_pod(plane, tmp_path, options):
+@pytest.mark.parametrize(("release", "options"), [("old", ()), ("reused", ("--reuse-values",))])
+def test_upgrade_from_rolling_updates_stops_no_pod(plane, tmp_path, release, options):
     files = subprocess.check_output(["git", "archive", f"{ROLLING}:deploy/helm/ledgermq"], cwd=ROOT)
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=files, check=True)
-    values = {"namePrefix": "old-", "proxy": {"enabled": False}}
-    plane.upgrade(values, release="old", chart=tmp_path)
-    wait_until(lambda: "old-broker-2" in plane.uids("pods"), what="the brokers' pods")
-    pod = plane.uids("pods")["old-broker-2"]
-    plane.upgrade(values | {"image": {"tag": "newer"}}, *options, release="old")
-    plane.kubectl("wait", "statefulset/old-broker", "--for=jsonpath={.status.observedGeneration}=2")
-    assert plane.uids("pods")["old-broker-2"] == pod
-    assert "old-broker-updater" in plane.uids("deployments")
-    plane.output("helm", "rollback", "old")
-    plane.output("helm", "uninstall", "old", "--cascade=foreground", "--wait")
+    name, values = f"{release}-broker", {"namePrefix": f"{release}-"}
+    plane.upgrade(values, release=release, chart=tmp_path)
+    wait_until(lambda: f"{name}-2" in plane.uids("pods"), what="the brokers' pods")
+    plane.upgrade_from_rolling_updates(values | {"image": {"tag": "2"}}, *options, release=release)
+    generation = plane.get("statefulset", name)["metadata"]["generation"]
+    is_observed = f"--for=jsonpath={{.status.observedGeneration}}={generation}"
+    plane.kubectl("wait", "statefulset", name, is_observed)
+    pod = plane.get("pod", f"{name}-2")
+    assert "deletionTimestamp" not in pod["metadata"]
+    assert pod["spec"]["containers"][0]["image"] == "ledgermq:0.1.0"
+    assert f"{name}-updater" in plane.uids("deployments")
 
 
 def test_service_follows_the_leader(plane, tmp_path):

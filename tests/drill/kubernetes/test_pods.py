@@ -400,9 +400,9 @@ def test_chart_takes_over_the_manifests_under_load(plane, commit, outside):
         orders = Orders(plane, **entry)
         pods, volumes, services = map(plane.uids, ("pods", "pvc", "services"))
         values = QUICK | {"proxy": {}, "outside": {"enabled": outside}}
-        is_helm_3 = plane.output("helm", "version", "--short").startswith("v3")
+        force = [] if plane.is_helm_3() else ["--force-conflicts"]
         with orders.sending():
-            plane.upgrade(values, "--take-ownership", *([] if is_helm_3 else ["--force-conflicts"]))
+            plane.upgrade_from_rolling_updates(values, "--take-ownership", *force)
             kubelet.wait_for_rollout()
         plane.kubectl("delete", "configmap", "ledgermq")
         assert not pods.items() & plane.uids("pods").items()

@@ -42,19 +42,20 @@ def test_compose_file_fits_its_schema() -> None:
 def test_broker_of_the_compose_file(tmp_path: Path, name: str) -> None:
     service = COMPOSE["services"][name]
     script = service["command"][2].replace("$$", "$")
-    config = started_with(tmp_path, script, HOSTNAME=service["hostname"], **service["environment"])
+    config = started_with(tmp_path, script, **service["environment"])
     assert config.dleger_self_id == name
-    assert {host for host, _ in config.dleger_peers.values()} <= COMPOSE["services"].keys()
-    ports = [config.listen_port, config.listen_port - 2]
-    assert service["ports"] == [f"${{HOST_IP:-127.0.0.1}}:{port}:{port}" for port in ports]
+    assert f"sockets:{config.group_address_socket_dir}" in service["volumes"]
+    ports = [port - less for port in (config.listen_port, config.group_place[1]) for less in (0, 2)]
+    published = COMPOSE["services"]["network"]["ports"]
+    assert {f"${{HOST_IP:-127.0.0.1}}:{port}:{port}" for port in ports} <= set(published)
 
 
 def test_endpoints_for_grpc_clients(tmp_path: Path) -> None:
     (tmp_path / "mqproxy").write_text('#!/bin/sh\nexec cp "$2" started.conf\n')
     (tmp_path / "mqproxy").chmod(0o755)
     script = COMPOSE["services"]["proxy"]["command"][2]
-    env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "HOST_IP": "192.168.0.11"}
+    env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "PROXY_PORT": "9081"}
     subprocess.run(["sh", "-c", script], cwd=tmp_path, env=env, check=True)
     config, warnings = read_proxy(tmp_path / "started.conf", {}, {}).checked()
-    assert (config.host, config.port, warnings) == ("192.168.0.11", 8081, [])
+    assert (config.port, warnings) == (9081, [])
     assert config.rocketmq_cluster_name == "RaftCluster"

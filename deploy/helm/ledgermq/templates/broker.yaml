@@ -3,7 +3,8 @@
 {{- range $group := include "ledgermq.groups" . | fromJsonArray }}
 {{- $name := $group.name }}
 {{- $workload := dict "root" $ "name" $name "component" "broker" "values" $group.values "group" $group.id "port" $group.port }}
-{{- $ports := list (dict "name" "main" "port" $group.port) (dict "name" "fast" "port" (sub $group.port 2)) | toJson }}
+{{- /* With the protocol, the ports equal those of an EndpointSlice that the leader has created, so an upgrade finds no conflict. */}}
+{{- $ports := list (dict "name" "main" "port" $group.port "protocol" "TCP") (dict "name" "fast" "port" (sub $group.port 2) "protocol" "TCP") | toJson }}
 {{- $pods := include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge (dict) $workload) }}
 {{- $checksum := print $pods ($.Files.Get "files/update.py") | sha256sum }}
 ---

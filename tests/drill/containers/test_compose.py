@@ -1,0 +1,121 @@
+"""deploy/container/compose.yaml."""
+
+import ssl
+import subprocess
+import urllib.request
+from functools import partial
+
+import pytest
+
+from ledgermq import sync
+from tests.drill.containers.engine import COMPOSE, page_block
+from tests.interop.group_address.conftest import ONE_ROUTE, available, check_messages
+from tests.interop.grpc_clients import PYTHON, grpc_client
+from tests.interop.old_clients import python_package
+from tests.interop.traffic import CLIENTS, Traffic
+from tests.support import podman, wait_until
+from tests.support.cluster import ROOT
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
+
+NAME_SERVER = "127.0.0.1:9876"
+PORTS = {"10911": "n0", "10921": "n1", "10931": "n2"}
+SERVERS = ("namesrv", "n0", "n1", "n2", "proxy")
+# A release in which each broker has a network of its own.
+SEPARATE_NETWORKS = "8981730f"
+
+
+@pytest.fixture(scope="module")
+def grpc():
+    """Fetches the client before the test enters a host without a route out."""
+    python_package(PYTHON, with_dependencies=True)
+
+
+@pytest.fixture(scope="module")
+def official_clients(tmp_path_factory):
+    """The same for Java and Go."""
+    for name in ("java5", "go"):
+        available(CLIENTS[name], NAME_SERVER, tmp_path_factory.mktemp(name))
+
+
+def mqadmin(engine, line):
+    return engine.type(f"{COMPOSE} exec namesrv mqadmin {line}")
+
+
+def check_grpc(engine, endpoint):
+    topic = f"Bills-{endpoint.partition('.')[0]}"
+    mqadmin(engine, f"updateTopic -c RaftCluster -t {topic}")
+    mqadmin(engine, "updateSubGroup -c RaftCluster -g billing")
+    with grpc_client("python", endpoint, engine.folder / topic) as session:
+        session.run(f"receive,topic={topic},group=billing")
+        session.run(f"send,topic={topic},kind=normal,bodies=a b c")
+        session.until(lambda: len(session.report.of("received", "receive")) >= 3, 120, "messages")
+        assert set(session.report.bodies("received", "receive")) == {"a", "b", "c"}
+
+
+def ids(engine):
+    names = ("network", *SERVERS)
+    return {name: engine.inspect(f"ledgermq-{name}-1")["Id"] for name in names}
+
+
+def test_cluster_with_dashboard_for_this_machine_and_for_others(grpc, engine):
+    start = page_block("--wait dashboard")
+    assert start.splitlines()[0] in (ROOT / "README.md").read_text("utf-8")
+    assert engine.type(start).count("RaftNode00") == 3
+    check_grpc(engine, "127.0.0.1:8081")
+    # Java's gRPC client uses TLS by default, and accepts the certificate that mqproxy creates.
+    assert "BEGIN CERTIFICATE" in ssl.get_server_certificate(("127.0.0.1", 8081), timeout=60)
+    browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def dashboard_shows_the_group():
+        with browser.open("http://localhost:8080") as response:
+            return b"RaftNode00" in response.read()
+
+    wait_until(dashboard_shows_the_group, 60)
+
+    engine.type(page_block("HOST_IP=").replace("192.168.0.11", engine.address))
+    assert mqadmin(engine, "clusterList").count(f"{engine.address}:109") == 3
+    check_grpc(engine, f"{engine.address}:8081")
+    assert [engine.inspect(f"ledgermq-{s}-1")["RestartCount"] for s in SERVERS] == [0] * 5
+
+
+@pytest.mark.interop
+def test_java_and_go_follow_a_killed_leader_and_an_upgrade(official_clients, engine, tmp_path):
+    engine.type(f"{COMPOSE} up --detach --wait")
+    with Traffic(NAME_SERVER, tmp_path) as traffic:
+        traffic.clients = {name: partial(available, make) for name, make in CLIENTS.items()}
+        # Java keeps its first route, so only the group address can lead it to the next leader.
+        traffic.start("java5-chosen", "java5-orderly", **ONE_ROUTE)
+        traffic.start("go-send", "go-push")
+        traffic.wait_steady()
+        rows = (line.split() for line in mqadmin(engine, "clusterList").splitlines())
+        [leader] = [PORTS[row[3][-5:]] for row in rows if row[1:3] == ["RaftNode00", "0"]]
+        engine.type(f"docker kill ledgermq-{leader}-1")
+        traffic.wait_steady()
+        engine.type(f"docker start ledgermq-{leader}-1")
+        engine.wait_until_healthy(f"ledgermq-{leader}-1")
+
+        before = ids(engine)
+        newer = podman.output("buildah", "from", "--pull-never", podman.IMAGE).strip()
+        podman.output("buildah", "commit", "--rm", "--format=docker", newer, podman.IMAGE)
+        engine.type(page_block("--no-deps"))
+        assert {name for name, new in ids(engine).items() if new != before[name]} == set(SERVERS)
+        traffic.wait_steady()
+        assert traffic.writers["go-send"].errors == []
+        check_messages(traffic)
+
+
+def test_volumes_of_the_earlier_compose_file_keep_their_messages(engine):
+    file = engine.folder / "deploy/container/compose.yaml"
+    current = file.read_text()
+    words = ["git", "show", f"{SEPARATE_NETWORKS}:deploy/container/compose.yaml"]
+    file.write_bytes(subprocess.check_output(words, cwd=ROOT))
+    engine.type(f"{COMPOSE} up --detach")
+    route = f"{COMPOSE} exec namesrv mqadmin topicRoute -n localhost:9876 -t TBW102"
+    wait_until(lambda: "RaftNode00" in engine.run(route).stdout, 120, "the group's route")
+    with sync.Producer("shop", NAME_SERVER) as producer:
+        producer.send("Orders", "order 1")
+    file.write_text(current)
+    engine.type(f"{COMPOSE} up --detach --wait")
+    with sync.Consumer("mail", "Orders", NAME_SERVER, start="earliest") as consumer:
+        assert next(iter(consumer)).body == b"order 1"
