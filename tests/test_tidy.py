@@ -1,9 +1,12 @@
 """The layout that no other tool checks: package links, import names, folders of one machine."""
 
 import ast
+import graphlib
 import itertools
 import re
 from pathlib import Path
+
+import grimp
 
 from tests.mutants.tree import LINKED
 
@@ -69,3 +72,10 @@ def test_no_file_names_a_folder_of_its_authors_machine() -> None:
         if FOREIGN_PATHS.search(line)
     ]
     assert not found
+
+
+def test_no_modules_import_each_other() -> None:
+    """The package itself is left out: it imports its public names on their first use."""
+    graph = grimp.build_graph("ledgermq", cache_dir=None)
+    imports = {m: graph.find_modules_directly_imported_by(m) for m in graph.modules - {"ledgermq"}}
+    graphlib.TopologicalSorter(imports).prepare()

@@ -164,7 +164,7 @@ class GroupEngine(Engine):
             applied=lambda: self.dispatcher.applied,
             disk_used_ratio=disk_used_ratio,
             append=self.node.forget_before,
-            record_gap=self.node.change_archive,
+            record_gap=self.node.change,
             before_removal=events.before_removal,
             last_store_ms=self.dispatcher.last_store_ms,
         )

@@ -22,7 +22,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import PendingAppends, awaited, ignore
 from ledgermq.broker.log.record_builder import RecordBuilder
 from ledgermq.broker.state import features, topics
-from ledgermq.broker.state.archive_state import ArchiveOp, ArchiveStop
+from ledgermq.broker.state.archive_state import ArchiveStop
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
@@ -241,10 +241,6 @@ class Node(BrokerNode):
         record = MembersPut(members=members)
         self.log.change_members(members, lambda: self._append_op(record, ignore))
 
-    async def change_archive(self, op: ArchiveOp) -> None:
-        """Change the archive's replicated state; return after the commit."""
-        await self._change(op)
-
     def lead_without_archive(self) -> None:
         """Stop archiving only if the configuration disables it; missing keys may be a mistake."""
         state = self.metadata.archive
@@ -261,7 +257,7 @@ class Node(BrokerNode):
                 " set tieredStorageLevel=DISABLE"
             )
 
-    async def _change(self, op: Op, on_done: OnDone | None = None) -> None:
+    async def change(self, op: Op, on_done: OnDone | None = None) -> None:
         """Append a change and wait; `on_done` is called even if the caller was cancelled."""
         if not self.takes_appends:
             raise not_leader()
@@ -279,32 +275,32 @@ class Node(BrokerNode):
     async def put_topic(self, config: TopicConfig) -> None:
         name = config.topic_name
         if name in self._deleting or self.metadata.topics.get(name) != config:
-            await self._change(TopicPut(config=config))
+            await self.change(TopicPut(config=config))
 
     @override
     async def put_timed_topic(self, config: TopicConfig) -> None:
-        await self._change(TimedTopicPut(config=config))
+        await self.change(TimedTopicPut(config=config))
 
     async def expire(self, topic: str, settings_index: int, first_offsets: dict[int, int]) -> None:
         """Raise the first offsets of a topic's queues at every replica; see `TopicExpire`."""
         for some in slices(list(first_offsets.items())):
-            await self._change(TopicExpire(topic, settings_index, dict(some)))
+            await self.change(TopicExpire(topic, settings_index, dict(some)))
 
     async def trim_archive(self, begin_pos: int) -> None:
         """Record that all archived entries before a log position have expired."""
-        await self._change(ArchiveTrim(begin_pos))
+        await self.change(ArchiveTrim(begin_pos))
 
     @override
     async def create_topic(self, config: TopicConfig) -> None:
         topics.check_new_topic(config.topic_name)
-        await self._change(TopicCreate(config=config))
+        await self.change(TopicCreate(config=config))
 
     @override
     async def delete_topic(self, name: str) -> None:
         if not self.takes_appends:
             raise not_leader()
         self._deleting[name] += 1
-        await self._change(TopicDelete(name=name), lambda r: self._topic_deleted(name, r))
+        await self.change(TopicDelete(name=name), lambda r: self._topic_deleted(name, r))
 
     def _topic_deleted(self, name: str, result: AppendResult | PeerError) -> None:
         """Forget a topic when its deletion is applied; a new one of that name begins at 0."""
@@ -316,16 +312,16 @@ class Node(BrokerNode):
 
     @override
     async def change_user(self, op: UserOp) -> None:
-        await self._change(op)
+        await self.change(op)
 
     @override
     async def put_group(self, config: SubscriptionGroupConfig) -> None:
         if self.metadata.groups.get(config.group_name) != config:
-            await self._change(GroupPut(config=config))
+            await self.change(GroupPut(config=config))
 
     @override
     async def create_group(self, config: SubscriptionGroupConfig) -> None:
-        await self._change(GroupCreate(config=config))
+        await self.change(GroupCreate(config=config))
 
     @override
     async def delete_group(self, name: str, clean_offsets: bool) -> None:
@@ -337,7 +333,7 @@ class Node(BrokerNode):
             if isinstance(result, PeerError) and self.ready:  # no room on the disk
                 self._offsets.put_back(name, dropped)
 
-        await self._change(GroupDelete(name=name, clean_offsets=clean_offsets), done)
+        await self.change(GroupDelete(name=name, clean_offsets=clean_offsets), done)
 
 
 def _address_of(log_server: LogServer, member: NodeId) -> str | None:

@@ -1,9 +1,8 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Converts the request modes of consumer groups between Java's file and ledgermq's offsets.
 
-See `requests/consumers/assignments.py`.
-A group that changed from pop to pull in a migration would never read
-the retries of its popped messages.
+See `requests/consumers/assignments.py`. A group that changed from pop to pull in a migration would
+never read the retries of its popped messages.
 """
 
 from ledgermq.broker.state.offset_keys import FlatOffsets

@@ -78,7 +78,7 @@ class Ownership:
         elif not self.is_current and self._is_owner(state):
             members = self._node.log.members.now
             known = {member: owner for member, owner in state.owners.items() if member in members}
-            await self._node.change_archive(ArchiveClaim(state.generation, known | self._owners()))
+            await self._node.change(ArchiveClaim(state.generation, known | self._owners()))
         try:
             return await self.survey()
         except ForeignArchiveError as e:
@@ -184,7 +184,7 @@ class Ownership:
         self._node.require(Feature.ARCHIVE)
         # From here on the log may have this generation, and must not start it a second time.
         self._proposed = None
-        await self._node.change_archive(
+        await self._node.change(
             ArchiveStart(
                 manifest.generation,
                 before.generation if before else "",

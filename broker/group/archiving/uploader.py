@@ -291,7 +291,7 @@ class Uploader(LeaderTask):
         if state.next_index < begin.index:
             to_ms = (await self._local.place(begin.index)).store_ms
             gap = ArchiveGap(state.generation, begin.index, begin.pos, to_ms)
-            await self._node.change_archive(gap)
+            await self._node.change(gap)
             log.error("the archive lacks entries %d to %d", state.next_index, begin.index - 1)
 
     async def _follow(self, tails: list[Name]) -> None:
@@ -328,7 +328,7 @@ class Uploader(LeaderTask):
         # The log drops these entries after the commit, so they must be in the right store.
         await self._ownership.check_manifest(generation)
         span = piece.directory.span
-        await self._node.change_archive(
+        await self._node.change(
             ArchivePut(
                 generation, piece.encoded.name, first, span.last.index, span.end_pos, span.last_ms
             )

@@ -105,7 +105,7 @@ def test_snapshot_is_sent_again_after_a_full_disk(calm: Calm) -> None:
         calm.send([bytes(5000) + b"%d" % i for i in range(10)])
         calm.wait(300 * MS)
     begin = replica.log.ledger.segment_begins()[-1][1]
-    calm.leader.process.spawn(replica.node._change(LogBegin(index=begin)))
+    calm.leader.process.spawn(replica.node.change(LogBegin(index=begin)))
     calm.wait(5 * S)
     assert replica.log.begin.index == begin
     node.end()

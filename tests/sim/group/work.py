@@ -463,4 +463,4 @@ class Work:
         if not wanted:
             return
         self._count("retention")
-        self._spawn(member, replica.node._change(LogBegin(index=self._rng.choice(wanted))))
+        self._spawn(member, replica.node.change(LogBegin(index=self._rng.choice(wanted))))

@@ -260,7 +260,7 @@ async def test_deleting_asks_on_a_terminal(name_server, broker, typed, codes):
     os.close(operator)
     os.close(terminal)
     assert b"Delete the topics T of the cluster RaftCluster with their messages? [y/N]" in err
-    assert [c.code for c in broker.asked if c.code != Code.GET_TOPIC_CONFIG] == codes
+    assert [c.code for c in broker.asked if "CONFIG" not in Code(c.code).name] == codes
     assert process.returncode == (0 if codes else 1)
 
 
