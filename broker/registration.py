@@ -20,7 +20,9 @@ from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks, cancel_all, wait_up_to
+from ledgermq.remoting.bodies.layout import layout_text
 from ledgermq.remoting.bodies.registration import (
+    REGISTERED_LAYOUT,
     DataVersion,
     RegisterBrokerBody,
     TopicConfig,
@@ -398,8 +400,10 @@ def _only_here(address: str) -> str:
 
 
 def _masked(config: TopicConfig, mask: int) -> TopicConfig:
-    """The topic without its layout, and without the permissions that brokerPermission lacks."""
+    """The topic without its cuts, and without the permissions that brokerPermission lacks."""
     perm = config.perm & (mask | PERM_INHERIT)
     if perm == config.perm and config.stored_layout is UNSET:
         return config
-    return replace(config, perm=perm, stored_layout=UNSET)
+    text = layout_text(config.layout.queues) if config.layout else ""
+    attributes = config.attributes | ({REGISTERED_LAYOUT: text} if ";" in text else {})
+    return replace(config, perm=perm, stored_layout=UNSET, attributes=attributes)

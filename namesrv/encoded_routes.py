@@ -12,6 +12,7 @@ from functools import partial
 from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.names import LEADER_ID, PERM_WRITE
 
 from .group_addresses import use_group_addresses
 from .route_table import RouteTable
@@ -27,6 +28,8 @@ class Extras(Flag):
     GROUP_ADDRESSES = auto()
     NODE_NAMES = auto()
     WRITE_ALIASES = auto()
+    # The Go client lists the broker groups of a route from the last to the first.
+    REVERSED = auto()
 
 
 # Topic, order configuration, whether to encode standard JSON, extras.
@@ -118,6 +121,8 @@ class EncodedRoutes:
             return None
         route.order_topic_conf = order_topic_conf
         is_ordered = order_topic_conf or self._table.is_ordered(topic)
+        if is_ordered and not order_topic_conf:
+            route.order_topic_conf = _all_write_queues(route, Extras.REVERSED in extras)
         if Extras.WRITE_ALIASES in extras and not is_ordered:
             add_aliases(route, topic, self._table.send_addresses)
         if Extras.GROUP_ADDRESSES in extras:
@@ -133,3 +138,16 @@ class EncodedRoutes:
         while self._bytes > self._max_bytes:
             self._bytes -= len(self._bodies.pop(next(iter(self._bodies))))
         return body
+
+
+def _all_write_queues(route: TopicRouteData, is_reversed: bool) -> str | None:
+    """Return the usual list of queues as an order configuration, if a group has no leader.
+
+    Producers would leave that group out, and so send its keys, and most others, to other queues.
+    """
+    queues = {q.broker_name: q.write_queue_nums for q in route.queue_datas if q.perm & PERM_WRITE}
+    queues = {name: count for name, count in (queues | (route.lmq_absent or {})).items() if count}
+    led = {group.broker_name for group in route.broker_datas if LEADER_ID in group.broker_addrs}
+    if len(queues) == 1 or queues.keys() <= led:
+        return None
+    return ";".join(f"{name}:{queues[name]}" for name in sorted(queues, reverse=is_reversed))

@@ -272,6 +272,8 @@ def _extras_for(server: NameServer, connection: Connection, language: str) -> Ex
     if language not in _NODE_NAME_LANGUAGES or server.is_tool(connection):
         return Extras.GROUP_ADDRESSES
     extras = Extras.GROUP_ADDRESSES | Extras.NODE_NAMES
+    if language == "GO":
+        extras |= Extras.REVERSED
     has_aliases = server.config.write_alias_enable and language in ALIAS_LANGUAGES
     return extras | Extras.WRITE_ALIASES if has_aliases else extras
 

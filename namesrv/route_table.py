@@ -16,7 +16,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
 from ledgermq.base.errors import PeerError
-from ledgermq.remoting.bodies.registration import DataVersion
+from ledgermq.remoting.bodies.layout import parse_layout
+from ledgermq.remoting.bodies.registration import REGISTERED_LAYOUT, DataVersion
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
 from ledgermq.remoting.names import LEADER_ID, PERM_RW, PERM_WRITE
 
@@ -58,6 +59,8 @@ class RouteTable:
         self._topics: dict[str, dict[str, QueueData]] = {}
         # (topic, broker name) of the topics that a group has registered as ordered.
         self._ordered: set[tuple[str, str]] = set()
+        # (topic, broker name) -> the `REGISTERED_LAYOUT` of that group.
+        self._layouts: dict[tuple[str, str], str] = {}
 
     # --- members ------------------------------------------------------------------------------
 
@@ -158,7 +161,18 @@ class RouteTable:
         return TopicRouteData(
             queue_datas=[queues[name] for name in names],
             broker_datas=[self._broker_data(name) for name in names],
+            lmq_absent=self._absent(topic, names) or None,
         )
+
+    def _absent(self, topic: str, names: list[str]) -> dict[str, int]:
+        """Return the write queues of the topic's groups that have not registered it."""
+        texts = dict.fromkeys(self._layouts.get((topic, name), "") for name in names)
+        return {
+            name: count
+            for text in texts
+            for name, count in (parse_layout(text) or {}).items()
+            if name not in self._topics[topic] and self._leader(name) is None
+        }
 
     def is_ordered(self, topic: str) -> bool:
         """Return whether a group has registered the topic as ordered."""
@@ -361,7 +375,12 @@ class RouteTable:
             part = topic, broker_name
             # Producers of FIFO messages choose a queue by the number of different names, too.
             is_ordered = config.order or config.attributes.get("message.type") == "FIFO"
-            if queues.get(broker_name) != queue or is_ordered != (part in self._ordered):
+            layout = config.attributes.get(REGISTERED_LAYOUT)
+            known = queues.get(broker_name), part in self._ordered, self._layouts.get(part)
+            if known != (queue, is_ordered, layout):
+                self._layouts.pop(part, None)
+                if layout:
+                    self._layouts[part] = layout
                 self._ordered.discard(part)
                 if is_ordered:
                     self._ordered.add(part)
@@ -378,6 +397,7 @@ class RouteTable:
         queues = self._topics[topic]
         del queues[broker_name]
         self._ordered.discard((topic, broker_name))
+        self._layouts.pop((topic, broker_name), None)
         if not queues:
             del self._topics[topic]
 

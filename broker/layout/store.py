@@ -81,7 +81,7 @@ class LayoutStore:
             return
 
         def edit(topic: TopicConfig) -> TopicConfig:
-            return _with_groups(layouts.with_settings(settings, topic), queues)
+            return _with_groups(layouts.with_settings(settings, topic), queues, is_current=True)
 
         await asyncio.shield(self._edit(name, edit, put))
 
@@ -141,7 +141,11 @@ class LayoutStore:
         )
 
 
-def _with_groups(topic: TopicConfig, queues: Mapping[str, int]) -> TopicConfig:
+def _with_groups(
+    topic: TopicConfig, queues: Mapping[str, int], *, is_current: bool = False
+) -> TopicConfig:
     known = layouts.layout_of(topic)
-    layout = layouts.with_groups(known, queues) if layouts.has_keys(topic) else known
+    if not layouts.has_keys(topic):
+        return topic
+    layout = layouts.with_groups(known, queues, is_current=is_current)
     return topic if layout is known else replace(topic, stored_layout=layout)

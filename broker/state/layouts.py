@@ -198,15 +198,18 @@ def has_keys(topic: TopicConfig) -> bool:
     return not (topics.is_retry(name) or topics.is_dlq(name) or topic.has_priorities)
 
 
-def with_groups(layout: TopicLayout, queues: Mapping[str, int]) -> TopicLayout:
+def with_groups(
+    layout: TopicLayout, queues: Mapping[str, int], *, is_current: bool = False
+) -> TopicLayout:
     """Return the layout with the broker groups that an operator has added without a cut.
 
     No group is removed, because `queues` may lack one that is down. The result is `layout` itself
-    if it has these groups, if a change is in progress, or if there is only one group.
+    if it has these groups, if a change is in progress, or if there is only one group. Known groups
+    get the numbers of `queues` only if that `is_current`; a route may not be.
     """
     added = {name: count for name, count in queues.items() if count > 0}
     merged = layout.queues | added
-    is_known = all(layout.queues.get(name) for name in added)
+    is_known = merged == layout.queues if is_current else all(map(layout.queues.get, added))
     if is_known or layout.phase < Phase.SETTLED or not 1 < len(merged) <= MAX_BROKERS:
         return layout
     return replace(layout, queues=merged, mark=layout_mark(merged))

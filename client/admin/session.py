@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from ipaddress import ip_address
 from typing import Self, TypeGuard
 
@@ -274,8 +274,15 @@ class Session:
             deleted_from: called after each of the two steps.
 
         Raises:
-            AdminError: it was not deleted everywhere.
+            AdminError: it was not deleted everywhere, or one of its broker groups is down.
         """
+        with suppress(TopicMissingError, BrokerRefused):
+            if absent := sorted((await self.route(topic)).lmq_absent or ()):
+                raise AdminError(
+                    f"{', '.join(absent)} is down, and would return with the topic {topic};"
+                    " nothing was deleted",
+                    f"Start it. If it is gone for good: mqadmin retireGroup -b {absent[0]} --lost",
+                )
         try:
             for address in leaders.values():
                 code = RequestCode.DELETE_TOPIC_IN_BROKER

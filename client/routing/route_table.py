@@ -19,7 +19,8 @@ class TopicRoute:
         write_queues: the writable queues, also those of groups without a leader.
         read_queues: the readable queues.
         provisional: True if the topic does not exist yet; the first send creates it.
-        mark: identifies the write queues; see `layout_mark`.
+        keyed_queues: the write queues, and those of groups that are down, whose keys must wait.
+        mark: identifies these; see `layout_mark`.
     """
 
     def __init__(
@@ -30,13 +31,15 @@ class TopicRoute:
         read_queues: tuple[MessageQueue, ...],
         *,
         provisional: bool = False,
+        absent: tuple[MessageQueue, ...] = (),
     ) -> None:
         self.topic = topic
         self.brokers = brokers
         self.write_queues = write_queues
         self.read_queues = read_queues
         self.provisional = provisional
-        self._writable = Counter(queue.broker_name for queue in write_queues)
+        self.keyed_queues = tuple(sorted(write_queues + absent)) if absent else write_queues
+        self._writable = Counter(queue.broker_name for queue in self.keyed_queues)
         self.mark = layout_mark(self._writable)
 
     @classmethod
@@ -68,7 +71,12 @@ class TopicRoute:
                 write += [MessageQueue(topic, q.broker_name, i) for i in range(count)]
             if q.perm & PERM_READ and not provisional_queues:
                 read += [MessageQueue(topic, q.broker_name, i) for i in range(q.read_queue_nums)]
-        return cls(topic, brokers, tuple(write), tuple(read), provisional=bool(provisional_queues))
+        down = {} if provisional_queues else data.lmq_absent or {}
+        absent = tuple(MessageQueue(topic, name, i) for name, n in down.items() for i in range(n))
+        provisional = bool(provisional_queues)
+        return cls(
+            topic, brokers, tuple(write), tuple(read), provisional=provisional, absent=absent
+        )
 
     def master(self, broker_name: str) -> str | None:
         """Return the address of the group's leader, or None if it has none."""
@@ -111,6 +119,7 @@ class TopicRoute:
             other is not None
             and self.brokers == other.brokers
             and self.write_queues == other.write_queues
+            and self.mark == other.mark
             and self.read_queues == other.read_queues
         )
 

@@ -133,6 +133,28 @@ def add_official_clients(
     load.add_writer("grpc", grpc, f"stream,groups={KEYS}")
 
 
+@pytest.mark.interop
+def test_java_keeps_the_keys_of_a_fifo_topic_while_a_group_is_down(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        groups = TwoGroups(tmp_path, 1, stack)
+        groups.run(f"updateTopic -c {CLUSTER_NAME} -t {TOPIC} -r 3 -w 3 -a +message.type=FIFO")
+        wait_until(lambda: len((groups.first.route(TOPIC) or {}).get("queueDatas", ())) == 2)
+        groups.first.kill9(groups.first.nodes[0])
+        wait_until(lambda: not groups.first.broker_ids(), what="a partial route")
+        try:
+            jvm.require_tools()
+            java = DefaultJavaClient(JAVA, groups.name_server, tmp_path).session()
+        except jvm.JavaMissingError as e:
+            unavailable(str(e))
+        load = KeyedLoad(groups.name_server, TOPIC)
+        load.add_writer("java", stack.enter_context(java), "send,kind=chosen,keyCount=6")
+        wait_until(lambda: len(load.acked("java")) > 6, 120, "Java's sends")
+        with sync.Reader(groups.name_server) as reader:
+            for queue in reader.queues(TOPIC):
+                keys = {message.key for message in reader.read(queue, 0).messages}
+                assert keys == {f"key{3 + queue.queue_id}"}
+
+
 def add_celery(
     load: KeyedLoad, groups: TwoGroups, folder: Path, stack: ExitStack, patch: pytest.MonkeyPatch
 ) -> Workers:

@@ -189,7 +189,7 @@ class _Send:
 
 def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
     """Return the queue for all messages of a group, as RocketMQ's own proxy chooses it."""
-    queues = route.write_queues
+    queues = route.keyed_queues
     return queues[jump_hash(java_hash(message_group), len(queues))] if queues else None
 
 

@@ -49,6 +49,8 @@ MESSAGE_TYPE: Final = "message.type"
 RESERVE_TIME: Final = "reserve.time"
 # Field of the response to 351: the hours of `reserve.time`, if the broker applies them.
 RESERVE_TIME_IN_EFFECT: Final = "lmqReserveTime"
+# Attribute of a topic in a registration: its `layout_text`, if it is in several broker groups.
+REGISTERED_LAYOUT: Final = "lmq.layout"
 
 RETIRED_PREFIX: Final = "%RETIRED%"
 _MAX_TOPIC_CHARS = 127

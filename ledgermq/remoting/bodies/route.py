@@ -33,12 +33,18 @@ class BrokerData(Body):
 
 
 class TopicRouteData(Body):
-    """Reply of 105; `order_topic_conf` as "brokerA:8;brokerB:8"."""
+    """A topic's route.
+
+    Attributes:
+        order_topic_conf: the queues from which producers choose, as "brokerA:8;brokerB:8".
+        lmq_absent: ledgermq; the write queues of the topic's broker groups that are down.
+    """
 
     order_topic_conf: str | None = None
     queue_datas: list[QueueData] = []
     broker_datas: list[BrokerData] = []
     filter_server_table: dict[str, list[str]] = {}
+    lmq_absent: dict[str, int] | None = None
 
 
 class ClusterInfo(Body):

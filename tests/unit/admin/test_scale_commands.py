@@ -13,6 +13,7 @@ from ledgermq.broker.layout import discovery
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, NoLeader
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.producer.send_request import send_request as encoded_send
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.registration import TopicConfig
 from tests.support import until
@@ -449,8 +450,13 @@ async def test_keys_of_a_new_topic_stay_in_a_group_that_is_down(shop, tool):
         await until(lambda: topics["Wide"].layout, what="the layout")
     await shop.groups[SECOND].stop()
     await until(lambda: len(shop.table.route("Wide").queue_datas) == 1, what="a partial route")
-    with pytest.raises(NoLeader, match="one of its groups is down"):
-        await shop.producer.send("Wide", "overtakes", key="k", timeout=1.5)
+    route = TopicRoute.from_data("Wide", shop.table.route("Wide"))
+    key_of = {route.queue_of(f"k{n}").broker_name: f"k{n}" for n in range(20)}
+    with pytest.raises(NoLeader):
+        await shop.producer.send("Wide", "overtakes", key=key_of[SECOND], timeout=1.5)
+    assert (await shop.producer.send("Wide", "x", key=key_of[GROUP])).queue.broker_name == GROUP
+    with pytest.raises(AdminError, match=f"{SECOND} is down, and would return with the topic"):
+        await shop.admin.delete_topic("Wide")
     layout = (await shop.metadata(GROUP)).topics["Wide"].layout
     assert (layout.queues, layout.cuts) == ({GROUP: 2, SECOND: 2}, [])
 

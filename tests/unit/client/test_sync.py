@@ -96,7 +96,7 @@ class TestProducer:
     def test_a_call_while_the_thread_ends_raises(self, remote):
         p = sync.Producer("pg", remote.nameserver).start()
         loop = p._thread._loop
-        end = loop.shutdown_default_executor
+        end = loop.shutdown_asyncgens
         outcome: list[object] = []
 
         def late_call():
@@ -112,7 +112,7 @@ class TestProducer:
             caller.start()
             caller.join(0.1)
 
-        loop.shutdown_default_executor = end_with_a_call
+        loop.shutdown_asyncgens = end_with_a_call
         p.close()
         caller.join(10)
         assert [type(o) for o in outcome] == [ClientClosed]

@@ -8,11 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ledgermq.base import iteration_limit
-from ledgermq.namesrv.encoded_routes import EncodedRoutes
+from ledgermq.namesrv.encoded_routes import EncodedRoutes, Extras
 from ledgermq.namesrv.members import Registration
 from ledgermq.namesrv.route_table import RouteTable
 from ledgermq.remoting.bodies.base import PART_ROWS
-from ledgermq.remoting.bodies.registration import DataVersion, TopicConfig
+from ledgermq.remoting.bodies.registration import REGISTERED_LAYOUT, DataVersion, TopicConfig
 from ledgermq.remoting.bodies.route import TopicRouteData
 
 from .test_route_table_invariants import TOPICS, steps, take
@@ -130,3 +130,20 @@ async def test_a_long_route_is_encoded_once_for_all_who_ask(monkeypatch):
     table.register(registration("b0", "T", queues=5, counter=3), 0)  # while it is encoded
     await first
     assert await cache.get("T") == RouteTable.route(table, "T").encode()
+
+
+@pytest.mark.parametrize("is_ordered", [True, False])
+def test_route_names_a_group_that_is_down(is_ordered):
+    table = RouteTable()
+    cache, attributes = EncodedRoutes(table), {REGISTERED_LAYOUT: "a:4;b:4"}
+    topic = TopicConfig(topic_name="T", write_queue_nums=4, order=is_ordered, attributes=attributes)
+
+    def seen(extras=Extras.NONE):
+        route = TopicRouteData.decode(cache.get("T", extras=extras))
+        return route.lmq_absent, route.order_topic_conf
+
+    table.register(replace(registration("b"), topics={"T": topic}), 0)
+    assert seen() == ({"a": 4}, "a:4;b:4" if is_ordered else None)
+    assert seen(Extras.REVERSED)[1] == ("b:4;a:4" if is_ordered else None)
+    table.register(registration("a"), 0)
+    assert seen() == (None, None), "it runs, and has deleted the topic"

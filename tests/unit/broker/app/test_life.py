@@ -285,5 +285,5 @@ async def test_repeated_job_continues_after_an_error(tmp_path: Path) -> None:
         loop.set_exception_handler(lambda *_: None)
         app._repeat((0.001, job))
         await until(lambda: runs > 2)
-        app._timers.pop("test").cancel()
+        app._timers.pop((0.001, job)).cancel()
         loop.set_exception_handler(None)
