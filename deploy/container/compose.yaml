@@ -12,7 +12,6 @@ x-server: &server
   depends_on: [network]
   environment: &environment {NAMESRV_ADDR: "127.0.0.1:9876"}
   restart: unless-stopped
-  healthcheck: {test: [CMD, ledgermq, ready], interval: 10s, timeout: 10s, start_period: 5m}
   # Time to transfer leadership and to flush.
   stop_grace_period: 1m
 
@@ -46,7 +45,7 @@ services:
       dockerfile: deploy/container/Dockerfile
     command: [sleep, infinity]
     stop_signal: SIGKILL
-    healthcheck: {test: [CMD, "true"], interval: 10s}
+    healthcheck: {disable: true}
     restart: unless-stopped
     ports:
       - "${HOST_IP:-127.0.0.1}:9876:9876"

@@ -54,7 +54,8 @@ def _restrictions(of_pod, spec):
     """Yield the options for the security contexts. Podman applies its seccomp profile anyway."""
     own = spec["securityContext"]
     yield f"--user={of_pod['runAsUser']}:{of_pod.get('runAsGroup', 0)}"
-    yield f"--group-add={of_pod['fsGroup']}"
+    if "fsGroup" in of_pod:
+        yield f"--group-add={of_pod['fsGroup']}"
     yield from (f"--cap-drop={name}" for name in own["capabilities"]["drop"])
     if not own["allowPrivilegeEscalation"]:
         yield "--security-opt=no-new-privileges"

@@ -102,6 +102,9 @@ class Kubelet:
                             self.stops.append((pod["metadata"]["name"], ready))
                             self._deletions[uid].set()
                     await asyncio.sleep(_POLL_S)
+                # First, or connections that arrive while the pods end would stay open.
+                self._services.close()
+                await asyncio.sleep(_POLL_S)
                 for task in tasks:
                     task.cancel()
 
