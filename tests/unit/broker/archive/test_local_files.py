@@ -54,7 +54,7 @@ async def fill(group: Brokers) -> BrokerApp:
 
 
 def figure(app: BrokerApp, name: str) -> str:
-    return app.replica.node_state()[f"archive{name}"]
+    return app.services.status()[f"archive{name}"]
 
 
 @pytest.mark.parametrize("has_started", [True, pytest.param(False, marks=pytest.mark.thorough)])
