@@ -94,7 +94,7 @@ async def test_leader_without_keys_keeps_files_until_the_archive_is_turned_off(
     async with Brokers(tmp_path, **EXPIRED, tiered_storage_level="DISABLE") as group:
         app = await group.leader()
         await until(lambda: app.engine.begin_pos == 2 * FILE_BYTES, what="the removal")
-        assert not any(key.startswith("archive") for key in app.replica.node_state())
+        assert not any(key.startswith("archive") for key in app.services.status())
 
 
 @pytest.mark.thorough
