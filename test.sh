@@ -9,7 +9,8 @@ QUICK="$UNIT and not thorough"
 # The tests of code that has a compiled twin: ./test.sh repeats them in pure Python.
 WITH_TWINS="tests/unit/remoting/test_frame.py tests/unit/remoting/test_message_record.py
     tests/unit/broker/requests tests/unit/broker/log tests/unit/broker/queues
-    tests/unit/dledger/test_group.py tests/golden"
+    tests/integration/broker/requests tests/integration/broker/log
+    tests/integration/dledger/test_group.py tests/golden"
 # Of the group simulation's fixed seeds, compiled and in pure Python.
 QUICK_SEEDS=100
 ALL_SEEDS=2000
@@ -24,9 +25,10 @@ usage() {
     cat <<END
 usage: test.sh [PART]
 
-  (no part)  what every change must pass, in 8 minutes: lint, types, import rules, unit tests,
-             scenarios, golden files, $QUICK_SEEDS seeds of the group simulation, a killed leader;
+  (no part)  what every change must pass, in 8 minutes: lint, types, import rules, unit and
+             integration tests, scenarios, golden files, $QUICK_SEEDS seeds of the group simulation, a killed leader;
              with the compiled functions, and a smaller part in pure Python
+  unit       only tests/unit, which start no server and no program
   smoke      one case for each feature with real processes and Java clients, and a short chaos
              run; continuous integration runs it after the tests above
   all        everything: the tests above and the parts thorough, sim, small-cases, model, pure,
@@ -302,7 +304,8 @@ rest() {
     model
     if has_compiler; then
         pure
-        part "Thorough unit tests in pure Python" unit_tests 1 -m "thorough and not compiled" tests/unit
+        part "Thorough unit tests in pure Python" unit_tests 1 -m "thorough and not compiled" \
+            tests/unit tests/integration
         part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$ALL_PURE_SEEDS"
     fi
     processes --deselect "$DRILL"
@@ -381,7 +384,7 @@ format() {
 command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
-quick | check | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
+quick | check | unit | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
 small-cases | model | combined | format | lock | schema | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
@@ -400,6 +403,7 @@ ensure_venv test
 unset PYTHONDONTWRITEBYTECODE
 case $command in
 quick | check) quick ;;
+unit) place_compiled && compiled "$FEW_EXAMPLES" tests/unit "$@" ;;
 smoke) smoke ;;
 all) quick && rest ;;
 thorough) thorough ;;

@@ -21,9 +21,9 @@ BASELINE_LIMIT_S = 300
 # The tests to run when none of the named ones fails.
 WIDE = {
     "dledger/raft": ("tests/unit/raft", "tests/scenario", "tests/sim"),
-    "dledger": ("tests/unit/dledger", "tests/property", "tests/sim"),
-    "broker": ("tests/unit/broker", "tests/sim"),
-    "namesrv": ("tests/unit/namesrv",),
+    "dledger": ("tests/unit/dledger", "tests/integration/dledger", "tests/property", "tests/sim"),
+    "broker": ("tests/unit/broker", "tests/integration/broker", "tests/sim"),
+    "namesrv": ("tests/unit/namesrv", "tests/integration/namesrv"),
 }
 # A mutant that dies of these is no program, and proves nothing about the tests.
 _NO_PROGRAM = (

@@ -24,9 +24,9 @@ from ledgermq.dledger.raft.messages import (
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel, Hello, Kind
 from ledgermq.dledger.store import entry
+from tests.integration.dledger.group import Group, Member
 from tests.support import until
 from tests.support.fuzz import Attacked, Stranger, attacked, mutated, profiles
-from tests.unit.dledger.group import Group, Member
 
 # Most connections that may remain: those of the members and one that is closing.
 LEFT_OVER = 8

@@ -209,6 +209,7 @@ def commit_never(real: Callable[..., Any]) -> Callable[..., Any]:
 
 
 LOSS = {"acknowledged_is_delivered", "pops_keep_order"}
+CONFIRMED = {"confirmed_is_committed"}
 CLIENT_CASES = [
     pytest.param(
         handlers, "_batched_sends", lambda *_: lambda _connection, _frames, at: at,
@@ -237,10 +238,12 @@ CLIENT_CASES = [
         id="unread messages lose their order when they move again",
     ),
     pytest.param(
-        TransactionService, "end", commit_always, {"cancelled_stays_away"},
+        TransactionService, "end", commit_always, {"cancelled_stays_away", *CONFIRMED},
         id="a rollback commits",
     ),
-    pytest.param(TransactionService, "end", commit_never, LOSS, id="a commit rolls back"),
+    pytest.param(
+        TransactionService, "end", commit_never, LOSS | CONFIRMED, id="a commit rolls back"
+    ),
     pytest.param(
         DelayedMessages, "store_again", claim_success, LOSS,
         id="delayed messages are removed with their file",

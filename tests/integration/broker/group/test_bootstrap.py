@@ -1,0 +1,181 @@
+"""`mqbroker --bootstrap`: a group that has lost a majority continues with the longest log."""
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ledgermq.broker.app import BrokerApp
+from ledgermq.dledger.errors import CallerError, DamagedError
+from ledgermq.dledger.ids import Standing
+from tests.integration.admin.conftest import mqadmin
+from tests.support import until
+from tests.support.brokers import HOST, Brokers, broker_config, pull_all, reserve_port
+
+
+async def lose_other_disks(group: Brokers) -> list[str]:
+    """Send a message and stop all nodes; return their names, the one with a store first."""
+    await group.create_topic("T")
+    await group.send("T")
+    leader = await group.leader()
+    names = sorted(group.apps, key=lambda name: group.apps[name] is not leader)
+    for name in names:
+        await group.crash(name)
+    for name in names[1:]:
+        shutil.rmtree(group.folder / name)
+    return names
+
+
+async def test_only_the_node_with_the_longest_log_may_bootstrap(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, _ = await lose_other_disks(group)
+        with pytest.raises(CallerError, match=f"log is empty, and .*{best}.* cannot be reached"):
+            await group.start(empty, bootstrap=True)
+        await group.start(best)
+        with pytest.raises(CallerError, match=f"{best} at {HOST}:.* has a longer log.*--force"):
+            await group.start(empty, bootstrap=True)
+        assert (await group.start(empty)).log.core.standing is Standing.EMPTY
+        await group.crash(best)
+        await group.start(best, bootstrap=True)
+        assert await group.send("T") == 1
+
+
+@pytest.mark.thorough
+async def test_doctor_names_the_node_that_needs_it(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        where = await group.name_server()
+        best, *_ = names = await lose_other_disks(group)
+        for name in names:
+            await group.start(name)
+        table = group.name_servers[0].server.table
+        await until(lambda: group.apps[best].engine.advice.reports, what="advice")
+        await until(lambda: group.apps[best].config.address in str(table.cluster_info()))
+        findings = (await mqadmin("doctor", "-n", where, "--json")).json
+    repairs = {finding["problem"]: finding["repair"] for finding in findings}
+    assert f"last {best}, which" in repairs["the group RaftNode00 waits for an operator"]
+    assert "the group RaftNode00 has no leader" not in repairs
+
+
+@pytest.mark.thorough
+async def test_node_stops_when_a_longer_log_appears_before_its_election(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        behind = (await group.followers())[0].config.dleger_self_id
+        await group.crash(behind)
+        await group.send("T")
+        best = (await group.leader()).config.dleger_self_id
+        for name in list(group.apps):
+            await group.crash(name)
+        early = await group.start(behind, bootstrap=True)
+        await group.start(best)
+        assert f"{best} at {HOST}" in str(await early.failed)
+
+
+@pytest.mark.thorough
+async def test_force_continues_with_a_shorter_log(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, other = await lose_other_disks(group)
+        await group.start(best)
+        await group.start(other)
+        forced = await group.start(empty, bootstrap=True, force=True)
+        await until(lambda: forced.node.ready)
+        assert "T" not in forced.metadata.topics
+        await group.crash(best)
+        shutil.rmtree(tmp_path / best)
+        await group.start(best)
+        await group.same_metadata()
+
+
+@pytest.mark.thorough
+async def test_better_node_that_was_away_stops_and_says_what_to_do(tmp_path: Path) -> None:
+    """Its entries have the terms that the others would use again."""
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        ledger = (await group.leader()).log.ledger
+        await until(lambda: ledger.marks.mark.commit > 0)
+        best, empty, other = await lose_other_disks(group)
+        await group.start(other)
+        await group.start(empty, bootstrap=True, force=True)
+        await group.create_topic("New")
+        late = await group.start(best)
+        assert "move this store away" in str(await late.failed)
+        await group.send("New")
+
+
+@pytest.mark.thorough
+async def test_damaged_group_of_one_continues_before_its_snapshot(tmp_path: Path) -> None:
+    async with Brokers(tmp_path) as group:
+        await group.create_topic("T")
+        for body in (b"first", b"second", b"third"):
+            await group.send("T", body)
+        app = group.apps["n0"]
+        app.log.note_damage(DamagedError(app.config.dledger_data_dir / f"{0:020}", 0, "by a read"))
+        await group.stop()
+        (file,) = (path for path in app.config.dledger_data_dir.iterdir() if path.name.isdigit())
+        file.write_bytes(file.read_bytes().replace(b"second", b"rotten"))
+        await group.start(bootstrap=True)
+        await group.send("T", b"new")
+        assert [message.body for message in await pull_all(group, "T")] == [b"first", b"new"]
+
+
+@pytest.mark.thorough
+async def test_lists_count_again_when_the_flag_meets_a_running_group(tmp_path: Path) -> None:
+    """Otherwise a majority of a shorter dLegerPeers could elect a second leader later."""
+    async with Brokers(tmp_path, nodes=3) as group:
+        leader = await group.leader()
+        leader.node.put_members(leader.log.members.now)
+        name = (await group.followers())[0].config.dleger_self_id
+        await group.stop(name)
+        config = replace(group.config(name), dleger_peers={name: group.peers[name]})
+        app = group.apps[name] = BrokerApp(config, bootstrap=True)
+        await app.start()
+        await until(lambda: app.log.core.leader)
+        assert (len(app.log.members.voters), app.log.core.bootstraps) == (3, False)
+
+
+@pytest.mark.thorough
+async def test_node_gives_way_if_the_longer_log_has_the_flag_too(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        best, empty, _ = await lose_other_disks(group)
+        await group.start(best, bootstrap=True)
+        await group.start(empty, bootstrap=True)
+        assert len(await pull_all(group, "T")) == 1
+
+
+@pytest.mark.thorough
+async def test_log_of_a_released_node_may_be_longer(tmp_path: Path) -> None:
+    async with Brokers(tmp_path, nodes=3, started=1) as group:
+        group.apps["n0"].log._peers._server._report = lambda _: b""
+        with pytest.raises(CallerError, match=r"n0 at .* runs an older ledgermq"):
+            await group.start("n1", bootstrap=True)
+
+
+@pytest.mark.parametrize(
+    "count",
+    [1, pytest.param(3, marks=pytest.mark.thorough)],
+    ids=["the last node", "all at other addresses"],
+)
+async def test_configuration_replaces_the_members_in_the_log(tmp_path: Path, count: int) -> None:
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        leader = await group.leader()
+        leader.node.put_members(leader.log.members.now)
+        await until(lambda: leader.log.ledger.marks.mark.commit >= leader.log.members.newest.index)
+        names = sorted(group.apps, key=lambda name: group.apps[name] is not leader)[:count]
+        for node in list(group.apps):
+            await group.crash(node)
+
+        peers = {name: (HOST, reserve_port()) for name in names}
+        for bootstrap in (True, False):
+            for name in names:
+                config = broker_config(tmp_path / name, peers, name)
+                group.apps[name] = BrokerApp(config, bootstrap=bootstrap)
+                await group.apps[name].start()
+            await group.send("T")
+            # The leader lists the members again, for the starts without --bootstrap.
+            for app in group.apps.values():
+                await until(lambda members=app.log.members: members.newest.is_logged)
+                assert {i: m[:2] for i, m in app.log.members.now.items()} == peers
+            for name in names:
+                await group.stop(name)

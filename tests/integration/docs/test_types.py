@@ -1,0 +1,47 @@
+"""pyright, the type checker of VS Code, accepts what the pages and the examples show."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.unit.docs.blocks import blocks_of
+
+pytest.importorskip("basedpyright", reason="pyright has no package for this platform")
+
+ROOT = Path(__file__).parents[3]
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+# Beside them, a forgotten `await`.
+MISTAKE = """
+from ledgermq import MessageExt
+
+async def handle(message: MessageExt) -> None:
+    message.ack()
+    message.reply(b"done")
+"""
+
+
+def test_pyright_accepts_the_examples(tmp_path: Path) -> None:
+    for page in PAGES:
+        for block in blocks_of(page):
+            is_program = block.language == "python" and block.text.startswith("# ")
+            # Celery has no annotations, and pyright guesses wrong ones.
+            if is_program and "import Celery" not in block.text:
+                (tmp_path / f"{page.stem}_{block.file_name}").write_text(block.text)
+    released = ROOT / "tests/unit/client/released_program.py"
+    for program in (released, *(ROOT / "examples").glob("*.py")):
+        (tmp_path / program.name).write_text(program.read_text())
+    (tmp_path / "mistake.py").write_text(MISTAKE)
+    settings = {"typeCheckingMode": "standard", "extraPaths": [str(ROOT)]}
+    (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
+    command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
+    done = subprocess.run([*command, "-p", tmp_path], check=False, stdout=subprocess.PIPE)
+    found = [
+        (Path(problem["file"]).name, problem["range"]["start"]["line"], problem["message"])
+        for problem in json.loads(done.stdout)["generalDiagnostics"]
+        if problem["severity"] == "error"
+    ]
+    assert [mistake for mistake in found if mistake[0] != "mistake.py"] == []
+    assert [line for _, line, _ in found] == [4, 5]

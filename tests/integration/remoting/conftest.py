@@ -1,0 +1,5 @@
+"""The fixtures of the unit tests."""
+
+from tests.unit.remoting.conftest import endless_turns
+
+__all__ = ["endless_turns"]
