@@ -7,12 +7,12 @@ from functools import partial
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ledgermq.base.clock import wall_ms
+from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.broker.state.features import Feature
-from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout
+from ledgermq.remoting.bodies.layout import LayoutChange, Phase, TopicLayout, layout_mark
 from ledgermq.remoting.bodies.registration import TopicConfig
 
 # Clients of RocketMQ request their routes every 30 s, with a timeout of 3 s.
@@ -20,6 +20,7 @@ SETTLE_MS = 33_000
 
 _Edit = Callable[[TopicConfig], TopicConfig]
 _Put = Callable[[TopicConfig], Awaitable[None]]
+_OLD_ROUTES_MS = 60_000
 
 
 class LayoutStore:
@@ -33,6 +34,14 @@ class LayoutStore:
         self.broker_name = broker_name
         self._node = node
         self._lock = asyncio.Lock()
+        self._deleted_ms: dict[str, int] = {}
+
+    def deleted(self, topic: str) -> None:
+        """Remember a deletion for as long as producers may have the topic's route."""
+        self._deleted_ms.pop(topic, None)
+        self._deleted_ms[topic] = now_ms = mono_ms()
+        while now_ms - self._deleted_ms[oldest := next(iter(self._deleted_ms))] > _OLD_ROUTES_MS:
+            del self._deleted_ms[oldest]
 
     def get(self, topic: str) -> TopicLayout | None:
         """Return the layout of a topic; None if it has none, or does not exist."""
@@ -71,13 +80,20 @@ class LayoutStore:
         `queues` are the write queues of all groups that get these settings, if that is known.
         """
         name = settings.topic_name
+        deleted_ms = self._deleted_ms.get(name)
+        is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
         try:
-            if queues:
+            if queues or is_again:
                 self._node.require(Feature.LAYOUTS)
         except PeerError:  # `Discovery` records the layout later
-            queues = {}
+            queues, is_again = {}, False
         if self.get(name) is None:
-            await put(_with_groups(replace(settings, stored_layout=UNSET), queues))
+            topic = _with_groups(replace(settings, stored_layout=UNSET), queues)
+            if is_again and not topic.layout and layouts.has_keys(topic):
+                # Also in one group, so that it rejects the keys of the deleted topic's route.
+                own = {self.broker_name: topic.write_queue_nums}
+                topic = replace(topic, stored_layout=TopicLayout(queues=own, mark=layout_mark(own)))
+            await put(topic)
             return
 
         def edit(topic: TopicConfig) -> TopicConfig:

@@ -135,6 +135,7 @@ class RequestContext(BrokerService):
         """Apply a change of a topic: held requests may now reach a cut, or pass one."""
         self.layouts.topic_changed(name)
         if name not in self.metadata.topics:
+            self.layouts.stored.deleted(name)
             # Their consumers return to offset 0, before a new topic of this name has messages.
             # Not at once: a leader trusts its queue ends only after it has applied the record.
             asyncio.get_running_loop().call_soon(self.polling.wake_topic, name)

@@ -82,7 +82,7 @@ class Stored(NamedTuple):
 
 Outcome = Stored | ClientError
 # Takes the queue and the layout mark, 0 for none.
-BuildRequest = Callable[[MessageQueue, int], EncodedRequest]
+BuildRequest = Callable[[MessageQueue, int, bool], EncodedRequest]
 QueueOf = Callable[[TopicRoute, str], MessageQueue | None]
 
 
@@ -155,6 +155,7 @@ class Delivery:
         "_key",
         "_keyed",
         "_mark",
+        "_may_create",
         "_maybe_at",
         "_maybe_stored",
         "_oneway",
@@ -196,6 +197,7 @@ class Delivery:
             self._keyed = sender.keyed.get(topic) or sender.keyed.setdefault(
                 topic, KeyedSends(sender.instance, topic)
             )
+        self._may_create = True
         self._mark = ANY_LAYOUT if topic in sender.strict_topics else 0
         self._task: asyncio.Task[None] | None = None
         self._is_written = False
@@ -308,6 +310,8 @@ class Delivery:
         """Return the queue for the next attempt; None if it has no leader, or the send pauses."""
         if self._keyed is not None:
             self._mark = self._keyed.mark_for(route)
+            # An old route must not bring a deleted topic back in one group: its keys would move.
+            self._may_create = route.provisional
             if not self._mark:
                 return None
         if self._key:  # from the present route: the topic may have other queues by now
@@ -320,7 +324,8 @@ class Delivery:
     def _request(self) -> EncodedRequest:
         """Return the signed request for the chosen queue."""
         assert self._queue is not None
-        return self._sender.instance.transport.signed(self._build(self._queue, self._mark))
+        request = self._build(self._queue, self._mark, self._may_create)
+        return self._sender.instance.transport.signed(request)
 
     def _write(self, connection: Connection, left_ms: int) -> None:
         if not self._oneway:

@@ -28,13 +28,17 @@ def send_request(
     out: Outgoing,
     queue: MessageQueue,
     mark: int = 0,
+    may_create: bool = True,
     *,
     code: RequestCode = RequestCode.SEND_MESSAGE_V2,
     oneway: bool = False,
 ) -> EncodedRequest:
-    """Return the encoded request that sends `out` to `queue`, with a layout mark unless 0."""
+    """Return the encoded request that sends `out` to `queue`, with a layout mark unless 0.
+
+    With `may_create`, a broker that lacks the topic may create it.
+    """
     begin, to_timestamp, to_flag, to_properties, end = _header_parts(
-        code, ONEWAY_FLAG if oneway else 0, group, out.topic, queue, out.sys_flag, mark
+        code, ONEWAY_FLAG if oneway else 0, group, out.topic, queue, out.sys_flag, mark, may_create
     )
     opaque, properties = next_opaque(), _encode_text(out.properties)
     header = b'%b%d%b"%d"%b"%d"%b%b%b' % (
@@ -52,12 +56,13 @@ def _header_parts(
     queue: MessageQueue,
     sys_flag: int,
     mark: int,
+    may_create: bool,
 ) -> tuple[bytes, bytes, bytes, bytes, bytes]:
     """Return the header's constant parts, between opaque, born timestamp, flag and properties."""
     fields = SendMessageRequestV2(
         producer_group=group,
         topic=topic,
-        default_topic=DEFAULT_TOPIC,
+        default_topic=DEFAULT_TOPIC if may_create else "",
         default_topic_queue_nums=DEFAULT_TOPIC_QUEUES,
         queue_id=queue.queue_id,
         sys_flag=sys_flag,

@@ -462,6 +462,19 @@ async def test_keys_of_a_new_topic_stay_in_a_group_that_is_down(shop, tool):
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize(("before", "queues"), [(f"-c {CLUSTER}", 2), (f"-b {GROUP}", 8)])
+async def test_keys_do_not_follow_the_route_of_a_deleted_topic(shop, before, queues):
+    await shop.run(f"updateTopic {before} -t Again -r 2 -w 2")
+    await until(lambda: shop.table.route("Again"))
+    await shop.producer.send("Again", "old", key="k")
+    await shop.admin.delete_topic("Again")
+    await shop.run(f"updateTopic -b {GROUP} -t Again -r {queues} -w {queues}")
+    route = TopicRoute.from_data("Again", await until(lambda: shop.table.route("Again")))
+    for key in map(str, range(12)):
+        assert (await shop.producer.send("Again", "new", key=key)).queue == route.queue_of(key)
+
+
+@pytest.mark.thorough
 async def test_the_layout_of_a_new_topic_omits_a_retired_group(shop):
     await shop.run(f"retireGroup -b {GROUP}")
     await shop.admin.create_topic("New")

@@ -106,7 +106,8 @@ class Operator:
             core = member.replica.log.core if member.running and member.replica else None
             if core is None or not core.needs_operator or core.bootstraps:
                 continue
-            if _log_end(member) < max(map(_log_end, group.all)):
+            known = member.replica.log.members.now
+            if _log_end(member) < max(_log_end(m) for m in group.all if m.name in known):
                 continue  # it would refuse the flag once the operator has started the others
             harmed = sum(not other.whole for other in group.all)
             is_due = harmed >= len(core.group[0]) / 2

@@ -103,7 +103,7 @@ def answer_at_once(real: Callable[..., Any]) -> Callable[..., Any]:
     return place
 
 
-def go_by_the_own_clock(self: AgeClock) -> int:
+def go_by_the_own_clock(self: AgeClock, _reserved_hours: int) -> int:
     clocks: Clocks = self._wall_ms.__self__  # type: ignore[attr-defined]
     return clocks._host.wall_ms()
 
