@@ -40,10 +40,10 @@ class SimBroker(app.BrokerApp):
     """
 
     def __init__(
-        self, config: BrokerConfig, checks: GroupEvents, host: Host, *, bootstrap: bool
+        self, config: BrokerConfig, checks: GroupEvents, host: Host, **flags: bool
     ) -> None:
         self._checks = checks
-        super().__init__(config, bootstrap=bootstrap, host=host)
+        super().__init__(config, host=host, **flags)
 
     async def listen(self, marks: Marks) -> None:
         """Accept clients, and count the sends that bypass the handlers."""

@@ -74,7 +74,7 @@ class Member:
         # Power was lost under ASYNC_FLUSH, so unsynced entries may be missing.
         self.lost_power = False
         self._group = group
-        self._bootstrap = False
+        self._flags: dict[str, bool] = {}
         self._process: Process | None = None
         self._paths: dict[int, Path] = {}
 
@@ -143,11 +143,11 @@ class Member:
 
     # --- process ------------------------------------------------------------------------------
 
-    def start(self, *, bootstrap: bool = False) -> None:
-        """Start a process unless there is one."""
+    def start(self, **flags: bool) -> None:
+        """Start a process unless there is one; `flags` are `bootstrap` and `force`."""
         if self.alive:
             return
-        self._bootstrap = bootstrap
+        self._flags = flags
         self._process = self.machine.boot()
         self.joined = self.stopping = False
         self.replica = None
@@ -176,14 +176,14 @@ class Member:
 
     def _make_replica(self, host: Host) -> GroupEngine:
         if self._group.settings.clients:
-            self.broker = SimBroker(self.config, self._events(), host, bootstrap=self._bootstrap)
+            self.broker = SimBroker(self.config, self._events(), host, **self._flags)
             return self.broker.replica
         replica = GroupEngine(
             self.config,
             self._events(),
             host,
-            bootstrap=self._bootstrap,
             disk_used_ratio=self.measure_disk,
+            **self._flags,
         )
         self.delivery = DeliveryServices(self.config, replica, lambda *_: False, host.mono_ms)
         return replica

@@ -107,7 +107,10 @@ class Operator:
             if core is None or not core.needs_operator or core.bootstraps:
                 continue
             known = member.replica.log.members.now
-            if _log_end(member) < max(_log_end(m) for m in group.all if m.name in known):
+            longer = {
+                m.name for m in group.all if m.name in known and _log_end(m) > _log_end(member)
+            }
+            if longer - {*core.group[1]}:
                 continue  # it would refuse the flag once the operator has started the others
             harmed = sum(not other.whole for other in group.all)
             is_due = harmed >= len(core.group[0]) / 2
@@ -117,7 +120,8 @@ class Operator:
             for other in group.all:
                 self._give_all_peers(other)
             member.end()
-            member.start(bootstrap=True)
+            # A learner cannot lead: if it has the longest log, the refusal asks for --force.
+            member.start(bootstrap=True, force=bool(longer))
             return
 
 
