@@ -199,15 +199,16 @@ def check_access(
 async def _change(
     broker: RequestContext, connection: Connection, command: RemotingCommand, name: str, edit: Edit
 ) -> RemotingCommand:
-    await broker.user_changes.change(
+    is_shared = await broker.user_changes.change(
         name,
         edit,
         by_super=broker.access.is_super(connection, command),
         version=(lambda _: records.COPIED) if UserChangeRequest.of(command).lmq_copy else by_clock,
     )
     log.info("user %r: request %d is stored", name, command.code)
-    absent = UserChangeResponse(lmq_absent=" ".join(broker.user_sync.absent) or None)
-    return response(ResponseCode.SUCCESS, ext=absent.to_ext())
+    absent = " ".join(broker.user_sync.absent) or None
+    ext = UserChangeResponse(lmq_absent=absent, lmq_shared=is_shared).to_ext()
+    return response(ResponseCode.SUCCESS, ext=ext)
 
 
 def _username(command: RemotingCommand) -> str:

@@ -44,17 +44,20 @@ class UserChanges:
 
     async def change(
         self, name: str, edit: Edit, *, by_super: bool = True, version: NextVersion = by_clock
-    ) -> None:
+    ) -> bool:
         """Apply a change durably; cancelling the caller does not cancel it.
+
+        Returns:
+            Whether it has a version, so that other brokers take it.
 
         Raises:
             PeerError: the change is invalid, a member is too old, or this node no longer leads.
         """
         task = asyncio.ensure_future(self._change(name, edit, by_super, version))
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        await asyncio.shield(task)
+        return await asyncio.shield(task)
 
-    async def _change(self, name: str, edit: Edit, by_super: bool, version: NextVersion) -> None:
+    async def _change(self, name: str, edit: Edit, by_super: bool, version: NextVersion) -> bool:
         async with self._lock:
             record = self._store.record(name)
             known = record.user
@@ -74,8 +77,9 @@ class UserChanges:
                 check_totals(user, known, self._store.users.values())
             if self._has_versions():
                 await self._node.change_user(UserMerge(change))
-            else:
-                await self._node.change_user(UserPut(user) if user else UserDelete(name))
+                return True
+            await self._node.change_user(UserPut(user) if user else UserDelete(name))
+            return False
 
     def _has_versions(self) -> bool:
         """Whether all members understand versions; during an upgrade, changes have none."""

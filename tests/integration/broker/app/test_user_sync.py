@@ -11,6 +11,7 @@ from ledgermq import Admin, Rule
 from ledgermq.base.checksum import crc32
 from ledgermq.broker.requests.users import sync as user_sync
 from ledgermq.broker.state import features
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.users import User
 from ledgermq.remoting.codes import RequestCode
@@ -144,6 +145,21 @@ async def test_upgrade_revives_no_user_and_fills_a_new_group(cluster: Cluster, m
     assert sorted(users_of(a)) == ["root", "shop", "stays"]
     b = await cluster.group("B")
     await until(lambda: users_of(b).get("shop") == users_of(a)["shop"])
+
+
+async def test_change_without_a_version_fails_while_a_group_is_down(
+    cluster: Cluster, monkeypatch
+) -> None:
+    monkeypatch.setattr(features, "WORDS", ("lists", "users"))
+    a, b = await cluster.group("A", nodes=3), await cluster.group("B")
+    sync = (await a.leader()).requests.user_sync
+    await until(lambda: "B" in sync._registered)
+    await b.crash("n0")
+    await until(lambda: sync.absent)
+    keys = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+    async with Admin(cluster.name_server, **keys) as admin:
+        with pytest.raises(AdminError, match=r"lists it: B\. .* cannot pass it on"):
+            await admin.delete_user("leaver")
 
 
 async def test_unknown_server_neither_gets_nor_changes_users(cluster: Cluster) -> None:
