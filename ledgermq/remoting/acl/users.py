@@ -144,7 +144,8 @@ def asked_need(resource: str, action: str) -> Need:
     """Return the permission for one action on one resource."""
     kind, _, name = _resource(resource).partition(":")
     perm = ACTIONS[_word("action", action, [word for word in ACTIONS if word != "All"])]
-    if kind not in (TOPIC, GROUP, CLUSTER) or (name.endswith("*") and name != "*"):
+    is_several = (name.endswith("*") and name != "*") or not _SEPARATORS.isdisjoint(name)
+    if kind not in (TOPIC, GROUP, CLUSTER) or is_several:
         raise invalid(f"{_quoted(resource)} is not one resource: write, for example, Topic:Orders")
     return Need.topic(name, perm) if kind == TOPIC else Need(name, perm, kind)
 

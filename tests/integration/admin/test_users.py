@@ -150,8 +150,9 @@ async def test_check_acl_names_the_rule_that_decides(site: Site) -> None:
         line = "checkAcl {} -s User:{} -r {} -a {} -i {}".format(AT, *question.split())
         result = await site.run(line, code=int(answer.startswith("Deny")))
         assert " ".join(result.lines[1].split()) == f"{site.leader} {answer}"
-    wrong = await site.run(f"checkAcl {AT} -s User:shop -r Topic:s* -a Pub -i ::1", code=1)
-    assert "is not one resource" in wrong.err
+    for several in ("Topic:s*", "Topic:shop,Group:other"):
+        wrong = await site.run(f"checkAcl {AT} -s User:shop -r {several} -a Sub -i ::1", code=1)
+        assert "is not one resource" in wrong.err
 
 
 async def test_doctor_finds_a_master_with_other_credentials_and_copy_fills_it(
