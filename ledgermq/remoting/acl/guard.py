@@ -12,7 +12,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode, permission_of
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, CLIENT_FIELD, FORWARDING_FIELDS
-from ledgermq.remoting.names import RETRY_PREFIX
+from ledgermq.remoting.names import RETRY_PREFIX, TRACE_TOPIC
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .credentials import ACCESS_KEY, decode_head, is_signed
@@ -134,6 +134,8 @@ class AccessGuard:
             return allowed, f"{name} is disabled"
         if account.policy is None:
             return allowed, f"{name} is a Super user"
+        if need == Need(TRACE_TOPIC, Perm.PUB):
+            return True, "traces need no rule"
         if not self._has_rules(account):
             return allowed, "authorizationEnabled is not set"
         need = self._lacks(account, [need], host) or self._of_owners(need, [need])[0]

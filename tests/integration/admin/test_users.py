@@ -144,6 +144,7 @@ async def test_check_acl_names_the_rule_that_decides(site: Site) -> None:
         ("shop Topic:shop-us Pub fd00::1", denied),
         ("shop Topic:%RETRY%stock Sub ::1", "Allow the Default rule Allow Sub on Group:stock"),
         ("shop Topic:bills Get ::1", "Deny no rule matches Get on Topic:bills"),
+        ("shop Topic:RMQ_SYS_TRACE_TOPIC Pub ::1", "Allow traces need no rule"),
         ("root Group:any Delete ::1", "Allow root is a Super user"),
         ("gone Topic:a Pub ::1", "Deny User:gone is not found."),
     ):
