@@ -115,7 +115,7 @@ class UserSync(BrokerService):
 
     @property
     def absent(self) -> list[str]:
-        """The cluster's broker names that have left the name servers."""
+        """The broker names, and this one's master or slaves, that have left the name servers."""
         return sorted(n for n, left_ms in self._absent.items() if mono_ms() < left_ms + _ABSENT_MS)
 
     @property
@@ -167,8 +167,10 @@ class UserSync(BrokerService):
             return
         retired = {source.name for source in self._sources.values() if source.is_retired}
         self._absent |= dict.fromkeys(self._registered - retired, mono_ms())
-        self._registered = brokers.keys() - {config.broker_name}
-        left = [row for row in self._absent.items() if row[0] not in brokers]
+        own = brokers.get(config.broker_name, {}).keys() - {config.broker_id}
+        partners = {f"{config.broker_name}(brokerId={n})" for n in own if not config.in_group}
+        self._registered = brokers.keys() - {config.broker_name} | partners
+        left = [row for row in self._absent.items() if row[0] not in self._registered]
         self._absent = dict(left[-_MAX_ABSENT:])
         found = {
             address: name

@@ -123,6 +123,21 @@ async def test_new_group_master_and_slave_get_the_users(cluster: Cluster, monkey
     assert users_of(other) == {"root": User("root", ROOT.secret_key, is_super=True)}
 
 
+async def test_change_names_a_slave_that_is_down(cluster: Cluster, caplog) -> None:
+    master = await cluster.standalone("m")
+    slave = await cluster.standalone("s", broker_role="SLAVE", broker_id=1)
+    sync = master.app.requests.user_sync
+    await until(lambda: sync._registered and master.app.metadata.users)
+    await slave.crash()
+    await until(lambda: sync.absent)
+    keys = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+    async with Admin(cluster.name_server, **keys) as admin:
+        await admin.delete_user("leaver")
+    assert "(brokerId=1). It takes the change" in caplog.text
+    await slave.start()
+    await until(lambda: not sync.absent)
+
+
 async def test_upgrade_revives_no_user_and_fills_a_new_group(cluster: Cluster, monkeypatch) -> None:
     with monkeypatch.context() as older:
         older.setattr(features, "WORDS", ("lists", "users"))
