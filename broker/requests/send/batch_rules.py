@@ -78,9 +78,9 @@ class BatchRules:
         if self._node.refuse_topic(topic) is not None or not _is_ordinary(topic):
             return 0, 0
         known = self._node.metadata.topics
-        if self._retired in known:
-            return 0, 0
         found = known[topic]
+        if self._retired in known or not found.perm:
+            return 0, 0
         # The first operands save two calls for most topics.
         is_special = (found.attributes and found.has_priorities) or (
             found.order and is_closed(self._config, found)

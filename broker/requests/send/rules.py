@@ -19,7 +19,7 @@ from ledgermq.remoting.message import decode_properties
 from ledgermq.remoting.message.batch import BatchItem
 from ledgermq.remoting.message.priority import PRIORITY, level_of
 from ledgermq.remoting.message.types import SysFlag
-from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_WRITE
+from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_WRITE, RESTORE_GROUP
 
 _INTERNAL = INTERNAL_TOPIC
 # Maximum bytes that the records of a batch may need in addition to `maxMessageSize`.
@@ -169,6 +169,12 @@ def choose_queue(
             ResponseCode.NO_PERMISSION,
             f"this broker accepts no sends to the ordered topic {header.topic}: brokerPermission is"
             f" {config.broker_permission}",
+        )
+    if not topic.perm and header.producer_group != RESTORE_GROUP:
+        raise PeerError(
+            ResponseCode.NO_PERMISSION,
+            f"topic {header.topic} has permission 0, so nobody could read this message. Wait for"
+            " mqadmin restoreTopic to finish, or open the topic with updateTopicPerm",
         )
     if topic.has_priorities:
         return _level(decode_properties(properties), topic)

@@ -442,7 +442,8 @@ def topics(facts: Facts) -> Iterator[Finding]:
                 if not queues.perm & bit:
                     yield Finding(
                         f"{who} may not use the topic {topic} on {queues.broker_name}",
-                        "Its permission was changed, or wipeWritePerm was called for the broker",
+                        "Its permission was changed, wipeWritePerm was called for the broker, or"
+                        " restoreTopic has not finished; then repeat that instead",
                         f"permission {queues.perm}",
                         facts.command(f"updateTopicPerm -c {cluster} -t {topic} -p 6")
                         + f", or {facts.command(f'addWritePerm -b {queues.broker_name}')}",

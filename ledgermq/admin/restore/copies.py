@@ -4,11 +4,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.client.admin.session_sends import TOOLS_PRODUCER
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from ledgermq.remoting.message import PropertyName, SysFlag
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
+from ledgermq.remoting.names import RESTORE_GROUP
 
 # With these a copy would wait again, or name its old topic. The broker adds CLUSTER itself.
 _DROPPED: Final = frozenset(
@@ -72,7 +72,7 @@ def send_request(
     """Return code, header and body of the request for one of the `batches`."""
     first = batch[0]
     header = SendMessageRequestV2(
-        producer_group=TOOLS_PRODUCER,
+        producer_group=RESTORE_GROUP,
         topic=topic,
         queue_id=queue_id,
         sys_flag=first.sys_flag & _KEPT_FLAGS,

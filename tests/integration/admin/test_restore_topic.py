@@ -22,7 +22,9 @@ from ledgermq.broker.group import keeper
 from ledgermq.broker.group.archiving import uploader
 from ledgermq.broker.operation import backup
 from ledgermq.client.errors import AdminError
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message import SysFlag
+from ledgermq.remoting.names import RESTORE_GROUP
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded
 from tests.support.brokers import Brokers, pull_all
@@ -206,6 +208,30 @@ async def test_a_send_with_an_unknown_outcome_is_stored_once(shop, monkeypatch, 
     assert await stored(shop) == before
 
 
+async def send_meanwhile(shop, loop, queue, **fields):
+    """Send from the command's thread; return the response code."""
+    group = shop.groups[GROUP]
+    other = group.ask(group.apps["n0"], send_request("T", queue_id=queue.queue_id, **fields))
+    return (await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(other, loop))).code
+
+
+@thorough
+async def test_a_producer_with_an_old_route_is_refused_meanwhile(shop, monkeypatch):
+    await fill(shop, 10)
+    before = await stored(shop)
+    await shop.admin.delete_topic("T")
+    send, loop, codes = target.Target._send, asyncio.get_running_loop(), set()
+
+    async def after_another(self, queue, batch):
+        codes.add(await send_meanwhile(shop, loop, queue))
+        return await send(self, queue, batch)
+
+    monkeypatch.setattr(target.Target, "_send", after_another)
+    await shop.run("restoreTopic -t T")
+    assert codes == {ResponseCode.NO_PERMISSION}
+    assert await stored(shop) == before
+
+
 @thorough
 async def test_a_message_that_arrives_meanwhile_is_noticed(shop, monkeypatch):
     await fill(shop, 10)
@@ -213,8 +239,7 @@ async def test_a_message_that_arrives_meanwhile_is_noticed(shop, monkeypatch):
     send, loop = target.Target._send, asyncio.get_running_loop()
 
     async def after_another(self, queue, batch):
-        other = shop.groups[GROUP].send("T", queue_id=queue.queue_id)
-        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(other, loop))
+        await send_meanwhile(shop, loop, queue, producer_group=RESTORE_GROUP)
         return await send(self, queue, batch)
 
     with monkeypatch.context() as patch:
