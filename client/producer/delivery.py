@@ -81,7 +81,7 @@ class Stored(NamedTuple):
 
 
 Outcome = Stored | ClientError
-# Takes the queue and the layout mark, 0 for none.
+# Takes the queue, the layout mark (0 for none), and whether the send may create its topic.
 BuildRequest = Callable[[MessageQueue, int, bool], EncodedRequest]
 QueueOf = Callable[[TopicRoute, str], MessageQueue | None]
 

@@ -32,7 +32,7 @@ async def sender(trio):
     await instance.close()
 
 
-def build(queue: MessageQueue, _mark: int):
+def build(queue: MessageQueue, _mark: int, _may_create: bool):
     header = SendMessageRequestV2(
         producer_group="pg",
         topic=queue.topic,
@@ -180,7 +180,7 @@ async def test_reports_that_an_earlier_attempt_may_be_stored(sender):
 
 
 async def test_background_error_reaches_the_sender_and_the_next_call(sender, caplog):
-    def broken(queue, _mark):
+    def broken(queue, *_):
         raise KeyError("bug")
 
     outcome = await Begun(sender, make=broken).outcome()
@@ -194,7 +194,7 @@ async def test_background_error_reaches_the_sender_and_the_next_call(sender, cap
 async def test_a_send_that_cannot_begin_is_not_in_flight(sender):
     await Begun(sender).outcome()
 
-    def broken(queue, _mark):
+    def broken(queue, *_):
         raise KeyError("bug")
 
     with pytest.raises(KeyError):
@@ -205,7 +205,7 @@ async def test_a_send_that_cannot_begin_is_not_in_flight(sender):
 async def test_error_on_the_fast_path_is_raised_to_the_caller(sender):
     await Begun(sender).outcome()
 
-    def broken(queue, _mark):
+    def broken(queue, *_):
         raise KeyError("bug")
 
     with pytest.raises(KeyError):
