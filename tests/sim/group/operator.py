@@ -106,10 +106,7 @@ class Operator:
             core = member.replica.log.core if member.running and member.replica else None
             if core is None or not core.needs_operator or core.bootstraps:
                 continue
-            known = member.replica.log.members.now
-            longer = {
-                m.name for m in group.all if m.name in known and _log_end(m) > _log_end(member)
-            }
+            longer = {m.name for m in group.all if _log_end(m) > _log_end(member)}
             if longer - {*core.group[1]}:
                 continue  # it would refuse the flag once the operator has started the others
             harmed = sum(not other.whole for other in group.all)
