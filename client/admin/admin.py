@@ -29,9 +29,8 @@ from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.query import ConsumeStatsRequest
-from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
+from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import (
-    DEFAULT_TOPIC,
     DLQ_PREFIX,
     LEADER_ID,
     PERM_READ,
@@ -45,7 +44,7 @@ from .dead_letters import DeadLetter, redeliver
 from .group_queries import connections_of
 from .layouts import first_layout
 from .reordering import reorder_warning, would_reorder
-from .session import Session, TopicMissingError
+from .session import Session, TopicMissingError, additions
 from .session_reads import newest
 from .users import Change, UserSettings
 
@@ -262,22 +261,15 @@ class Admin:
             queues, attributes = priorities, {**(attributes or {}), MESSAGE_TYPE: "PRIORITY"}
         if queues < 1:
             raise InvalidArgument(f"queues={queues}", "Give 1 or more")
-        header = CreateTopicRequest(
-            topic=topic,
-            default_topic=DEFAULT_TOPIC,
-            read_queue_nums=queues,
-            write_queue_nums=queues,
-            perm=PERM_READ * readable + PERM_WRITE * writable,
-            topic_filter_type="SINGLE_TAG",
-            attributes=",".join(f"+{k}={v}" for k, v in (attributes or {}).items()) or None,
-        )
+        perm = PERM_READ * readable + PERM_WRITE * writable
+        settings = TopicConfig(topic_name=topic, write_queue_nums=queues, perm=perm)
         leaders = await self._session.leaders(await self._cluster(cluster))
         await self._warn_of_reordering(topic, leaders.values(), queues * writable)
-        header.layout = await first_layout(self._session, leaders, queues * writable)
+        layout = await first_layout(self._session, leaders, queues * writable)
         for address in leaders.values():
             known = await self._session.topic_config(address, topic) if priorities else None
-            header.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
-            await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            settings.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
+            await self._session.put_topic(address, settings, additions(attributes or {}), layout)
         await self._wait_for_route(topic)
 
     async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
@@ -384,11 +376,9 @@ class Admin:
         for address in (await self._session.leaders(await self._cluster(cluster))).values():
             known = await self._session.group_config(address, group)
             settings = known or SubscriptionGroupConfig(group_name=group)
-            settings.attributes = {}  # no change
             if max_retries is not None:
                 settings.retry_max_times = max_retries
-            code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-            await self._session.call_broker(address, code, body=settings.encode())
+            await self._session.put_group(address, settings)
 
     async def delete_group(self, group: str) -> None:
         """Delete a consumer group and its offsets; its retry and dead-letter topics stay.

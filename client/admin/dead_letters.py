@@ -4,11 +4,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 
 from ledgermq.client.errors import AdminError, InvalidArgument
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.topic import CreateTopicRequest
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.priority import level_of
-from ledgermq.remoting.names import DEFAULT_TOPIC, DLQ_PREFIX, LEADER_ID, PERM_RW, RETRY_PREFIX
+from ledgermq.remoting.names import DLQ_PREFIX, LEADER_ID, RETRY_PREFIX
 
 from .group_queries import connections_of, group_settings, groups_of
 from .session import Session
@@ -131,14 +130,9 @@ async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str)
     levels = origin.write_queue_nums if origin and origin.has_priorities else 1
     known = await session.topic_config(leader, copy.topic)
     if known is None or known.read_queue_nums < levels:
-        header = CreateTopicRequest(
-            topic=copy.topic,
-            default_topic=DEFAULT_TOPIC,
-            read_queue_nums=max(levels, 1),
-            write_queue_nums=1,
-            perm=PERM_RW,
-            topic_filter_type="SINGLE_TAG",
+        retries = TopicConfig(
+            topic_name=copy.topic, read_queue_nums=max(levels, 1), write_queue_nums=1
         )
-        await session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+        await session.put_topic(leader, retries)
     level = level_of(copy.properties, levels)
     return await send(session, copy, Target(broker_name, level, leader))

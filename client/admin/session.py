@@ -1,10 +1,12 @@
 """Requests of operators to name servers and brokers, for `Admin` and mqadmin."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from ipaddress import ip_address
 from typing import Self, TypeGuard
+
+from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import (
@@ -40,9 +42,13 @@ from ledgermq.remoting.headers.offset import (
     SearchOffsetRequest,
     UpdateConsumerOffsetRequest,
 )
-from ledgermq.remoting.headers.topic import DeleteTopicInNamesrvRequest, TopicRequest
+from ledgermq.remoting.headers.topic import (
+    CreateTopicRequest,
+    DeleteTopicInNamesrvRequest,
+    TopicRequest,
+)
 from ledgermq.remoting.hedged_requests import ask_in_turn
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
 DEFAULT_TIMEOUT_MS = 5000
 # Short, so that a dead broker does not delay the table.
@@ -56,6 +62,11 @@ _GROUP_UNKNOWN = frozenset(
 )
 
 Unreachable = (ConnectError, ConnectionLostError, RequestTimeoutError)
+
+
+def additions(attributes: Mapping[str, str]) -> list[str]:
+    """Return the changes that give a topic or consumer group these attributes."""
+    return [f"+{name.lstrip('+')}={value}" for name, value in attributes.items()]
 
 
 class TopicMissingError(AdminError, TopicNotFound):
@@ -308,6 +319,43 @@ class Session:
             found = await self.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
             return TopicConfigSerializeWrapper.decode(found.body).topic_config_table.get(topic)
         return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None
+
+    async def put_topic(
+        self,
+        address: str,
+        settings: TopicConfig,
+        changes: Iterable[str] = (),
+        layout: str | None = None,
+    ) -> None:
+        """Create or update a topic at one broker (17).
+
+        Args:
+            address: of a leader.
+            settings: their attributes and layout are not sent.
+            changes: of attributes, each "+name=value" or "-name".
+            layout: the `layout_text` of all broker groups that get the topic.
+        """
+        header = CreateTopicRequest(
+            topic=settings.topic_name,
+            default_topic=DEFAULT_TOPIC,
+            read_queue_nums=settings.read_queue_nums,
+            write_queue_nums=settings.write_queue_nums,
+            perm=settings.perm,
+            topic_filter_type=settings.topic_filter_type,
+            topic_sys_flag=settings.topic_sys_flag,
+            order=settings.order,
+            attributes=",".join(changes) or None,
+            layout=layout or None,
+        )
+        await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+
+    async def put_group(
+        self, address: str, settings: SubscriptionGroupConfig, changes: Iterable[str] = ()
+    ) -> None:
+        """Like `put_topic`, for a consumer group (200)."""
+        attributes = {name: value for name, _, value in (c.partition("=") for c in changes)}
+        body = replace(settings, attributes=attributes).encode()
+        await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=body)
 
     async def group_config(self, address: str, group: str) -> SubscriptionGroupConfig | None:
         """Like `topic_config`, for a consumer group (352, 201); a new one may get defaults."""

@@ -13,6 +13,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
 from ledgermq.client.consumer.reader import Reader
@@ -22,8 +24,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.client import GroupRequest
-from ledgermq.remoting.headers.topic import CreateTopicRequest
-from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
+from ledgermq.remoting.names import LEADER_ID
 
 from .delayed import DelayedTasks
 from .names import is_owner_group, owner_group, second_topic_of, topic_of
@@ -175,16 +176,9 @@ class Catalog:
                 "Let the queue run empty, then restart a worker",
             )
         for leader, found in outdated.items():
-            header = CreateTopicRequest(
-                topic=topic,
-                default_topic=DEFAULT_TOPIC,
-                read_queue_nums=max(found.read_queue_nums, levels),
-                write_queue_nums=levels,
-                perm=found.perm,
-                topic_filter_type=found.topic_filter_type,
-                attributes=f"+{MESSAGE_TYPE}=PRIORITY",
-            )
-            await self._session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            reads = max(found.read_queue_nums, levels)
+            new = replace(found, topic_name=topic, read_queue_nums=reads, write_queue_nums=levels)
+            await self._session.put_topic(leader, new, [f"+{MESSAGE_TYPE}=PRIORITY"])
 
     async def _with_other_levels(self, topic: str, levels: int) -> dict[str, TopicConfig]:
         """Return leader address -> topic settings, where the topic lacks these priority levels.
@@ -254,9 +248,7 @@ class Catalog:
                 code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=topic)
                 group = SubscriptionGroupConfig.decode((await call(leader, code, header)).body)
                 if group.retry_max_times != options.redeliveries(group.retry_max_times):
-                    group.retry_max_times, group.attributes = wanted, {}  # {}: no change
-                    code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-                    await call(leader, code, body=group.encode())
+                    await self._session.put_group(leader, replace(group, retry_max_times=wanted))
 
         try:
             await until_done(update)

@@ -10,7 +10,6 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move import dead_letters, placement
 from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers, order_values, remaining
-from ledgermq.admin.move.copy import put_topic
 from ledgermq.admin.move.draining import Draining, route_producers_away
 from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.failover import despite_failover
@@ -171,7 +170,7 @@ class _Retirement:
         leaving = find_own(await all_brokers(self.session), self.name)
         name = retired_topic(self.name)
         mark = TopicConfig(topic_name=name, read_queue_nums=1, write_queue_nums=0, perm=PERM_READ)
-        await put_topic(self.session, leaving.address, mark)
+        await self.session.put_topic(leaving.address, mark)
 
     async def finish(self, *, carries: bool) -> None:
         """Save what only the drained group has, and let no other group wait for it."""

@@ -73,9 +73,8 @@ async def update_sub_group(
     """Send the group's settings to the leaders (200)."""
     given = {name: value for name, value in settings.items() if value is not None}
     config = SubscriptionGroupConfig(group_name=group.strip(), **given)
-    for change in filter(None, (attributes or "").strip().split(",")):
-        name, _, value = change.partition("=")
-        config.attributes[name] = value
+    changes = list(filter(None, (attributes or "").strip().split(",")))
+    config.attributes = {name: value for name, _, value in (c.partition("=") for c in changes)}
     if policy is not None:
         try:
             config.group_retry_policy = GroupRetryPolicy.decode(policy.encode())
@@ -87,8 +86,7 @@ async def update_sub_group(
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         for addr in leaders:
-            code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-            await session.call_broker(addr, code, body=config.encode())
+            await session.put_group(addr, config, changes)
             if not common.as_json:
                 output.print_line(f"create subscription group to {addr} success.")
     if common.as_json:

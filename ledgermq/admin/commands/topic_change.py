@@ -16,6 +16,7 @@ from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError, BrokerRefused
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.namesrv import (
@@ -23,10 +24,7 @@ from ledgermq.remoting.headers.namesrv import (
     KVConfigRequest,
     PutKVConfigRequest,
 )
-from ledgermq.remoting.headers.topic import (
-    CreateTopicRequest,
-)
-from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
+from ledgermq.remoting.names import LEADER_ID
 
 ORDER_NAMESPACE = "ORDER_TOPIC_CONFIG"
 _UNIT, _UNIT_SUB = 1, 2
@@ -72,30 +70,34 @@ _UNIT, _UNIT_SUB = 1, 2
 @click.option("-s", "--hasUnitSub", "unit_sub", type=bool, default=False, help="true or false.")
 @click.option("-a", "--attributes", help="Changes of attributes, as in RocketMQ 5: +a=b,+c=d,-e")
 async def update_topic(
-    common: CommonOptions, broker_addr: str | None, cluster: str | None, **values: Any
+    common: CommonOptions,
+    broker_addr: str | None,
+    cluster: str | None,
+    attributes: str | None,
+    **values: Any,
 ) -> None:
     """Send the topic to the leaders (17); for an ordered topic, update the name servers (100)."""
-    header = _create_request(**values)
+    settings, changes = _settings(**values), (attributes or "").strip()
     async with common.session() as session:
-        leaders = await _target_leaders(session, broker_addr, cluster, by_name=header.order)
-        queues = writable_queues(header.write_queue_nums, header.perm)
-        await warn_of_reordering(session, header.topic, leaders.values(), queues)
-        header.layout = await first_layout(session, leaders, queues)
+        leaders = await _target_leaders(session, broker_addr, cluster, by_name=settings.order)
+        queues = writable_queues(settings.write_queue_nums, settings.perm)
+        await warn_of_reordering(session, settings.topic_name, leaders.values(), queues)
+        layout = await first_layout(session, leaders, queues)
         for addr in leaders.values():
-            await session.call_broker(addr, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            await session.put_topic(addr, settings, [changes], layout)
             if not common.as_json:
                 output.print_line(f"create topic to {addr} success.")
-        if header.order:
+        if settings.order:
             order_conf = await _store_order_conf(
-                session, header, list(leaders), merge=cluster is None
+                session, settings, list(leaders), merge=cluster is None
             )
             if not common.as_json:
                 kind = "broker" if cluster is None else "cluster"
                 output.print_line(f"set {kind} orderConf. isOrder=true, orderConf=[{order_conf}]")
     if common.as_json:
-        output.show_json({"topic": header.topic, "brokers": list(leaders.values())})
+        output.show_json({"topic": settings.topic_name, "brokers": list(leaders.values())})
     else:
-        output.print_line(describe(header))
+        output.print_line(describe(settings, changes))
 
 
 async def warn_of_reordering(
@@ -106,27 +108,16 @@ async def warn_of_reordering(
         output.warn(reorder_warning(topic))
 
 
-def _create_request(
-    *,
-    topic: str,
-    reads: int,
-    writes: int,
-    perm: str,
-    order: bool,
-    unit: bool,
-    unit_sub: bool,
-    attributes: str | None,
-) -> CreateTopicRequest:
-    return CreateTopicRequest(
-        topic=topic.strip(),
-        default_topic=DEFAULT_TOPIC,
+def _settings(
+    *, topic: str, reads: int, writes: int, perm: str, order: bool, unit: bool, unit_sub: bool
+) -> TopicConfig:
+    return TopicConfig(
+        topic_name=topic.strip(),
         read_queue_nums=reads,
         write_queue_nums=writes,
         perm=int(perm),
-        topic_filter_type="SINGLE_TAG",
         topic_sys_flag=(_UNIT if unit else 0) | (_UNIT_SUB if unit_sub else 0),
         order=order,
-        attributes=attributes.strip() if attributes else None,
     )
 
 
@@ -177,16 +168,16 @@ def _leader_of(info: ClusterInfo, name: str) -> str:
 
 
 async def _store_order_conf(
-    session: Session, header: CreateTopicRequest, names: Sequence[str], *, merge: bool
+    session: Session, settings: TopicConfig, names: Sequence[str], *, merge: bool
 ) -> str:
     """Store an ordered topic's queues as in "a:8;b:8"; return the stored text."""
-    queues = dict.fromkeys(names, str(header.write_queue_nums))
+    queues = dict.fromkeys(names, str(settings.write_queue_nums))
     if merge:
-        queues = {**await _stored_order_conf(session, header.topic), **queues}
+        queues = {**await _stored_order_conf(session, settings.topic_name), **queues}
     order = ";".join(f"{name}:{count}" for name, count in sorted(queues.items()))
     await session.update_name_servers(
         RequestCode.PUT_KV_CONFIG,
-        PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=header.topic, value=order),
+        PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=settings.topic_name, value=order),
     )
     return order
 
@@ -204,15 +195,15 @@ async def _stored_order_conf(session: Session, topic: str) -> dict[str, str]:
     return {name: count for name, _, count in pairs}
 
 
-def describe(header: CreateTopicRequest) -> str:
+def describe(settings: TopicConfig, changes: str = "") -> str:
     """Return the topic's settings in upstream's form."""
-    perm = ("R" if header.perm & 4 else "-") + ("W" if header.perm & 2 else "-") + "-"
-    attributes = f", attributes={{{header.attributes}}}" if header.attributes else ""
+    perm = ("R" if settings.perm & 4 else "-") + ("W" if settings.perm & 2 else "-") + "-"
+    attributes = f", attributes={{{changes}}}" if changes else ""
     return (
-        f"TopicConfig [topicName={header.topic}, readQueueNums={header.read_queue_nums},"
-        f" writeQueueNums={header.write_queue_nums}, perm={perm},"
-        f" topicFilterType={header.topic_filter_type}, topicSysFlag={header.topic_sys_flag},"
-        f" order={str(header.order).lower()}{attributes}]"
+        f"TopicConfig [topicName={settings.topic_name}, readQueueNums={settings.read_queue_nums},"
+        f" writeQueueNums={settings.write_queue_nums}, perm={perm},"
+        f" topicFilterType={settings.topic_filter_type}, topicSysFlag={settings.topic_sys_flag},"
+        f" order={str(settings.order).lower()}{attributes}]"
     )
 
 

@@ -4,6 +4,7 @@ Flags and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
 import click
+from msgspec.structs import replace
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
@@ -18,7 +19,6 @@ from ledgermq.remoting.headers.namesrv import (
     KVConfigRequest,
     PutKVConfigRequest,
 )
-from ledgermq.remoting.headers.topic import CreateTopicRequest
 
 from .topic_change import ORDER_NAMESPACE, describe
 
@@ -53,23 +53,15 @@ async def update_topic_perm(
             if known.perm == int(perm):
                 output.warn(f"new perm equals to the old one! ({addr})")
                 continue
-            header = CreateTopicRequest(
-                topic=topic,
-                read_queue_nums=known.read_queue_nums,
-                write_queue_nums=known.write_queue_nums,
-                perm=int(perm),
-                topic_filter_type=known.topic_filter_type,
-                topic_sys_flag=known.topic_sys_flag,
-                order=known.order,
-            )
-            await session.call_broker(addr, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            new = replace(known, perm=int(perm))
+            await session.put_topic(addr, new)
             changed.append({"brokerAddr": addr, "from": known.perm, "to": int(perm)})
             if not common.as_json:
                 output.print_line(
                     f"update topic perm from {known.perm} to {perm} in {addr} success."
                 )
                 if broker_addr is not None:
-                    output.print_line(f"{describe(header)}.")
+                    output.print_line(f"{describe(new)}.")
     if common.as_json:
         output.show_json(changed)
 

@@ -5,16 +5,11 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 import click
-from msgspec import structs
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.session import Session, additions
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.topic import CreateTopicRequest
-from ledgermq.remoting.names import DEFAULT_TOPIC
 
 from .cluster_state import brokers_of_side, read_cluster
 from .copying import Plan, plan, wanted_topics
@@ -85,7 +80,7 @@ async def copy(
             await asyncio.sleep(pause_s)
         for target in targets:
             for topic in plans[target.name].to_open:
-                await put_topic(session, target.address, topic)
+                await session.put_topic(target.address, topic)
             opened = len(plans[target.name].to_open)
             common.progress(f"{target.name}: {opened} topics opened for producers")
         for name, value in _only(topics, old.order_values).items():
@@ -114,34 +109,12 @@ def _check_names(names: Iterable[str], found: Container[str]) -> None:
 async def create_missing(session: Session, target: Broker, found: Plan) -> None:
     """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
-        code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        changes = {f"+{name}": value for name, value in group.attributes.items()}
-        body = structs.replace(group, attributes=changes).encode()
         with found.recording_rejection(f"group {group.group_name}"):
-            await session.call_broker(target.address, code, body=body)
+            await session.put_group(target.address, group, additions(group.attributes))
     for topic in found.topics:
         with found.recording_rejection(f"topic {topic.topic_name}"):
-            await put_topic(session, target.address, topic, is_new=True)
+            await session.put_topic(target.address, topic, additions(topic.attributes))
     found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.rejected]
-
-
-async def put_topic(
-    session: Session, address: str, topic: TopicConfig, *, is_new: bool = False
-) -> None:
-    """Create or update a topic (request 17); its attributes are sent only with `is_new`."""
-    changes = [f"+{name.lstrip('+')}={value}" for name, value in topic.attributes.items()]
-    header = CreateTopicRequest(
-        topic=topic.topic_name,
-        default_topic=DEFAULT_TOPIC,
-        read_queue_nums=topic.read_queue_nums,
-        write_queue_nums=topic.write_queue_nums,
-        perm=topic.perm,
-        topic_filter_type=topic.topic_filter_type,
-        topic_sys_flag=topic.topic_sys_flag,
-        order=topic.order,
-        attributes=",".join(changes) if is_new and changes else None,
-    )
-    await session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
 
 def _warn_of_uncounted(brokers: Iterable[Broker]) -> None:

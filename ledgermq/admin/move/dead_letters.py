@@ -9,7 +9,6 @@ from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
 
 from .cluster_state import stored_offsets, topic_table
-from .copy import put_topic
 from .facts import Broker
 
 # A copy for redelivery loses these; a dead letter that only moves keeps them.
@@ -36,7 +35,7 @@ async def carry(session: Session, source: Broker, target: Broker) -> int:
     for queue, offsets in (await not_carried(session, source)).items():
         if await session.topic_config(target.address, queue.topic) is None:
             settings = TopicConfig(topic_name=queue.topic, read_queue_nums=1, write_queue_nums=1)
-            await put_topic(session, target.address, settings)
+            await session.put_topic(target.address, settings)
         async for letter in read_messages(session, queue, _from(offsets.start), len(offsets)):
             await _copy(session, letter, queue, target)
             count += 1

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ledgermq.admin import output
 from ledgermq.client.admin.group_queries import clustering_groups_of, groups_of, is_broadcasting
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.session import Session, additions
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import QueueEnds
 from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
@@ -21,7 +21,7 @@ from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import PERM_WRITE
 
 from .cluster_state import all_brokers, order_values, queue_ends, stored_offsets
-from .copy import FIND_QUEUES_S, create_missing, put_topic
+from .copy import FIND_QUEUES_S, create_missing
 from .copying import plan, without_reserve_time
 from .facts import Broker, is_marked_ordered
 from .order_values import order_value, put_order_value
@@ -69,7 +69,8 @@ async def stage(session: Session, brokers: Sequence[Broker], moves: Sequence[Mov
                 is_new = move.topic not in broker.topics
                 if is_new:
                     settings = await _without_ignored_retention(session, brokers, settings)
-                await put_topic(session, broker.address, settings, is_new=is_new)
+                changes = additions(settings.attributes) if is_new else ()
+                await session.put_topic(broker.address, settings, changes)
         for source in sources:
             await _copy_pop_modes(session, source, broker, added)
     await _wait_for_broadcasting_consumers(session, sorted(growing))
@@ -172,7 +173,7 @@ async def _switch_priorities(session: Session, brokers: Sequence[Broker], move: 
         if perm & ~topic.perm:
             await _add_start_offsets(session, broker.address, move.topic)
         if perm != topic.perm:
-            await put_topic(session, broker.address, replace(topic, perm=perm))
+            await session.put_topic(broker.address, replace(topic, perm=perm))
 
 
 async def _add_start_offsets(session: Session, address: str, topic: str) -> None:

@@ -16,7 +16,6 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.names import PERM_WRITE
 
 from .cluster_state import brokers_of_side, order_values, queue_ends, unread
-from .copy import put_topic
 from .copying import read_only
 from .draining import Draining
 from .facts import Broker
@@ -104,7 +103,7 @@ class _Switch:
         if both_if_ordered and await is_ordered(self.session, [*closing, *new], self.topic):
             closing += [broker for broker in new if open_queues(broker.topics[self.topic])]
         for broker in closing:
-            await put_topic(self.session, broker.address, read_only(broker.topics[self.topic]))
+            await self.session.put_topic(broker.address, read_only(broker.topics[self.topic]))
         await self._list_queues({broker.name: 0 for broker in closing})
 
     async def cut(self) -> None:
@@ -135,8 +134,8 @@ class _Switch:
         _, new = await self.sides()
         for broker in new:
             known = broker.topics[self.topic]
-            await put_topic(
-                self.session, broker.address, replace(known, perm=known.perm | PERM_WRITE)
+            await self.session.put_topic(
+                broker.address, replace(known, perm=known.perm | PERM_WRITE)
             )
         await self._list_queues(self._queues(new))
 

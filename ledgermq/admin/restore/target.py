@@ -9,12 +9,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from ledgermq.admin.move.cluster_state import queue_ends
 from ledgermq.admin.move.failover import NoLeaderError, despite_failover, is_failover
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.session import Session, additions
 from ledgermq.client.errors import AdminError
 from ledgermq.client.routing.failure import STORED_CODES
 from ledgermq.remoting.bodies.consumer import ConsumeQueueBody
@@ -23,7 +25,6 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessageRequest
 from ledgermq.remoting.headers.send import SendMessageResponse
-from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.names import LEADER_ID, TOOLS_GROUP
 
 from .copies import batches, is_copy, send_request
@@ -78,19 +79,9 @@ class Target:
         async def put(address: str) -> None:
             known = await self._session.topic_config(address, self.topic) or TopicConfig()
             changes = [f"-{name}" for name in known.attributes.keys() - settings.attributes.keys()]
-            changes += [f"+{name}={value}" for name, value in settings.attributes.items()]
-            header = CreateTopicRequest(
-                topic=self.topic,
-                read_queue_nums=settings.read_queue_nums,
-                write_queue_nums=settings.write_queue_nums,
-                perm=settings.perm,
-                topic_filter_type=settings.topic_filter_type,
-                topic_sys_flag=settings.topic_sys_flag,
-                order=settings.order,
-                attributes=",".join(changes) or None,
-                layout=layout_text(layout) or None,
-            )
-            await self._session.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
+            changes += additions(settings.attributes)
+            named = replace(settings, topic_name=self.topic)
+            await self._session.put_topic(address, named, changes, layout_text(layout))
 
         await self._at_leader(broker, put)
 

@@ -2,12 +2,13 @@
 
 from datetime import datetime
 
+from msgspec.structs import replace
+
 from ledgermq.client.admin.group_queries import group_settings
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.questions import all_leaders
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Field, Form, hidden
-from ledgermq.remoting.codes import RequestCode
 
 from .messages import time_of
 
@@ -61,11 +62,13 @@ async def change(ask: Ask) -> Done:
     settings = await group_settings(ask.session, group)
     if settings is None:
         raise AdminError(f"no broker has the consumer group {group}", "It may have been deleted")
-    settings.retry_max_times = ask.number("retries", settings.retry_max_times)
-    settings.consume_enable = ask.value("enabled") != "false"
+    retries = ask.number("retries", settings.retry_max_times)
     for address in (await all_leaders(ask.session)).values():
-        code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
-        await ask.session.call_broker(address, code, body=settings.encode())
+        known = await ask.session.group_config(address, group) or settings
+        new = replace(
+            known, retry_max_times=retries, consume_enable=ask.value("enabled") != "false"
+        )
+        await ask.session.put_group(address, new)
     return Done(ask.t("group_changed", name=group))
 
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.group_queries import groups_of
 from ledgermq.client.admin.reordering import would_reorder, writable_queues
@@ -11,8 +13,6 @@ from ledgermq.dashboard.questions import all_leaders, settings_of
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Card, Column, Field, Form, Table, hidden, url
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.topic import CreateTopicRequest
 from ledgermq.remoting.message import PropertyName
 from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
@@ -122,7 +122,10 @@ async def change(ask: Ask) -> Done:
     for leader, config in settings.items():
         reads = max(queues, config.read_queue_nums)
         closing |= reads > queues
-        await _store(ask, leader, config, queues, reads, permissions[leader])
+        new = replace(
+            config, write_queue_nums=queues, read_queue_nums=reads, perm=permissions[leader]
+        )
+        await ask.session.put_topic(leader, new)
     return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
 
 
@@ -134,8 +137,7 @@ async def set_retention(ask: Ask) -> Done:
         raise AdminError(f"{hours!r} is no number of hours", "Give a whole number, or nothing")
     leaders = await all_leaders(ask.session)
     for broker, c in (await settings_of(ask.session, name)).items():
-        queues = c.write_queue_nums, c.read_queue_nums
-        await _store(ask, leaders[broker], c, *queues, c.perm, changes=f"+{RESERVE_TIME}={hours}")
+        await ask.session.put_topic(leaders[broker], c, [f"+{RESERVE_TIME}={hours}"])
     return Done(ask.t("topic_changed", name=name))
 
 
@@ -146,30 +148,6 @@ async def delete(ask: Ask) -> Done:
     for cluster in sorted({b.cluster for b in (await ask.session.route(name)).broker_datas}):
         await ask.admin.delete_topic(name, cluster=cluster)
     return Done(ask.t("deleted", name=name), "/topics")
-
-
-async def _store(
-    ask: Ask,
-    leader: str,
-    config: TopicConfig,
-    writes: int,
-    reads: int,
-    permission: int,
-    *,
-    changes: str | None = None,
-) -> None:
-    """Store a topic's settings at the leader of a group (17); `changes` are of attributes."""
-    header = CreateTopicRequest(
-        topic=config.topic_name,
-        read_queue_nums=reads,
-        write_queue_nums=writes,
-        perm=permission,
-        topic_filter_type=config.topic_filter_type,
-        topic_sys_flag=config.topic_sys_flag,
-        order=config.order,
-        attributes=changes,
-    )
-    await ask.session.call_broker(leader, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
 
 # --- the second step of shrinking -----------------------------------------------------------------
@@ -216,6 +194,6 @@ async def finish(ask: Ask) -> Done:
                 "Wait until it has, or skip its backlog",
             )
     for broker, config in settings.items():
-        queues = config.write_queue_nums
-        await _store(ask, leaders[broker], config, queues, queues, config.perm)
+        new = replace(config, read_queue_nums=config.write_queue_nums)
+        await ask.session.put_topic(leaders[broker], new)
     return Done(ask.t("topic_changed", name=name))
