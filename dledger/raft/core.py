@@ -188,6 +188,11 @@ class RaftCore:
         """Whether this member's votes and acks count in a majority."""
         return self._s.standing
 
+    @property
+    def votes(self) -> bool:
+        """Whether this member is a voter, and is admitted."""
+        return self._s.config.votes and self._s.standing is Standing.MEMBER
+
     def change_obstacle(self, changed_at: int, voters: tuple[NodeId, ...]) -> str:
         """Return why this leader cannot append another list of voters yet; "" if it can.
 

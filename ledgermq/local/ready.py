@@ -18,7 +18,7 @@ from ledgermq.process.user_keys import initial_user, inner_credentials
 from ledgermq.proxy.config import parse as parse_proxy
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NODE, WAITING_FOR, KVTable
+from ledgermq.remoting.bodies.route import COMMIT_INDEX, LEADER, NO_VOTE, NODE, WAITING_FOR, KVTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.namesrv import RouteRequest
@@ -123,7 +123,7 @@ def _proxy_trouble(address: str, connect: Connect) -> str:
 
 
 def _broker_trouble(address: str, connect: Connect, *, alive: bool) -> str:
-    """Return why a broker is not ready, "" if it is; a follower is when it has caught up."""
+    """Return why a broker is not ready, "" if it is; a follower must vote and be caught up."""
     try:
         state = _figures(address, connect)
         if state is None:
@@ -141,6 +141,8 @@ def _state_trouble(state: Mapping[str, str], address: str, connect: Connect) -> 
         return f"waits for {waiting}"
     if NODE not in state or state["brokerActive"] == "true":
         return ""  # without a group, or the leader
+    if LEADER in state and NO_VOTE in state:
+        return "has no vote yet: it still gets the log, or `mqadmin addPeer` has not finished"
     try:
         leader = _figures(state[LEADER], connect) if LEADER in state else None
     except PeerError:

@@ -68,6 +68,8 @@ NODE, ROLE, TERM = "dLegerSelfId", "dLegerRole", "dLegerTerm"
 LAST_INDEX, COMMIT_INDEX = "dLegerLastIndex", "dLegerCommitIndex"
 # Only at a follower: where it reaches its leader.
 LEADER = "dLegerLeader"
+# "true" at a node that counts in no majority: it is no voter, or is not admitted yet.
+NO_VOTE = "dLegerNoVote"
 # Only at the leader: "n1:4711 n2:4700", the last entry that each follower shares with it.
 MATCH_INDEXES = "dLegerMatchIndexes"
 # Only at the leader: "n3", the members that get the log and have no vote yet.

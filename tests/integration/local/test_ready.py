@@ -9,6 +9,7 @@ import pytest
 
 from ledgermq.base.net.tls.contexts import ServerTls
 from ledgermq.base.net.tls.settings import TlsSettings
+from ledgermq.dledger.ids import Standing
 from ledgermq.local import cli, processes, ready
 from ledgermq.proxy.http2.server import GrpcServer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -18,6 +19,7 @@ from ledgermq.remoting.server import RemotingServer
 from tests.support import until
 from tests.support.brokers import Brokers, start_name_server
 from tests.support.certificates import Authority
+from tests.unit.broker.group.test_growth import add, start_with
 
 
 @pytest.fixture
@@ -61,6 +63,7 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
 
         await group.start("n2")
         await group.followers()
+        await until(lambda: all(app.log.core.votes for app in group.apps.values()))
         assert await troubles() == [""] * 4
 
         for app in await group.followers():
@@ -72,6 +75,31 @@ async def test_servers_of_a_machine(tmp_path: Path, proc: Path) -> None:
             "does not answer",
             "has no leader",
         ]
+
+
+async def test_a_node_without_a_vote_is_only_alive(tmp_path: Path, proc: Path) -> None:
+    async def trouble(*, alive: bool = False) -> str:
+        [(_, found)] = await asyncio.to_thread(lambda: [*ready.states(alive=alive)])
+        return found
+
+    async with Brokers(tmp_path, nodes=2, name_servers=1, started=0) as group:
+        await start_with(group, "n0", 1)
+        await group.create_topic("T")
+        new = await group.start("n1")
+        show_process(proc, 1, "mqbroker", new.config.listen_port)
+        # It gets the log, but no vote while the dLegerPeers of n0 is too short.
+        assert (await add(group, "n1")).code == 1
+        await group.followers()
+        await until(lambda: new.log.core.standing is Standing.MEMBER)
+        assert (await trouble()).startswith("has no vote yet")
+        assert await trouble(alive=True) == ""
+
+        await group.stop("n0")
+        await group.start("n0")
+        await group.send("T")
+        assert (await add(group, "n1")).code == 0
+        await group.followers()
+        assert await trouble() == ""
 
 
 async def test_a_waiting_name_server_is_only_alive(tmp_path: Path, proc: Path) -> None:
