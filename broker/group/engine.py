@@ -428,10 +428,8 @@ class GroupEngine(Engine):
         self.node.halt("this node stops")
         # First, so that no snapshot of a leader replaces the state that is about to be saved.
         await self.log.leave()
-        if is_last and self.uploader is not None:
-            await self.uploader.upload_rest()
-        for task in filter(None, (self.sweeper, self.uploader)):
-            await task.close()
+        if self.sweeper is not None:
+            await self.sweeper.close()
         if self._history is not None:
             await self._history.close()
         if self._progress_check is not None:
@@ -441,7 +439,11 @@ class GroupEngine(Engine):
             await asyncio.gather(*filter(None, [self._index_reset]), return_exceptions=True)
             await self.index.close()
             self._index_threads.shutdown(wait=True)
-        await close_all((self.dispatcher.close, self.log.close))
+        # The dispatcher saves a last snapshot, which a new archive may need.
+        closers = [self.dispatcher.close]
+        if (uploader := self.uploader) is not None:
+            closers += [uploader.upload_rest, uploader.close] if is_last else [uploader.close]
+        await close_all((*closers, self.log.close))
 
     def _stop(self, reason: Exception) -> None:
         if isinstance(reason, DamagedError):

@@ -156,6 +156,7 @@ class Uploader(LeaderTask):
         """Upload the applied entries that the archive lacks, when a node stops without a successor.
 
         The node need not lead: applied entries are committed, and tails need no record in the log.
+        An archive without a usable snapshot gets one too.
         """
         await super().close()
         state, applied = self._node.metadata.archive, self._node.dispatcher.applied
@@ -168,6 +169,9 @@ class Uploader(LeaderTask):
             async with asyncio.timeout(_LAST_UPLOAD_S):
                 await self._follow(await self._ownership.survey())
                 await self._put_tails(applied)
+                await self._load(state.generation)
+                if self._lacks_snapshot() and (snapshot := self._due_snapshot()):
+                    await self._put_snapshot(snapshot, self._restore_begin())
         except ForeignArchiveError:
             pass  # the archive is another group's, or a leader has uploaded more
         except (TimeoutError, StoreError, LedgerMQError) as e:

@@ -11,6 +11,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.names import Kind, manifest_name
 from ledgermq.broker.group.archiving import uploader
+from ledgermq.broker.group.keeper import Keeper
 from ledgermq.broker.operation import backup
 from ledgermq.broker.state import features
 from ledgermq.broker.state.archive_state import ArchiveState
@@ -276,3 +277,18 @@ async def test_last_node_uploads_the_end_of_the_log_at_its_stop(
             await group.stop(name)
             await until(lambda: len(group.apps) != 1 or not leader.node.ready)
     assert any(b"the last message" in data for data in of_generation(store, state).values())
+
+
+async def test_stop_before_the_first_snapshot_leaves_an_archive_with_one(
+    tmp_path: Path, store: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(uploader, "_LAST_UPLOAD_S", 60)
+    monkeypatch.setattr(Keeper, "_is_due", lambda _: False)
+    async with Brokers(tmp_path, **ARCHIVED) as group:
+        await group.create_topic("T")
+        app = await group.leader()
+        state = await until(lambda: app.metadata.archive)
+        await group.send("T")
+        await group.stop()
+    [snapshot] = names_of(store.objects, state.generation, Kind.SNAPSHOT)
+    assert list(archived_entries(store.objects, state)) == list(range(snapshot.last_index + 1))
