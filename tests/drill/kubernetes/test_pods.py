@@ -298,7 +298,7 @@ def test_nodes_and_volumes_change_under_load(plane, kubelet):
         plane.kubectl("delete", "statefulset", "broker", "--cascade=orphan")
         upgrade(storage={"size": "50Gi"})
         kubelet.wait_for_rollout()
-        assert plane.uids("pods") == pods
+        assert all(plane.uids("pods")[name] == pods[name] for name in pods if "updater" not in name)
 
         plane.kubectl("delete", "pvc", "store-broker-1", "--wait=false")
         plane.kubectl("delete", "pod", "broker-1")

@@ -159,6 +159,19 @@ def test_drain_cannot_stop_one_of_two_nodes(render, replicas, budget):
     assert variables_of(found["Deployment", "broker-updater"])["DISRUPTION_BUDGET"] == str(budget)
 
 
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"broker": {"replicas": 5}},
+        {"broker": {"disruptionBudget": {"enabled": False}}},
+        {"updater": {"priorityClassName": "high"}},
+    ],
+)
+def test_a_change_starts_a_new_updater_and_stops_the_work_of_the_old_one(render, values):
+    old, new = (variables_of(render(v)["Deployment", "broker-updater"]) for v in ({}, values))
+    assert old["CHECKSUM"] != new["CHECKSUM"]
+
+
 def test_listed_replicas_lengthen_the_peers_but_change_no_fixed_value(render):
     short, long = (
         render({"broker": {"replicas": 6, "listedReplicas": listed}})["StatefulSet", "broker"]

@@ -6,7 +6,9 @@
 {{- /* With the protocol, the ports equal those of an EndpointSlice that the leader has created, so an upgrade finds no conflict. */}}
 {{- $ports := list (dict "name" "main" "port" $group.port "protocol" "TCP") (dict "name" "fast" "port" (sub $group.port 2) "protocol" "TCP") | toJson }}
 {{- $pods := include "ledgermq.pods" (include "ledgermq.brokerPod" $workload | fromYaml | merge (dict) $workload) }}
-{{- $checksum := print $pods ($.Files.Get "files/update.py") | sha256sum }}
+{{- /* Of all that the updater depends on. An updater with another checksum does nothing, and is not ready. */}}
+{{- $inputs := list $pods $group.values.replicas (include "ledgermq.maxUnavailable" $workload) $.Values.updater }}
+{{- $checksum := print (toJson $inputs) ($.Files.Get "files/update.py") | sha256sum }}
 ---
 {{ include "ledgermq.headlessService" (list $workload 40911) }}
 {{- range until (int $group.values.replicas) }}
