@@ -172,6 +172,12 @@ def test_a_change_starts_a_new_updater_and_stops_the_work_of_the_old_one(render,
     assert old["CHECKSUM"] != new["CHECKSUM"]
 
 
+def test_helm_3_waits_for_the_updater(render):
+    """Its --wait needs replicas - maxUnavailable ready pods, and skips the StatefulSet."""
+    spec = render({})["Deployment", "broker-updater"]["spec"]
+    assert spec["replicas"] - spec["strategy"]["rollingUpdate"]["maxUnavailable"] == 1
+
+
 def test_listed_replicas_lengthen_the_peers_but_change_no_fixed_value(render):
     short, long = (
         render({"broker": {"replicas": 6, "listedReplicas": listed}})["StatefulSet", "broker"]

@@ -40,8 +40,8 @@ metadata:
   {{- $metadata | nindent 2 }}
 spec:
   replicas: 1
-  # No second updater. The rollout of this pod lasts as long as the update of the group.
-  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 0, maxUnavailable: 1}}
+  # The rollout of this pod lasts as long as the update of the group. With maxUnavailable: 1, Helm 3 would not wait for it.
+  strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   progressDeadlineSeconds: 7200
   {{- include "ledgermq.pods" (include "ledgermq.updaterPod" . | fromYaml | merge $workload) | nindent 2 }}
 {{- end }}
