@@ -19,7 +19,7 @@ NAMESPACE, RELEASE = "shop", "mq"
 # Machines and Services are in the hosts' network, so that pods reach them without routes.
 MACHINES = {f"machine-{n}": f"10.77.0.{n + 120}" for n in range(5)}
 SERVICE_RANGE = "10.77.0.128/25"
-_VOLUMES = 24
+_VOLUMES = 32
 _TOKEN = "administrator-of-this-test"
 _CONTROLLERS = (
     "statefulset", "deployment", "replicaset", "endpointslice", "disruption", "garbage-collector",

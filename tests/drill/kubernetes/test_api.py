@@ -2,12 +2,13 @@
 
 import json
 import os
+import runpy
 import shlex
 import subprocess
 
 import pytest
 
-from tests.drill.kubernetes import CONTROL_PLANE, needs
+from tests.drill.kubernetes import CHART, CONTROL_PLANE, needs
 from tests.drill.kubernetes.control_plane import RELEASE, control_plane
 from tests.support import wait_until
 from tests.support.cluster import ROOT
@@ -117,6 +118,34 @@ def test_upgrade_from_rolling_updates_stops_no_pod(plane, tmp_path, release, opt
     assert "deletionTimestamp" not in pod["metadata"]
     assert pod["spec"]["containers"][0]["image"] == "ledgermq:0.1.0"
     assert f"{name}-updater" in plane.uids("deployments")
+
+
+def test_updater_replaces_an_unready_pod_although_the_budget_is_exhausted(
+    plane, tmp_path, monkeypatch
+):
+    values = {"namePrefix": "five-", "broker": {"replicas": 5, "initialReplicas": 5}}
+    name = "five-broker"
+    plane.upgrade(values, release="five")
+    wait_until(lambda: f"{name}-4" in plane.uids("pods"), what="the brokers' pods")
+    for number in range(5):
+        plane.kubectl("wait", "pod", f"{name}-{number}", "--for=condition=PodScheduled")
+        ready = {"type": "Ready", "status": str(number < 3)}
+        ready["lastTransitionTime"] = "2020-01-01T00:00:00Z"
+        status = {"phase": "Running", "conditions": [ready]}
+        status["containerStatuses"] = [{"name": "broker", "state": {"running": {}}}]
+        with plane.hosts.inside("client"):
+            plane.request("PATCH", f"pods/{name}-{number}/status", {"status": status})
+    plane.upgrade(values | {"image": {"tag": "repaired"}}, release="five")
+
+    [updater] = plane.get("deployment", f"{name}-updater")["spec"]["template"]["spec"]["containers"]
+    for key, value in (plane.variables | {v["name"]: v["value"] for v in updater["env"]}).items():
+        monkeypatch.setenv(key, value)
+    plane.write_account(f"{name}-updater", tmp_path)
+    step = runpy.run_path(str(CHART / "files/update.py"))["_step"]
+    step.__globals__["_ACCOUNT"] = tmp_path
+    with plane.hosts.inside("client"):
+        wait_until(lambda: step(name) == f"replacing {name}-4", what="the updater's step")
+    assert "deletionTimestamp" in plane.get("pod", f"{name}-4")["metadata"]
 
 
 def test_service_follows_the_leader(plane, tmp_path):

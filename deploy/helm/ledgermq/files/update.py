@@ -129,8 +129,9 @@ def _step(name: str) -> str:
         return pod
     own = found[pod.name]["metadata"]
     options = {"preconditions": {key: own[key] for key in ("uid", "resourceVersion")}}
-    # A budget of 0 rejects every eviction, and an exhausted one also that of a broken pod.
-    if pod.is_running and budget not in {"", "0"}:
+    # A budget of 0 rejects every eviction, and an exhausted one also that of an unready pod,
+    # which drains count as stopped already.
+    if pod.is_ready and budget not in {"", "0"}:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
         _call("POST", "api/v1", f"pods/{pod.name}/eviction", eviction | {"deleteOptions": options})
     else:
