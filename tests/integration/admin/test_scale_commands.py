@@ -524,8 +524,9 @@ async def test_doctor_names_a_topic_without_a_layout(shop, monkeypatch):
 async def test_a_group_that_returns_with_a_topic_tells_the_others(shop):
     await shop.admin.create_topic("Wide", queues=2)
     await shop.groups[SECOND].stop()
-    await shop.admin.delete_topic("Wide")
+    await shop.groups[GROUP].delete_topic("Wide")  # as Java's tools do; ours refuse
     await shop.create("Wide")
     await shop.groups[SECOND].start()
     topics = (await shop.metadata(GROUP)).topics
-    assert (await until(lambda: topics["Wide"].layout)).queues == {GROUP: 2, SECOND: 2}
+    await until(lambda: (layout := topics["Wide"].layout) and SECOND in layout.queues)
+    assert topics["Wide"].layout.queues == {GROUP: 2, SECOND: 2}

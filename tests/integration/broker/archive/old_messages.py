@@ -20,7 +20,7 @@ FILE_BYTES = ARCHIVED["mapped_file_size_commit_log"]
 
 
 class CountingStore(MemoryStore):
-    """`data_gets` counts the reads of data objects, which only consumers need."""
+    """`data_gets` counts the reads of data objects."""
 
     data_gets = 0
 

@@ -221,7 +221,7 @@ async def test_stalled_gets_are_shared_outlive_their_pulls_and_delay_nothing(
             await group.fill("T", 1, queue_id)
         await group.archive()
         await group.ask(app, queue_request(Code.SEARCH_OFFSET_BY_TIMESTAMP, timestamp=0))
-        store.is_stalled = True
+        store.is_stalled, store.data_gets = True, 0
 
         monkeypatch.setattr(lookup, "WAIT_S", 600.0)
         commands = [pull_request("T", 0, queue_id=n % 19) for n in range(2 * MAX_RUNNING)]

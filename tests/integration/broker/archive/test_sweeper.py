@@ -12,6 +12,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.group.archiving import sweeper, uploader
+from ledgermq.broker.group.archiving.status import archive_figures
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.operation import backup
 from ledgermq.remoting.message import decode_records
@@ -293,7 +294,9 @@ async def test_failures_are_reported_and_a_later_sweep_goes_on(
     store.denied = {"delete"}
     monkeypatch.setattr(sweeper, "_PAUSE_HOURS", 0.01 / 3600)
     assert "delete is denied" in await scene.sweep()
-    assert "delete is denied" in scene.app.replica.node_state()["archiveProblem"]
+    assert (
+        "delete is denied" in archive_figures(scene.app.replica, scene.app.config)["archiveProblem"]
+    )
     store.denied, store.failure_rate = set(), 0.03
     await until(lambda: not scene.app.replica.sweeper.problem, what="a retry that nobody requests")
     assert scene.old_classes() == set()
