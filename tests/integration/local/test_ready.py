@@ -16,10 +16,10 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.registry import ProcessorRegistry
 from ledgermq.remoting.server import RemotingServer
+from tests.integration.broker.group.test_growth import add, start_with
 from tests.support import until
 from tests.support.brokers import Brokers, start_name_server
 from tests.support.certificates import Authority
-from tests.unit.broker.group.test_growth import add, start_with
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Producer, TopicNotFound
-from ledgermq.broker import app
+from ledgermq.broker.group import supervisor
 from tests.integration.broker.registration.test_registrar import shown
 from tests.support import until
 from tests.support.brokers import Brokers
@@ -15,7 +15,7 @@ from tests.support.brokers import Brokers
 async def test_log_routes_and_client_errors_name_the_missing_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(app, "_LOOK_FOR_GROUP_S", 0.05)
+    monkeypatch.setattr(supervisor, "_CHECK_S", 0.05)
     async with Brokers(tmp_path, nodes=3, name_servers=1, started=2) as group:
         host, port = group.peers["n2"]
         sentence = f"RaftNode00 is waiting for n2 at {host}:{port}"
