@@ -15,6 +15,7 @@ import pytest_asyncio
 from ledgermq.base.errors import CallerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.access import read_access
+from ledgermq.broker.interfaces import NOT_LEADER
 from ledgermq.broker.operation.backup import back_up, restore
 from ledgermq.broker.operation.export_store import write_java_store
 from ledgermq.broker.state import features
@@ -54,7 +55,10 @@ shared = pytest.mark.asyncio(loop_scope="module")
 async def do(group: Brokers, *commands: RemotingCommand, at: BrokerApp | None = None) -> bytes:
     """Send requests as the Super user; return the last body once all nodes have the changes."""
     for command in commands:
-        reply = await group.ask(at or await group.leader(), signed(ROOT, command))
+        for _ in range(3):  # on a busy machine the leader may change
+            reply = await group.ask(at or await group.leader(), signed(ROOT, command))
+            if not (reply.remark or "").startswith(NOT_LEADER):
+                break
         assert reply.code == 0, reply.remark
     await group.same_metadata()
     return reply.body
