@@ -25,6 +25,7 @@ from .topic_keeper import TopicKeeper
 # Java and Go consumers find a new leader within 30 s, and renew their locks every 20 s. A leader
 # knows all locks after this time.
 RELOCK_MS = 55_000
+_MAX_FORWARDED_LOCKS = 10_000
 
 
 class Layouts:
@@ -53,6 +54,8 @@ class Layouts:
         self._locks = locks
         # The consumer groups and topics that are being recorded as unordered.
         self._changing: set[tuple[str, str]] = set()
+        # When this follower last forwarded an ordered lock of a consumer group on a topic.
+        self._forwarded_ms: dict[tuple[str, str], int] = {}
         self._discovery = Discovery(self.stored, others, self._has_keys)
         self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
         # Since when this node leads, on the clock of `mono_ms`.
@@ -127,9 +130,25 @@ class Layouts:
         layout, settings = self.stored.get(topic), self._node.metadata.groups.get(group)
         if layout is None or not layout.cuts:
             return False
-        is_ordered = group in layout.passed or (settings and settings.consume_message_orderly)
+        is_ordered = (
+            group in layout.passed
+            or (settings and settings.consume_message_orderly)
+            or self._has_forwarded_lock(group, topic)
+        )
         # Broadcasting consumers keep their offsets themselves, so no broker can let them pass.
         return bool(is_ordered) and self._clients.message_model(group) != "BROADCASTING"
+
+    def forwards_lock(self, group: str, topic: str, *, ordered: bool) -> None:
+        """Remember a lock: its consumer may pull here before the leader's record of it arrives."""
+        self._forwarded_ms.pop((group, topic), None)
+        if ordered:
+            self._forwarded_ms[group, topic] = mono_ms()
+        if len(self._forwarded_ms) > _MAX_FORWARDED_LOCKS:
+            del self._forwarded_ms[next(iter(self._forwarded_ms))]
+
+    def _has_forwarded_lock(self, group: str, topic: str) -> bool:
+        at_ms = self._forwarded_ms.get((group, topic))
+        return self._leads_ms is None and at_ms is not None and mono_ms() - at_ms < RELOCK_MS
 
     def _connected_ordered_groups(self, topic: str) -> list[str]:
         return [g for g in self._clients.groups_of_topic(topic) if self._pulls_in_order(g, topic)]

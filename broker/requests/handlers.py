@@ -13,6 +13,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
+from .consumers.order_lock import remembering_locks
 from .context import RequestContext
 from .pull.batcher import PullBatcher
 from .send.batch_rules import BatchRules
@@ -32,6 +33,8 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
         handler: Handler = partial(handle, broker)
         if not code.row.where & here:
             handler = gate.wrap(code, handler)
+        if code is Code.LOCK_BATCH_MQ:
+            handler = remembering_locks(broker, handler)
         registry.add(code, _requiring(features_of, broker, handler) if features_of else handler)
     acl.register(registry, acl.RuleService(access, lambda: _place(broker)))
     batched_sends = _batched_sends(broker, gate)

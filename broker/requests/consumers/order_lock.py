@@ -13,7 +13,7 @@ from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
-from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.connection import Connection, Handler, HandlerResult
 
 
 @serves(RequestCode.LOCK_BATCH_MQ)
@@ -24,6 +24,19 @@ def lock(broker: RequestContext, connection: Connection, command: RemotingComman
         return _record_and_lock(broker, connection, body, new)
     held = _lock(broker, body)
     return connection.answer(lambda: LockOkBody(lock_ok_mq_set=held))
+
+
+def remembering_locks(broker: RequestContext, gated: Handler) -> Handler:
+    """Return a handler that lets a follower see the locks that `gated` forwards."""
+
+    def remember(connection: Connection, command: RemotingCommand) -> HandlerResult:
+        if not broker.node.ready:
+            body = _body(command)
+            for topic in {queue.topic for queue in body.mq_set}:
+                broker.layouts.forwards_lock(body.consumer_group, topic, ordered=not body.unordered)
+        return gated(connection, command)
+
+    return remember
 
 
 def _unrecorded(broker: RequestContext, body: LockBatchBody) -> list[str]:

@@ -17,8 +17,10 @@ from ledgermq.broker.state import order_locks
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
 from ledgermq.client.admin.session import Session
 from ledgermq.client.routing import instance
+from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
+from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -26,7 +28,7 @@ from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 from ledgermq.remoting.headers.pop import AckMessageRequest, NotificationRequest, PopMessageRequest
 from tests.support import until
 from tests.support.access import ADMIN
-from tests.support.brokers import GROUP, with_accounts
+from tests.support.brokers import GROUP, behind_its_commits, with_accounts
 from tests.support.certificates import Authority
 from tests.support.requests import pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
@@ -164,6 +166,25 @@ async def test_followers_and_the_next_leader_hold_too(tmp_path: Path) -> None:
         await both.a.crash()
         (follower,) = await both.b.followers()
         assert bodies(await both.b.ask(follower, pull_request("T", 0))) == [b"new"]
+
+
+async def test_a_follower_that_is_behind_holds_after_a_lock(tmp_path: Path, monkeypatch) -> None:
+    async with pair(tmp_path, b_nodes=3) as both:
+        await both.b.followers()
+        await spread(both)
+        follower, _ = await both.b.followers()
+        await both.b.same_metadata()
+
+        async def pulled(group: str) -> list[bytes]:
+            return bodies(await both.b.ask(follower, pull_request("T", 0, consumer_group=group)))
+
+        await until(lambda: pulled("Plain"))
+        queue = MessageQueue(topic="T", broker_name="B", queue_id=0)
+        body = LockBatchBody(consumer_group="CG", client_id="c", mq_set=[queue])
+        lock = request(RequestCode.LOCK_BATCH_MQ, body=body.encode())
+        with behind_its_commits(follower):
+            assert (await both.b.ask(follower, lock)).code == 0
+            assert await pulled("CG") == []
 
 
 async def test_a_new_leader_presumes_order_until_it_knows_all_locks(
