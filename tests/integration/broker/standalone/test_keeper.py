@@ -253,7 +253,8 @@ async def test_many_bytes_trigger_save(tmp_path: Path, monkeypatch: pytest.Monke
 async def test_many_queues_are_saved_after_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ledgermq.broker.standalone.keeper._FIRST_SAVE_S", 0.05)
+    first_save = "ledgermq.broker.standalone.keeper._FIRST_SAVE_S"
+    monkeypatch.setattr(first_save, 3600)
     async with StandaloneBroker(tmp_path, flush_interval_consume_queue_ms=10) as broker:
         await broker.create_topic("T", 3)
         for queue_id in range(3):
@@ -261,6 +262,8 @@ async def test_many_queues_are_saved_after_start(
         monkeypatch.setattr("ledgermq.broker.standalone.engine._FEW_QUEUES", 2)
         await broker.restart(kill=True)
         assert marked(broker) < broker.master.end_pos
+        monkeypatch.setattr(first_save, 0.05)
+        await broker.restart(kill=True)
         assert await broker.bodies(queue_id=2)
         await saved(broker)
 
