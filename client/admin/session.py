@@ -65,7 +65,7 @@ Unreachable = (ConnectError, ConnectionLostError, RequestTimeoutError)
 
 
 def additions(attributes: Mapping[str, str]) -> list[str]:
-    """Return the changes that give a topic or consumer group these attributes."""
+    """Return the changes that give a topic these attributes."""
     return [f"+{name.lstrip('+')}={value}" for name, value in attributes.items()]
 
 
@@ -350,11 +350,13 @@ class Session:
         await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
 
     async def put_group(
-        self, address: str, settings: SubscriptionGroupConfig, changes: Iterable[str] = ()
+        self,
+        address: str,
+        settings: SubscriptionGroupConfig,
+        changes: Mapping[str, str] | None = None,
     ) -> None:
-        """Like `put_topic`, for a consumer group (200)."""
-        attributes = {name: value for name, _, value in (c.partition("=") for c in changes)}
-        body = replace(settings, attributes=attributes).encode()
+        """Like `put_topic`, for a consumer group (200); `changes` has keys "+name" or "-name"."""
+        body = replace(settings, attributes=dict(changes or {})).encode()
         await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=body)
 
     async def group_config(self, address: str, group: str) -> SubscriptionGroupConfig | None:

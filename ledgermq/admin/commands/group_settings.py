@@ -73,7 +73,7 @@ async def update_sub_group(
     """Send the group's settings to the leaders (200)."""
     given = {name: value for name, value in settings.items() if value is not None}
     config = SubscriptionGroupConfig(group_name=group.strip(), **given)
-    changes = list(filter(None, (attributes or "").strip().split(",")))
+    changes = filter(None, (attributes or "").strip().split(","))
     config.attributes = {name: value for name, _, value in (c.partition("=") for c in changes)}
     if policy is not None:
         try:
@@ -86,7 +86,7 @@ async def update_sub_group(
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         for addr in leaders:
-            await session.put_group(addr, config, changes)
+            await session.put_group(addr, config, config.attributes)
             if not common.as_json:
                 output.print_line(f"create subscription group to {addr} success.")
     if common.as_json:

@@ -1,4 +1,4 @@
-"""`mqadmin cutStatus`: shows layouts and cuts, who waits at them, and what blocks a retirement."""
+"""`mqadmin cutStatus`: lists layouts, cuts, waiting consumer groups and obstacles to retirement."""
 
 from collections.abc import Iterator, Mapping
 

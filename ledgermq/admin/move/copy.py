@@ -109,8 +109,9 @@ def _check_names(names: Iterable[str], found: Container[str]) -> None:
 async def create_missing(session: Session, target: Broker, found: Plan) -> None:
     """Create groups and read-only topics one by one: Java 4.9 has no batch requests."""
     for group in found.groups:
+        changes = {f"+{name}": value for name, value in group.attributes.items()}
         with found.recording_rejection(f"group {group.group_name}"):
-            await session.put_group(target.address, group, additions(group.attributes))
+            await session.put_group(target.address, group, changes)
     for topic in found.topics:
         with found.recording_rejection(f"topic {topic.topic_name}"):
             await session.put_topic(target.address, topic, additions(topic.attributes))
