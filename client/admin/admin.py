@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from typing import Self
 
 from ledgermq.client.arguments import Seconds, to_ms, to_seconds
@@ -19,33 +20,43 @@ from ledgermq.client.outgoing import check_group, check_topic
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.nameservers import NameServer, NameServers
 from ledgermq.remoting.acl.rules import Rule
-from ledgermq.remoting.bodies.consumer import ResetOffsetBody
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import MESSAGE_TYPE, TopicConfig
-from ledgermq.remoting.bodies.stats import ConsumeStats, OffsetWrapper
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.base import Header
-from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
+from ledgermq.remoting.bodies.stats import OffsetWrapper
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
-from ledgermq.remoting.headers.query import ConsumeStatsRequest
-from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import (
     DLQ_PREFIX,
-    LEADER_ID,
     PERM_READ,
     PERM_WRITE,
-    TOOLS_GROUP,
-    TRANSACTION_GROUP,
 )
 
 from . import users
+from .connections import connections_of
 from .dead_letters import DeadLetter, redeliver
-from .group_queries import connections_of
+from .groups import (
+    delete_group,
+    group_config,
+    group_names,
+    is_own_group,
+    progress,
+    put_group,
+    put_offset,
+    reset_offsets,
+)
 from .layouts import first_layout
 from .reordering import reorder_warning, would_reorder
-from .session import Session, TopicMissingError, additions
+from .session import Session, TopicMissingError
 from .session_reads import newest
+from .topics import (
+    additions,
+    delete_topic,
+    existing_topic,
+    offset_at,
+    put_topic,
+    topic_config,
+    topic_offsets,
+)
 from .users import Change, UserSettings
 
 log = logging.getLogger(__name__)
@@ -55,16 +66,6 @@ DEFAULT_QUEUES = 8
 DEFAULT_DEAD_LETTERS = 100
 MAX_DEAD_LETTERS = 1000
 _ROUTE_POLL_S = 0.05
-# Bytes. A longer response, with hundreds of queues, is read in a thread.
-_LONG_ANSWER = 65_536
-# Every broker creates these groups itself; no program consumes with them.
-_PREDEFINED_GROUPS = frozenset(
-    {
-        *(TOOLS_GROUP, "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP", "__MONITOR_CONSUMER"),
-        *("CID_ONS-HTTP-PROXY", "CID_ONSAPI_PULL", "CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER"),
-        *(TRANSACTION_GROUP, "CID_SYS_RMQ_TRANS", "DEFAULT_CONSUMER"),
-    }
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,19 +207,11 @@ class Admin:
             TopicNotFound: the name server does not have the topic.
         """
         check_topic(topic)
-        leaders = await self._leaders_of(topic)
-        answers = await asyncio.gather(
-            *(
-                self._session.call_broker(
-                    address, RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-                )
-                for address in leaders.values()
-            )
+        leaders = await self._session.leaders_of(topic)
+        found = await asyncio.gather(
+            *(existing_topic(self._session, address, topic) for address in leaders.values())
         )
-        return {
-            name: _settings(TopicConfig.decode(answer.body))
-            for name, answer in zip(leaders, answers, strict=True)
-        }
+        return dict(zip(leaders, map(_settings, found), strict=True))
 
     async def create_topic(
         self,
@@ -267,9 +260,9 @@ class Admin:
         await self._warn_of_reordering(topic, leaders.values(), queues * writable)
         layout = await first_layout(self._session, leaders, queues * writable)
         for address in leaders.values():
-            known = await self._session.topic_config(address, topic) if priorities else None
+            known = await topic_config(self._session, address, topic) if priorities else None
             settings.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
-            await self._session.put_topic(address, settings, additions(attributes or {}), layout)
+            await put_topic(self._session, address, settings, additions(attributes or {}), layout)
         await self._wait_for_route(topic)
 
     async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
@@ -278,7 +271,7 @@ class Admin:
         cluster = await self._cluster(cluster)
         leaders = await self._session.leaders(cluster)
         await self._warn_of_reordering(topic, leaders.values(), 0)
-        await self._session.delete_topic(topic, cluster, leaders)
+        await delete_topic(self._session, topic, cluster, leaders)
 
     # --- users --------------------------------------------------------------------------------
 
@@ -354,10 +347,7 @@ class Admin:
 
     async def groups(self) -> list[str]:
         """Return the names of all consumer groups."""
-        found: set[str] = set()
-        for answer in await self._ask_all(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG):
-            found.update(SubscriptionGroupTable.decode(answer).subscription_group_table)
-        return sorted(filter(is_own_group, found))
+        return sorted(filter(is_own_group, await group_names(self._session)))
 
     async def create_group(
         self, group: str, *, max_retries: int | None = None, cluster: str | None = None
@@ -374,11 +364,11 @@ class Admin:
         if max_retries is not None and not 0 <= max_retries < 1 << 31:
             raise InvalidArgument(f"max_retries={max_retries}", "Give 0 or more")
         for address in (await self._session.leaders(await self._cluster(cluster))).values():
-            known = await self._session.group_config(address, group)
+            known = await group_config(self._session, address, group)
             settings = known or SubscriptionGroupConfig(group_name=group)
             if max_retries is not None:
                 settings.retry_max_times = max_retries
-            await self._session.put_group(address, settings)
+            await put_group(self._session, address, settings)
 
     async def delete_group(self, group: str) -> None:
         """Delete a consumer group and its offsets; its retry and dead-letter topics stay.
@@ -387,12 +377,9 @@ class Admin:
             AdminError: also if a broker has no leader now; the group is deleted at the others.
         """
         check_group(group)
-        header = DeleteSubscriptionGroupRequest(
-            group_name=group, clean_offset=True, remove_offset=True
-        )
-        await self._ask_all(RequestCode.DELETE_SUBSCRIPTIONGROUP, header)
+        await self._session.at_leaders(partial(delete_group, group=group, with_offsets=True))
         brokers = (await self._session.cluster_info()).broker_addr_table
-        missing = sorted(name for name, b in brokers.items() if LEADER_ID not in b.broker_addrs)
+        missing = sorted(name for name, b in brokers.items() if not b.leader)
         if missing:
             raise AdminError(
                 f"no leader: {', '.join(missing)}; the group {group} may still exist there",
@@ -430,12 +417,8 @@ class Admin:
         return sorted(found, key=lambda lag: lag.queue)
 
     async def _progress(self, group: str, topic: str | None) -> list[QueueLag]:
-        header = ConsumeStatsRequest(consumer_group=group, topic=topic)
-        found: list[QueueLag] = []
-        for answer in await self._ask_all(RequestCode.GET_CONSUME_STATS, header):
-            is_long = len(answer) > _LONG_ANSWER
-            found += await asyncio.to_thread(_lags, answer) if is_long else _lags(answer)
-        return found
+        stats = await progress(self._session, group, topic)
+        return [_lag(*item) for item in stats.offset_table.items()]
 
     async def offsets(self, topic: str, at: Start = "latest") -> dict[MessageQueue, int]:
         """Return an offset of each queue of a topic.
@@ -450,17 +433,17 @@ class Admin:
         """
         check_topic(topic)
         timestamp_ms = since_ms(at)
-        known = await self._session.topic_offsets(topic)
+        known = await topic_offsets(self._session, topic)
         if at in {"latest", "earliest"}:
             return {
                 _queue(key): o.max_offset if at == "latest" else o.min_offset
                 for key, o in sorted(known.items())
             }
-        leaders = await self._leaders_of(topic)
+        leaders = await self._session.leaders_of(topic)
         keys = sorted(key for key in known if key.broker_name in leaders)
         found = await asyncio.gather(
             *(
-                self._session.offset_at(leaders[k.broker_name], topic, k.queue_id, timestamp_ms)
+                offset_at(self._session, leaders[k.broker_name], topic, k.queue_id, timestamp_ms)
                 for k in keys
             )
         )
@@ -485,12 +468,10 @@ class Admin:
         header = InvokeResetOffsetRequest(
             topic=topic, group=group, timestamp=timestamp_ms, is_force=skip
         )
-        leaders = await self._leaders_of(topic)
+        leaders = await self._session.leaders_of(topic)
         moved: dict[MessageQueue, int] = {}
         for name, address in leaders.items():
-            answer = await self._ask(address, RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, header)
-            if answer is not None:
-                table = ResetOffsetBody.decode(answer).offset_table
+            if (table := await reset_offsets(self._session, address, header)) is not None:
                 moved |= {_queue(key): offset for key, offset in table.items()}
                 continue
             offsets = await self.offsets(topic, to)
@@ -500,7 +481,7 @@ class Admin:
                 mine = {q: min(offset, present.get(q, offset)) for q, offset in mine.items()}
             await asyncio.gather(
                 *(
-                    self._session.put_offset(address, group, topic, q.queue_id, offset)
+                    put_offset(self._session, address, group, topic, q.queue_id, offset)
                     for q, offset in mine.items()
                 )
             )
@@ -605,32 +586,6 @@ class Admin:
             )
         return names[0]
 
-    async def _leaders_of(self, topic: str) -> dict[str, str]:
-        """Return broker name -> leader's address for the brokers that have the topic."""
-        route = await self._session.route(topic)
-        found = {b.broker_name: b.broker_addrs.get(LEADER_ID) for b in route.broker_datas}
-        if missing := sorted(name for name, address in found.items() if not address):
-            raise AdminError(
-                f"no leader: {', '.join(missing)}", "An election takes about a second. Try again"
-            )
-        return {name: address for name, address in sorted(found.items()) if address}
-
-    async def _ask_all(self, code: RequestCode, header: Header | None = None) -> list[bytes]:
-        """Ask every leader; leave out those that do not know the group or topic."""
-        return [answer.body for answer in (await self._session.ask_leaders(code, header)).values()]
-
-    async def _ask(self, address: str, code: RequestCode, header: Header | None) -> bytes | None:
-        """Return the body of the answer; None if the group has no member at this broker."""
-        answer = await self._session.call_broker(
-            address, code, header, accept=frozenset({ResponseCode.CONSUMER_NOT_ONLINE})
-        )
-        return answer.body if answer.code == ResponseCode.SUCCESS else None
-
-
-def is_own_group(name: str) -> bool:
-    """Return whether a program created the consumer group, not the brokers themselves."""
-    return name not in _PREDEFINED_GROUPS and not name.startswith("CID_RMQ_SYS_")
-
 
 def _time_ms(name: str, time: datetime | int | None) -> int | None:
     if not isinstance(time, datetime | int | None):
@@ -650,10 +605,6 @@ def _settings(config: TopicConfig) -> TopicSettings:
         readable=bool(config.perm & PERM_READ),
         attributes=config.attributes,
     )
-
-
-def _lags(answer: bytes) -> list[QueueLag]:
-    return [_lag(*item) for item in ConsumeStats.decode(answer).offset_table.items()]
 
 
 def _lag(key: QueueKey, offsets: OffsetWrapper) -> QueueLag:

@@ -7,11 +7,13 @@ from ledgermq.client.errors import AdminError, InvalidArgument
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.priority import level_of
-from ledgermq.remoting.names import DLQ_PREFIX, LEADER_ID, RETRY_PREFIX
+from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
-from .group_queries import connections_of, group_settings, groups_of
+from .connections import connections_of
+from .groups import group_settings, groups_of
 from .session import Session
 from .session_sends import SendSpec, Sent, Target, send
+from .topics import put_topic, topic_config
 
 # A copy gets an id of its own, its deliveries count from 0, and it belongs to no transaction:
 # brokers deliver a message with TRAN_MSG only after a producer has committed it.
@@ -122,17 +124,17 @@ async def _was_popped(session: Session, letter: DeadLetter) -> bool:
 
 async def _send_to_pop_retry(session: Session, copy: SendSpec, broker_name: str) -> Sent:
     """Send to a broker's retry topic, which does not exist before the first retry there."""
-    broker = (await session.cluster_info()).broker_addr_table.get(broker_name)
-    leader = broker and broker.broker_addrs.get(LEADER_ID)
+    broker = await session.broker_group(broker_name)
+    leader = broker.leader if broker else None
     if not leader:
         raise AdminError(f"no leader: {broker_name}", "An election takes about a second. Try again")
-    origin = await session.topic_config(leader, copy.properties[PropertyName.RETRY_TOPIC])
+    origin = await topic_config(session, leader, copy.properties[PropertyName.RETRY_TOPIC])
     levels = origin.write_queue_nums if origin and origin.has_priorities else 1
-    known = await session.topic_config(leader, copy.topic)
+    known = await topic_config(session, leader, copy.topic)
     if known is None or known.read_queue_nums < levels:
         retries = TopicConfig(
             topic_name=copy.topic, read_queue_nums=max(levels, 1), write_queue_nums=1
         )
-        await session.put_topic(leader, retries)
+        await put_topic(session, leader, retries)
     level = level_of(copy.properties, levels)
     return await send(session, copy, Target(broker_name, level, leader))

@@ -23,9 +23,8 @@ from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.topic import ForgetBrokerRequest, TopicRequest
-from ledgermq.remoting.names import LEADER_ID
 
-from .group_queries import clustering_groups_of
+from .connections import clustering_groups_of
 from .session import Session, TopicMissingError, Unreachable
 
 # Longest wait for a leader, and for the leaders to finish a change.
@@ -151,8 +150,7 @@ async def _call(
     """Return the response body of a group's leader; repeat the request during a failover."""
     deadline_ms, problem = mono_ms() + _WAIT_MS, "it is not registered with a leader"
     while mono_ms() < deadline_ms:
-        group = (await session.cluster_info()).broker_addr_table.get(broker_name)
-        if group and (address := group.broker_addrs.get(LEADER_ID)):
+        if (group := await session.broker_group(broker_name)) and (address := group.leader):
             try:
                 answer = await session.ask_broker(address, code, header, body)
             except Unreachable as e:

@@ -9,6 +9,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.names import DLQ_PREFIX, PERM_WRITE, RETRY_PREFIX
 
 from .session import Session
+from .topics import topic_config, topic_offsets
 
 
 class QueueChange(NamedTuple):
@@ -51,14 +52,14 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
     with suppress(ClientError):
         route = await session.route(topic)
         total = sum(writable_queues(q.write_queue_nums, q.perm) for q in route.queue_datas)
-        changes = [QueueChange(await session.topic_config(a, topic), n) for a, n in queues.items()]
+        changes = [QueueChange(await topic_config(session, a, topic), n) for a, n in queues.items()]
         return moves_keys(total, changes) and await _holds_messages(session, topic)
     return False
 
 
 async def _holds_messages(session: Session, topic: str) -> bool:
     try:
-        offsets = await session.topic_offsets(topic)
+        offsets = await topic_offsets(session, topic)
     except ClientError:
         return True
     return any(queue.max_offset > queue.min_offset for queue in offsets.values())

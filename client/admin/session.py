@@ -1,12 +1,13 @@
-"""Requests of operators to name servers and brokers, for `Admin` and mqadmin."""
+"""The connections of an operator's command, and how it finds routes and leaders.
+
+The operations on top of it are in the modules beside this one.
+"""
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import aclosing
 from ipaddress import ip_address
-from typing import Self, TypeGuard
-
-from msgspec.structs import replace
+from typing import Self, TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import (
@@ -22,51 +23,28 @@ from ledgermq.client.connection.shared_connections import SharedConnections
 from ledgermq.client.errors import AdminError, BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.routing.no_group import why_no_leader
 from ledgermq.remoting.acl.credentials import Credentials
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
-from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.route import (
     BrokerData,
     ClusterInfo,
-    KVTable,
     TopicList,
     TopicRouteData,
 )
-from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
-from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.namesrv import RouteRequest, TopicsByClusterRequest
-from ledgermq.remoting.headers.offset import (
-    OffsetResponse,
-    SearchOffsetRequest,
-    UpdateConsumerOffsetRequest,
-)
-from ledgermq.remoting.headers.topic import (
-    CreateTopicRequest,
-    DeleteTopicInNamesrvRequest,
-    TopicRequest,
-)
 from ledgermq.remoting.hedged_requests import ask_in_turn
-from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID
 
 DEFAULT_TIMEOUT_MS = 5000
-# Short, so that a dead broker does not delay the table.
-RUNTIME_INFO_TIMEOUT_MS = 2000
 # With more concurrent requests, some would time out in the server's queue.
 _MAX_CONCURRENT_REQUESTS = 64
 _PAUSE_MS = 100
-# Refusals of brokers that a consumer group does not use.
-_GROUP_UNKNOWN = frozenset(
-    {ResponseCode.CONSUMER_NOT_ONLINE, ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST}
-)
+
+T = TypeVar("T")
+B = TypeVar("B", bound=Body)
 
 Unreachable = (ConnectError, ConnectionLostError, RequestTimeoutError)
-
-
-def additions(attributes: Mapping[str, str]) -> list[str]:
-    """Return the changes that give a topic these attributes."""
-    return [f"+{name.lstrip('+')}={value}" for name, value in attributes.items()]
 
 
 class TopicMissingError(AdminError, TopicNotFound):
@@ -103,7 +81,7 @@ class Session:
         wait_ms: int = 0,
     ) -> None:
         self._name_servers = list(name_servers)
-        self._timeout_ms = timeout_ms
+        self.timeout_ms = timeout_ms
         self._wait_ms = wait_ms
         self._client = SharedConnections(keys=keys, tls=encryption(tls))
         self._room = asyncio.Semaphore(_MAX_CONCURRENT_REQUESTS)
@@ -201,23 +179,23 @@ class Session:
         return answers, problems
 
     async def cluster_info(self) -> ClusterInfo:
-        """Return all brokers (106)."""
+        """Return all brokers."""
         answer = await self.ask_name_server(RequestCode.GET_BROKER_CLUSTER_INFO)
         return ClusterInfo.decode(answer.body)
 
     async def topics(self) -> list[str]:
-        """Return the names of all topics (206), sorted."""
+        """Return the names of all topics, sorted."""
         answer = await self.ask_name_server(RequestCode.GET_ALL_TOPIC_LIST_FROM_NAMESERVER)
         return sorted(TopicList.decode(answer.body).topic_list)
 
     async def topics_of(self, cluster: str) -> list[str]:
-        """Return the names of a cluster's topics (224)."""
+        """Return the names of a cluster's topics."""
         header = TopicsByClusterRequest(cluster=cluster)
         answer = await self.ask_name_server(RequestCode.GET_TOPICS_BY_CLUSTER, header)
         return TopicList.decode(answer.body).topic_list
 
     async def route(self, topic: str) -> TopicRouteData:
-        """Return the route of a topic (105).
+        """Return the route of a topic.
 
         Raises:
             TopicMissingError: the name server does not have the topic.
@@ -242,182 +220,60 @@ class Session:
         if cause := await why_no_leader(self._request, self.name_server):
             raise AdminError(*cause)
 
-    async def leaders(self, cluster: str) -> dict[str, str]:
-        """Return broker name -> leader's address for a whole cluster.
+    # --- leaders ------------------------------------------------------------------------------
+
+    async def leaders(self, cluster: str | None = None) -> dict[str, str]:
+        """Return broker name -> leader's address for one cluster, or for all.
 
         Raises:
             AdminError: there is no such cluster, or one of its groups has no leader.
         """
         info = await self.cluster_info()
-        names = sorted(info.cluster_addr_table.get(cluster.strip(), []))
+        if cluster is None:
+            return await self._require_leaders(info.broker_addr_table.values())
+        names = info.cluster_addr_table.get(cluster.strip())
         if not names:
             known = ", ".join(sorted(info.cluster_addr_table)) or "none, no broker is registered"
             raise AdminError(
                 f"the name server {self.name_server} has no cluster {cluster}",
                 f"Its clusters: {known}.",
             )
-        leaders = {n: info.broker_addr_table[n].broker_addrs.get(LEADER_ID, "") for n in names}
-        leaderless = [n for n, addr in leaders.items() if not addr]
-        if leaderless:
+        return await self._require_leaders([info.broker_addr_table[name] for name in names])
+
+    async def leaders_of(self, topic: str) -> dict[str, str]:
+        """Like `leaders`, for the broker groups that have a topic."""
+        return await self._require_leaders((await self.route(topic)).broker_datas)
+
+    async def _require_leaders(self, groups: Collection[BrokerData]) -> dict[str, str]:
+        if leaderless := sorted(group.broker_name for group in groups if not group.leader):
             await self.check_leaders()
             raise AdminError(
                 f"no leader: {', '.join(leaderless)}; nothing was changed",
                 "An election takes about a second. Try again, or check:"
                 f" mqadmin clusterList -n {self.name_server}",
             )
-        return leaders
+        return present_leaders(groups)
+
+    async def broker_group(self, name: str) -> BrokerData | None:
+        """Return the addresses of a broker group; None if it is not registered."""
+        return (await self.cluster_info()).broker_addr_table.get(name)
+
+    async def at_leaders(
+        self, operation: Callable[[Self, str], Awaitable[T | None]]
+    ) -> dict[str, T]:
+        """Run an operation at every present leader; return its results but None, by broker name.
+
+        Raises:
+            AdminError: no broker leads, or the operation fails at one.
+        """
+        leaders = present_leaders((await self.cluster_info()).broker_addr_table.values())
+        if not leaders:
+            await self.check_leaders()
+            raise AdminError("no broker leads", "An election takes about a second. Try again")
+        results = await asyncio.gather(*(operation(self, address) for address in leaders.values()))
+        return {name: r for name, r in zip(leaders, results, strict=True) if r is not None}
 
     # --- brokers ------------------------------------------------------------------------------
-
-    async def delete_topic(
-        self,
-        topic: str,
-        cluster: str,
-        leaders: Mapping[str, str],
-        deleted_from: Callable[[str], None] = lambda _where: None,
-    ) -> None:
-        """Delete a topic at the leaders of a cluster (215), then at every name server (216).
-
-        Args:
-            topic: its name.
-            cluster: the cluster's name.
-            leaders: see `leaders`.
-            deleted_from: called after each of the two steps.
-
-        Raises:
-            AdminError: it was not deleted everywhere, or one of its broker groups is down.
-        """
-        with suppress(TopicMissingError, BrokerRefused):
-            if absent := sorted((await self.route(topic)).lmq_absent or ()):
-                raise AdminError(
-                    f"{', '.join(absent)} is down, and would return with the topic {topic};"
-                    " nothing was deleted",
-                    f"Start it. If it is gone for good: mqadmin retireGroup -b {absent[0]} --lost",
-                )
-        try:
-            for address in leaders.values():
-                code = RequestCode.DELETE_TOPIC_IN_BROKER
-                await self.call_broker(address, code, TopicRequest(topic=topic))
-            deleted_from(f"cluster [{cluster}]")
-            header = DeleteTopicInNamesrvRequest(topic=topic, cluster_name=cluster)
-            await self.update_name_servers(RequestCode.DELETE_TOPIC_IN_NAMESRV, header)
-            deleted_from("NameServer")
-        except AdminError as e:
-            raise AdminError(
-                f"topic {topic} was not deleted everywhere: {e.problem}", e.next_step
-            ) from e
-
-    async def topic_config(self, address: str, topic: str) -> TopicConfig | None:
-        """Return a topic's settings at one broker; None if it does not have the topic.
-
-        RocketMQ 4 only lists all topics (21), which needs more rights than reading one (351).
-        """
-        code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic)
-        accept = {ResponseCode.TOPIC_NOT_EXIST, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
-        found = await self.call_broker(address, code, header, accept=accept)
-        if found.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
-            found = await self.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
-            return TopicConfigSerializeWrapper.decode(found.body).topic_config_table.get(topic)
-        return TopicConfig.decode(found.body) if found.code == ResponseCode.SUCCESS else None
-
-    async def put_topic(
-        self,
-        address: str,
-        settings: TopicConfig,
-        changes: Iterable[str] = (),
-        layout: str | None = None,
-    ) -> None:
-        """Create or update a topic at one broker (17).
-
-        Args:
-            address: of a leader.
-            settings: their attributes and layout are not sent.
-            changes: of attributes, each "+name=value" or "-name".
-            layout: the `layout_text` of all broker groups that get the topic.
-        """
-        header = CreateTopicRequest(
-            topic=settings.topic_name,
-            default_topic=DEFAULT_TOPIC,
-            read_queue_nums=settings.read_queue_nums,
-            write_queue_nums=settings.write_queue_nums,
-            perm=settings.perm,
-            topic_filter_type=settings.topic_filter_type,
-            topic_sys_flag=settings.topic_sys_flag,
-            order=settings.order,
-            attributes=",".join(changes) or None,
-            layout=layout or None,
-        )
-        await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_TOPIC, header)
-
-    async def put_group(
-        self,
-        address: str,
-        settings: SubscriptionGroupConfig,
-        changes: Mapping[str, str] | None = None,
-    ) -> None:
-        """Like `put_topic`, for a consumer group (200); `changes` has keys "+name" or "-name"."""
-        body = replace(settings, attributes=dict(changes or {})).encode()
-        await self.call_broker(address, RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=body)
-
-    async def group_config(self, address: str, group: str) -> SubscriptionGroupConfig | None:
-        """Like `topic_config`, for a consumer group (352, 201); a new one may get defaults."""
-        code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=group)
-        # Java reports an unknown group as SYSTEM_ERROR.
-        unsure = {ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR}
-        accept = {ResponseCode.SUBSCRIPTION_GROUP_NOT_EXIST, *unsure}
-        found = await self.call_broker(address, code, header, accept=accept)
-        if found.code in unsure:
-            found = await self.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-            return SubscriptionGroupTable.decode(found.body).subscription_group_table.get(group)
-        is_known = found.code == ResponseCode.SUCCESS
-        return SubscriptionGroupConfig.decode(found.body) if is_known else None
-
-    async def topic_offsets(
-        self, topic: str, on_silent: Callable[[AdminError], None] | None = None
-    ) -> dict[MessageQueue, TopicOffset]:
-        """Return the first and next offset of each queue of a topic (105, 202).
-
-        Args:
-            topic: its name.
-            on_silent: called for each broker that does not answer, if another one does.
-
-        Raises:
-            AdminError: no broker answers, or one does not and there is no `on_silent`.
-        """
-        route = await self.route(topic)
-        header = TopicRequest(topic=topic)
-        answers = await asyncio.gather(
-            *(
-                self.call_broker(address, RequestCode.GET_TOPIC_STATS_INFO, header)
-                for address in filter(None, map(readable_address, route.broker_datas))
-            ),
-            return_exceptions=on_silent is not None,
-        )
-        offsets: dict[MessageQueue, TopicOffset] = {}
-        are_all_silent = all(isinstance(answer, BaseException) for answer in answers)
-        for answer in answers:
-            if isinstance(answer, RemotingCommand):
-                offsets.update(TopicStatsTable.decode(answer.body).offset_table)
-            elif on_silent is None or are_all_silent or not _is_silence(answer):
-                raise answer
-            else:
-                on_silent(answer)
-        return offsets
-
-    async def offset_at(self, address: str, topic: str, queue_id: int, timestamp_ms: int) -> int:
-        """Return the first offset that was stored at a time, in ms since 1970, or later (29)."""
-        header = SearchOffsetRequest(topic=topic, queue_id=queue_id, timestamp=timestamp_ms)
-        answer = await self.call_broker(address, RequestCode.SEARCH_OFFSET_BY_TIMESTAMP, header)
-        return OffsetResponse.from_ext(answer.ext).offset
-
-    async def put_offset(
-        self, address: str, group: str, topic: str, queue_id: int, offset: int
-    ) -> None:
-        """Store the offset of a consumer group in a queue (15)."""
-        header = UpdateConsumerOffsetRequest(
-            consumer_group=group, topic=topic, queue_id=queue_id, commit_offset=offset
-        )
-        await self.call_broker(address, RequestCode.UPDATE_CONSUMER_OFFSET, header)
 
     async def ask_broker(
         self,
@@ -462,58 +318,22 @@ class Session:
                 f"Check the command's values and the log of the broker {address}.",
             ) from e
 
-    async def ask_leaders(
-        self,
-        code: int,
-        header: Header | None = None,
-        *,
-        leave_out: Collection[int] = _GROUP_UNKNOWN,
-    ) -> dict[str, RemotingCommand]:
-        """Ask every leader; return the successful replies by broker name.
+    async def read(self, address: str, code: int, kind: type[B], header: Header | None = None) -> B:
+        """Like `call_broker`; return the response's body."""
+        return kind.decode((await self.call_broker(address, code, header)).body)
 
-        Args:
-            code: the request's code.
-            header: its header.
-            leave_out: codes of refusals that are no error; by default those of brokers that do not
-                know the group or have no member of it.
-
-        Raises:
-            AdminError: no broker leads, or one does not answer or refuses for another reason.
-        """
-        brokers = sorted((await self.cluster_info()).broker_addr_table.items())
-        asked = {name: a for name, b in brokers if (a := b.broker_addrs.get(LEADER_ID))}
-        if not asked:
-            await self.check_leaders()
-            raise AdminError("no broker leads", "An election takes about a second. Try again")
-        answers = await asyncio.gather(
-            *(self.call_broker(a, code, header, accept=leave_out) for a in asked.values())
-        )
-        pairs = zip(asked, answers, strict=True)
-        return {name: answer for name, answer in pairs if answer.code == ResponseCode.SUCCESS}
-
-    async def runtime_infos(
-        self, addresses: Sequence[str]
-    ) -> dict[str, dict[str, str] | LedgerMQError]:
-        """Return the runtime statistics (28) of each broker, or its error; asked concurrently."""
-        found = await asyncio.gather(*(self._runtime_info(address) for address in addresses))
-        return dict(zip(addresses, found, strict=True))
-
-    async def _runtime_info(self, address: str) -> dict[str, str] | LedgerMQError:
-        try:
-            answer = await self.ask_broker(
-                address,
-                RequestCode.GET_BROKER_RUNTIME_INFO,
-                timeout_ms=min(self._timeout_ms, RUNTIME_INFO_TIMEOUT_MS),
-            )
-            return KVTable.decode(require_success(answer).body).table
-        except LedgerMQError as e:
-            return e
+    async def find(
+        self, address: str, code: int, kind: type[B], header: Header, *absent: int
+    ) -> B | None:
+        """Like `read`; return None if the response has one of the codes `absent`."""
+        response = await self.call_broker(address, code, header, accept=absent)
+        return None if response.code in absent else kind.decode(response.body)
 
     async def _request(
         self, address: str, command: RemotingCommand, timeout_ms: int | None = None
     ) -> RemotingCommand:
         async with self._room:
-            return await self._client.request(address, command, timeout_ms or self._timeout_ms)
+            return await self._client.request(address, command, timeout_ms or self.timeout_ms)
 
     def local_ip(self) -> bytes:
         """Return the local IP of the connection to the name server: 4 or 16 bytes."""
@@ -527,14 +347,14 @@ class Session:
         self._name_servers.insert(0, address)
 
 
-def _is_silence(error: BaseException) -> TypeGuard[AdminError]:
-    return isinstance(error, AdminError) and isinstance(error.__cause__, Unreachable)
+def present_leaders(groups: Iterable[BrokerData]) -> dict[str, str]:
+    """Return broker name -> leader's address, sorted, without the groups that have no leader."""
+    return dict(sorted((group.broker_name, group.leader) for group in groups if group.leader))
 
 
 def readable_address(group: BrokerData) -> str | None:
     """Return the leader's address, or a follower's if there is no leader; both serve reads."""
-    addresses = group.broker_addrs
-    return addresses.get(LEADER_ID) or next(iter(addresses.values()), None)
+    return group.leader or next(iter(group.broker_addrs.values()), None)
 
 
 def _command(code: int, header: Header | None, body: bytes = b"") -> RemotingCommand:

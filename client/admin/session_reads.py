@@ -8,12 +8,12 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
 from ledgermq.remoting.headers.pull import PullMessageRequest, PullMessageResponse
 from ledgermq.remoting.message import MessageExt, RecordError, decode_records
 from ledgermq.remoting.names import PERM_READ, TOOLS_GROUP
 
 from .session import Session, Unreachable, readable_address
+from .topics import first_offset, next_offset, offset_at
 
 _PULL_BATCH = 32
 # PullMessageRequest.sys_flag: the request contains a subscription; the broker does not hold it.
@@ -112,23 +112,11 @@ def _decode(records: bytes, queue: Queue, offset: int) -> list[MessageExt]:
 
 async def bounds(session: Session, queue: Queue, read_range: ReadRange) -> tuple[int, int]:
     """Return the first offset to read and the one after the last."""
-    begin = await (
-        _offset(session, queue, RequestCode.GET_MIN_OFFSET)
-        if read_range.begin_ms is None
-        else session.offset_at(queue.addr, queue.topic, queue.queue_id, read_range.begin_ms)
-    )
-    end = await (
-        _offset(session, queue, RequestCode.GET_MAX_OFFSET)
-        if read_range.end_ms is None
-        else session.offset_at(queue.addr, queue.topic, queue.queue_id, read_range.end_ms)
-    )
+    place = (session, queue.addr, queue.topic, queue.queue_id)
+    begin_ms, end_ms = read_range.begin_ms, read_range.end_ms
+    begin = await (first_offset(*place) if begin_ms is None else offset_at(*place, begin_ms))
+    end = await (next_offset(*place) if end_ms is None else offset_at(*place, end_ms))
     return max(begin, read_range.offset or 0), end
-
-
-async def _offset(session: Session, queue: Queue, code: int) -> int:
-    header = QueueOffsetRequest(topic=queue.topic, queue_id=queue.queue_id)
-    answer = await session.call_broker(queue.addr, code, header)
-    return OffsetResponse.from_ext(answer.ext).offset
 
 
 async def _pull(

@@ -8,13 +8,14 @@ from typing import NamedTuple
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError
 from ledgermq.client.errors import AdminError
+from ledgermq.client.routing.failure import STORED_CODES
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResponse
 from ledgermq.remoting.message import PropertyName, UniqueIdMaker, encode_properties
-from ledgermq.remoting.names import DEFAULT_TOPIC, LEADER_ID, PERM_WRITE
+from ledgermq.remoting.names import DEFAULT_TOPIC, PERM_WRITE
 
-from .session import Session, TopicMissingError, Unreachable
+from .session import Session, TopicMissingError, Unreachable, present_leaders
 
 _DEFAULT_TOPIC_QUEUES = 4
 TOOLS_PRODUCER = "TOOLS_PRODUCER"
@@ -159,7 +160,7 @@ def choose_target(route: TopicRouteData, spec: SendSpec) -> Target:
             f"It is writable on: {', '.join(q.broker_name for q in writable) or 'none'}."
             " See: mqadmin topicRoute",
         )
-    leaders = {b.broker_name: b.broker_addrs.get(LEADER_ID) for b in route.broker_datas}
+    leaders = present_leaders(route.broker_datas)
     led = [(q, addr) for q in wanted if (addr := leaders.get(q.broker_name))]
     if not led:
         raise _NoLeaderError(f"no leader: {', '.join(q.broker_name for q in wanted)}")
@@ -172,3 +173,13 @@ def choose_target(route: TopicRouteData, spec: SendSpec) -> Target:
             f"Its queues on this broker: 0 to {queues.write_queue_nums - 1}.",
         )
     return Target(queues.broker_name, spec.queue_id, addr)
+
+
+async def send_once(
+    session: Session, leader: str, header: SendMessageRequestV2, body: bytes
+) -> int | None:
+    """Send a message or batch without a retry; return its offset, or None if it may be lost."""
+    code = RequestCode.SEND_BATCH_MESSAGE if header.batch else RequestCode.SEND_MESSAGE_V2
+    response = await session.call_broker(leader, code, header, body, accept=STORED_CODES)
+    is_stored = response.code == ResponseCode.SUCCESS
+    return SendMessageResponse.of(response).queue_offset if is_stored else None

@@ -33,6 +33,7 @@ from ledgermq.remoting.headers.acl import (
 )
 from ledgermq.remoting.headers.base import Header
 
+from .brokers import runtime_infos
 from .session import Session
 
 B = TypeVar("B", bound=Body)
@@ -201,7 +202,7 @@ async def _stores(session: Session, cluster: str) -> list[_Store]:
 async def _group_node(session: Session, addresses: list[str]) -> str | None:
     """Return the first address that responds, if it is a node of a ledgermq group."""
     for address in addresses if len(addresses) > 1 else ():
-        status = (await session.runtime_infos([address]))[address]
+        status = (await runtime_infos(session, [address]))[address]
         if isinstance(status, dict):
             return address if NODE in status else None
     return None

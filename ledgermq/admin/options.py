@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.session import Session, present_leaders
 from ledgermq.client.errors import AdminError
 
 TOPIC = click.option("-t", "--topic", required=True, help="Topic name.")
@@ -55,6 +55,16 @@ async def chosen_leaders(
     return list((await session.leaders(cluster or "")).values())
 
 
+async def chosen_or_all(
+    session: Session, broker_addr: str | None, cluster: str | None = None
+) -> list[str]:
+    """Like `chosen_leaders`; without either option, all leaders that there are."""
+    if broker_addr is None and cluster is None:
+        groups = (await session.cluster_info()).broker_addr_table.values()
+        return list(present_leaders(groups).values())
+    return await chosen_leaders(session, broker_addr, cluster)
+
+
 async def chosen_brokers(
     session: Session, broker_addr: str | None, cluster: str | None
 ) -> dict[str, str]:
@@ -64,11 +74,7 @@ async def chosen_brokers(
     await chosen_leaders(session, broker_addr, cluster)
     info = await session.cluster_info()
     brokers = [info.broker_addr_table[n] for n in sorted(info.cluster_addr_table[cluster or ""])]
-    return {
-        addr: b.broker_addrs.get(0, "")
-        for b in brokers
-        for _, addr in sorted(b.broker_addrs.items())
-    }
+    return {addr: b.leader or "" for b in brokers for _, addr in sorted(b.broker_addrs.items())}
 
 
 def timestamp(text: str | None) -> int | None:

@@ -16,15 +16,15 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.groups import group_config, put_group
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import put_topic, topic_config
 from ledgermq.client.consumer.reader import Reader
 from ledgermq.client.errors import AdminError, ClientError, InvalidArgument, response_code
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE, TopicConfig
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import GroupRequest
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .delayed import DelayedTasks
 from .names import is_owner_group, owner_group, second_topic_of, topic_of
@@ -178,16 +178,16 @@ class Catalog:
         for leader, found in outdated.items():
             reads = max(found.read_queue_nums, levels)
             new = replace(found, topic_name=topic, read_queue_nums=reads, write_queue_nums=levels)
-            await self._session.put_topic(leader, new, [f"+{MESSAGE_TYPE}=PRIORITY"])
+            await put_topic(self._session, leader, new, [f"+{MESSAGE_TYPE}=PRIORITY"])
 
     async def _with_other_levels(self, topic: str, levels: int) -> dict[str, TopicConfig]:
         """Return leader address -> topic settings, where the topic lacks these priority levels.
 
         A worker's account may not read the settings; then the route's queue count decides.
         """
-        session, leaders = self._session, (await self._leaders(topic)).values()
+        session, leaders = self._session, (await self._session.leaders_of(topic)).values()
         try:
-            found = {leader: await session.topic_config(leader, topic) for leader in leaders}
+            found = {leader: await topic_config(session, leader, topic) for leader in leaders}
         except AdminError as e:
             if response_code(e) != ResponseCode.NO_PERMISSION or any(
                 q.write_queue_nums != levels for q in (await session.route(topic)).queue_datas
@@ -241,14 +241,14 @@ class Catalog:
         Version 0.1 has stored Kombu's `max_retries` as that limit, by default 3. A failure is only
         logged: a worker's account may lack the permission.
         """
-        call, wanted = self._session.call_broker, options.redeliveries()
+        wanted = options.redeliveries()
 
         async def update() -> None:
-            for leader in (await self._leaders(topic)).values():
-                code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=topic)
-                group = SubscriptionGroupConfig.decode((await call(leader, code, header)).body)
+            for leader in (await self._session.leaders_of(topic)).values():
+                known = await group_config(self._session, leader, topic)
+                group = known or SubscriptionGroupConfig(group_name=topic)
                 if group.retry_max_times != options.redeliveries(group.retry_max_times):
-                    await self._session.put_group(leader, replace(group, retry_max_times=wanted))
+                    await put_group(self._session, leader, replace(group, retry_max_times=wanted))
 
         try:
             await until_done(update)
@@ -258,13 +258,6 @@ class Catalog:
                 " with: mqadmin updateSubGroup -c <cluster> -g %s -r %d",
                 *(topic, wanted, e.problem, topic, wanted),
             )
-
-    async def _leaders(self, topic: str) -> dict[str, str]:
-        """Return broker name -> leader's address for the broker groups that have a topic."""
-        brokers = (await self._session.route(topic)).broker_datas
-        if missing := [b.broker_name for b in brokers if LEADER_ID not in b.broker_addrs]:
-            raise AdminError(f"no leader: {', '.join(missing)}", "Try again after the election")
-        return {b.broker_name: b.broker_addrs[LEADER_ID] for b in brokers}
 
     # --- the tasks of a queue -----------------------------------------------------------------
 
@@ -288,7 +281,7 @@ class Catalog:
         if not (topic := await self.find(queue)):
             return 0
         # First, because a task that becomes due meanwhile moves to the topic.
-        recalled = await self._delayed.recall(topic, await self._leaders(topic))
+        recalled = await self._delayed.recall(topic, await self._session.leaders_of(topic))
         waiting = await self._waiting(topic)
         for name in {waits_in.topic for waits_in in waiting}:
             await self._admin.reset(topic, name, "latest")
@@ -297,7 +290,7 @@ class Catalog:
     async def delete(self, queue: str) -> None:
         """Delete a queue's topic, and its delayed tasks, which a new queue would otherwise get."""
         topic, cluster = await self.topic_of(queue), await self._cluster()
-        await self._delayed.recall(topic, await self._leaders(topic))
+        await self._delayed.recall(topic, await self._session.leaders_of(topic))
         self._topics.pop(queue, None)
         await self._admin.delete_topic(topic, cluster=cluster)
 

@@ -9,10 +9,9 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Final
 
 from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.messages import recall
 from ledgermq.client.admin.session import Session
 from ledgermq.client.consumer.reader import Reader
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.send import RecallMessageRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.message.recall_handle import RecallHandle
 from ledgermq.remoting.names import RECALL_TOPIC, SCHEDULE_GROUP, WHEEL_TOPIC
@@ -44,16 +43,9 @@ class DelayedTasks:
         """Recall the tasks of a topic; return their number, without those that became due."""
         count = 0
         async for handles in self.find(topic):
-            recalls = (self._recall(handle, leaders[handle.broker_name]) for handle in handles)
+            recalls = (recall(self._session, leaders[h.broker_name], h) for h in handles)
             count += sum(await asyncio.gather(*recalls))
         return count
-
-    async def _recall(self, handle: RecallHandle, leader: str) -> bool:
-        header = RecallMessageRequest(topic=handle.topic, recall_handle=handle.text())
-        response = await self._session.call_broker(
-            leader, RequestCode.RECALL_MESSAGE, header, accept={ResponseCode.ILLEGAL_OPERATION}
-        )
-        return response.code == ResponseCode.SUCCESS
 
     async def _read(self, internal: str, topic: str) -> AsyncIterator[list[MessageExt]]:
         """Yield the messages for `topic` that wait in an internal topic."""

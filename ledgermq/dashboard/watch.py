@@ -5,11 +5,12 @@ from collections import defaultdict, deque
 from collections.abc import Mapping
 from contextlib import suppress
 
-from ledgermq.admin.commands.group_progress import groups_in_use
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.tasks import cancel_all
 from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.brokers import runtime_infos
+from ledgermq.client.admin.groups import groups_in_use
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.route import COMMIT_INDEX, ClusterInfo
 
@@ -138,7 +139,7 @@ class Watch:
             await asyncio.sleep(POLL_S)
 
     async def _ask(self, broker: Broker) -> None:
-        [answer] = (await self._session.runtime_infos([broker.address])).values()
+        [answer] = (await runtime_infos(self._session, [broker.address])).values()
         if isinstance(answer, LedgerMQError):
             broker.problem = str(answer)
             broker.look(wall_ms())

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Consumer, Producer
+from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
 from tests.support import until, wait_until
 from tests.support.cluster import Cluster, Node
@@ -76,7 +77,7 @@ async def test_silent_follower_delays_no_send_and_is_reported(tmp_path: Path, ho
         async with Session([cluster.name_server]) as session:
 
             async def reported() -> bool:
-                infos = await session.runtime_infos([leader.address])
+                infos = await runtime_infos(session, [leader.address])
                 return f"lost the connection to {follower.name} at " in str(infos)
 
             await until(reported, 40, "the leader's report")

@@ -10,23 +10,20 @@ import msgspec
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_brokers, local_time, read_secret
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.accounts import (
+    AccountChange,
+    account_rules,
+    change_accounts,
+    rules_version,
+)
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.acl import RulesBody
-from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.acl import (
     DeleteAccountRequest,
     PutAccountRequest,
     PutWhiteAddressesRequest,
-    RulesVersionResponse,
 )
-from ledgermq.remoting.headers.base import Header
 
 _ACCESS_KEY = click.option("-a", "--accessKey", "access_key", required=True, help="Account.")
-# A name server without accounts, or of an earlier release.
-_WITHOUT_RULES = frozenset(
-    {ResponseCode.ILLEGAL_OPERATION, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
-)
 _VERSIONS = output.Columns(
     "%-16s  %-22s  %-22s  %-20s  %-22s  %-22s",
     {
@@ -44,8 +41,7 @@ async def _change(
     common: CommonOptions,
     broker_addr: str | None,
     cluster: str | None,
-    code: RequestCode,
-    header: Header,
+    change: AccountChange,
     done: str,
 ) -> None:
     """Send a change to one broker, or to all brokers of a cluster and its name servers."""
@@ -54,13 +50,13 @@ async def _change(
     async with common.session() as session:
         brokers = list(await chosen_brokers(session, broker_addr, cluster))
         for address in [*brokers, *(common.name_servers if cluster else ())]:
-            accept = () if address in brokers else _WITHOUT_RULES
             try:
-                answer = await session.call_broker(address, code, header, accept=accept)
+                if not await change_accounts(
+                    session, address, change, is_name_server=address not in brokers
+                ):
+                    continue
             except AdminError as e:
                 problems.append(e.problem)
-                continue
-            if answer.code in _WITHOUT_RULES:
                 continue
             changed.append(address)
             if not common.as_json:
@@ -112,7 +108,7 @@ async def update_acl_config(
     group_perms: str | None,
     admin: bool | None,
 ) -> None:
-    """Send the account to each server (50)."""
+    """Send the account to each server."""
     header = PutAccountRequest(
         access_key=access_key.strip(),
         secret_key=secret_key,
@@ -124,8 +120,7 @@ async def update_acl_config(
         group_perms=group_perms,
     )
     done = "create or update plain access config to {} success."
-    code = RequestCode.UPDATE_AND_CREATE_ACL_CONFIG
-    await _change(common, broker_addr, cluster, code, header, done)
+    await _change(common, broker_addr, cluster, header, done)
 
 
 @subcommand(
@@ -141,10 +136,10 @@ async def update_acl_config(
 async def delete_acl_config(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, access_key: str
 ) -> None:
-    """Tell each server (51)."""
+    """Tell each server."""
     header = DeleteAccountRequest(access_key=access_key.strip())
     done = "delete plain access config account from {} success."
-    await _change(common, broker_addr, cluster, RequestCode.DELETE_ACL_CONFIG, header, done)
+    await _change(common, broker_addr, cluster, header, done)
 
 
 @subcommand(
@@ -166,16 +161,10 @@ async def update_global_white_addr(
     white: str,
     file: str | None,
 ) -> None:
-    """Tell each server (53)."""
+    """Tell each server."""
     header = PutWhiteAddressesRequest(global_white_addrs=white, acl_file_full_path=file)
     done = "update global white remote addresses to {} success."
-    code = RequestCode.UPDATE_GLOBAL_WHITE_ADDRS_CONFIG
-    await _change(common, broker_addr, cluster, code, header, done)
-
-
-async def _rules(session: Session, address: str) -> RulesBody:
-    answer = await session.call_broker(address, RequestCode.GET_BROKER_CLUSTER_ACL_CONFIG)
-    return RulesBody.decode(answer.body)
+    await _change(common, broker_addr, cluster, header, done)
 
 
 @subcommand(
@@ -188,10 +177,10 @@ async def _rules(session: Session, address: str) -> RulesBody:
 async def get_acl_config(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask each broker (54)."""
+    """Ask each broker."""
     async with common.session() as session:
         brokers = await chosen_brokers(session, broker_addr, cluster)
-        found = {address: await _rules(session, address) for address in brokers}
+        found = {address: await account_rules(session, address) for address in brokers}
     if common.as_json:
         output.show_json({a: msgspec.json.decode(rules.encode()) for a, rules in found.items()})
         return
@@ -214,12 +203,11 @@ async def get_acl_config(
 async def cluster_acl_config_version(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask each broker (52)."""
+    """Ask each broker."""
     rows: list[tuple[object, ...]] = []
     async with common.session() as session:
         for address in await chosen_brokers(session, broker_addr, cluster):
-            answer = await session.call_broker(address, RequestCode.GET_BROKER_CLUSTER_ACL_INFO)
-            info = RulesVersionResponse.from_ext(answer.ext)
+            info = await rules_version(session, address)
             place = (info.cluster_name, info.broker_name, info.broker_addr)
             for file, version in msgspec.json.decode(info.all_acl_file_version).items():
                 changed = version["timestamp"]

@@ -14,17 +14,22 @@ from ledgermq.admin.options import (
     TOPIC,
     chosen_brokers,
     chosen_leaders,
+    chosen_or_all,
     local_time,
 )
 from ledgermq.admin.output import Cell, Columns
-from ledgermq.base.config.properties import decode, parse
+from ledgermq.client.admin.brokers import (
+    CleanUp,
+    broker_config,
+    clean_up,
+    runtime_stats,
+    set_broker_key,
+)
+from ledgermq.client.admin.groups import progress_of_all
+from ledgermq.client.admin.messages import queue_units
+from ledgermq.client.admin.session import present_leaders
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.consumer import ConsumeQueueBody
-from ledgermq.remoting.bodies.route import KVTable
-from ledgermq.remoting.bodies.stats import BrokerConsumeStats
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, QueryConsumeQueueRequest
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.remoting.headers.query import QueryConsumeQueueRequest
 
 _CONSUME_STATS = Columns(
     "%-64s  %-64s  %-32s  %-4s  %-20s  %-20s  %-20s  %s",
@@ -39,11 +44,6 @@ _CONSUME_STATS = Columns(
         "#LastTime": "lastTimestamp",
     },
 )
-
-
-def properties(body: bytes, source: str) -> dict[str, str]:
-    """Read the lines `key=value` of a server's configuration."""
-    return {item.key: item.value for item in parse(decode(body, source)[0], source)}
 
 
 # --- reading --------------------------------------------------------------------------------------
@@ -62,12 +62,11 @@ def properties(body: bytes, source: str) -> dict[str, str]:
 async def broker_status(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask each broker, followers too (28)."""
+    """Ask each broker, followers too."""
     async with common.session() as session:
         found = {}
         for addr in await chosen_brokers(session, broker_addr, cluster):
-            answer = await session.call_broker(addr, RequestCode.GET_BROKER_RUNTIME_INFO)
-            found[addr] = dict(sorted(KVTable.decode(answer.body).table.items()))
+            found[addr] = dict(sorted((await runtime_stats(session, addr)).items()))
     if common.as_json:
         output.show_json(found)
         return
@@ -87,11 +86,10 @@ async def broker_status(
 async def get_broker_config(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask each broker, followers too (26)."""
+    """Ask each broker, followers too."""
     sections = {}
     async with common.session() as session:
         for addr, leader in (await chosen_brokers(session, broker_addr, cluster)).items():
-            answer = await session.call_broker(addr, RequestCode.GET_BROKER_CONFIG)
             title = addr
             if cluster is not None and not common.as_json:
                 title = (
@@ -99,7 +97,7 @@ async def get_broker_config(
                     if addr == leader
                     else f"My Master: {leader}=====Slave: {addr}"
                 )
-            sections[title] = properties(answer.body, addr)
+            sections[title] = await broker_config(session, addr)
     output.show_sections(sections, as_json=common.as_json)
 
 
@@ -118,12 +116,9 @@ async def get_broker_config(
 async def broker_consume_stats(
     common: CommonOptions, broker_addr: str, timeout_ms: int, level: int, order: bool
 ) -> None:
-    """Ask the broker (317)."""
-    header = BrokerConsumeStatsRequest(is_order=order)
+    """Ask the broker."""
     async with common.session(timeout_ms) as session:
-        code = RequestCode.GET_BROKER_CONSUME_STATS
-        answer = await session.call_broker(broker_addr.strip(), code, header)
-    stats = BrokerConsumeStats.decode(answer.body)
+        stats = await progress_of_all(session, broker_addr.strip(), only_ordered=order)
     rows = [
         (
             *(queue.topic, group, queue.broker_name, queue.queue_id),
@@ -161,23 +156,18 @@ async def query_cq(
     broker_addr: str | None,
     group: str | None,
 ) -> None:
-    """Ask a leader (321)."""
+    """Ask a leader."""
     topic = topic.strip()
     header = QueryConsumeQueueRequest(
         topic=topic, queue_id=queue_id, index=index, count=count, consumer_group=group
     )
     async with common.session() as session:
         if broker_addr is None:
-            route = await session.route(topic)
-            broker_addr = next(
-                (a for b in route.broker_datas if (a := b.broker_addrs.get(LEADER_ID))), None
-            )
+            leaders = present_leaders((await session.route(topic)).broker_datas)
+            broker_addr = next(iter(leaders.values()), None)
         if not broker_addr:
             raise AdminError(f"the topic {topic} has no leader", "Try again in a second")
-        answer = await session.call_broker(
-            broker_addr.strip(), RequestCode.QUERY_CONSUME_QUEUE, header
-        )
-    body = ConsumeQueueBody.decode(answer.body)
+        body = await queue_units(session, broker_addr.strip(), header)
     if common.as_json:
         output.show_json(msgspec.json.decode(body.encode()))
         return
@@ -226,15 +216,13 @@ async def update_broker_config(
     key: str,
     value: str,
 ) -> None:
-    """Send the key to each broker (25)."""
-    body = f"{key.strip()}={value.strip()}\n".encode()
+    """Send the key to each broker."""
     async with common.session() as session:
         choose = chosen_brokers if everywhere else chosen_leaders
         brokers = list(await choose(session, broker_addr, cluster))
         for addr in brokers:
-            reply = await session.call_broker(addr, RequestCode.UPDATE_BROKER_CONFIG, body=body)
-            if reply.remark:
-                output.warn(f"{addr}: {reply.remark}")
+            if warning := await set_broker_key(session, addr, key.strip(), value.strip()):
+                output.warn(f"{addr}: {warning}")
             if not common.as_json:
                 output.print_line(f"update broker config success, {addr}")
     if common.as_json:
@@ -242,18 +230,12 @@ async def update_broker_config(
 
 
 async def _clean(
-    common: CommonOptions, code: RequestCode, broker_addr: str | None, cluster: str | None
+    common: CommonOptions, what: CleanUp, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Send a request without arguments to the chosen leaders, or to all."""
     async with common.session() as session:
-        if broker_addr is None and cluster is None:
-            info = await session.cluster_info()
-            groups = info.broker_addr_table.values()
-            brokers = [a for b in groups if (a := b.broker_addrs.get(LEADER_ID))]
-        else:
-            brokers = await chosen_leaders(session, broker_addr, cluster)
+        brokers = await chosen_or_all(session, broker_addr, cluster)
         for addr in brokers:
-            await session.call_broker(addr, code)
+            await clean_up(session, addr, what)
     if common.as_json:
         output.show_json({"brokers": brokers})
     else:
@@ -271,8 +253,8 @@ async def _clean(
 async def clean_unused_topic(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask the leaders (316)."""
-    await _clean(common, RequestCode.CLEAN_UNUSED_TOPIC, broker_addr, cluster)
+    """Ask the leaders."""
+    await _clean(common, CleanUp.UNUSED_TOPICS, broker_addr, cluster)
 
 
 @subcommand(
@@ -286,8 +268,8 @@ async def clean_unused_topic(
 async def clean_expired_cq(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask the leaders (306)."""
-    await _clean(common, RequestCode.CLEAN_EXPIRED_CONSUMEQUEUE, broker_addr, cluster)
+    """Ask the leaders."""
+    await _clean(common, CleanUp.EXPIRED_QUEUES, broker_addr, cluster)
 
 
 @subcommand(
@@ -302,5 +284,5 @@ async def clean_expired_cq(
 async def delete_expired_commit_log(
     common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    """Ask the leaders (329)."""
-    await _clean(common, RequestCode.DELETE_EXPIRED_COMMITLOG, broker_addr, cluster)
+    """Ask the leaders."""
+    await _clean(common, CleanUp.EXPIRED_LOG, broker_addr, cluster)

@@ -14,6 +14,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.output import Table
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR, ClusterInfo
@@ -76,7 +77,7 @@ class Broker(NamedTuple):
 async def cluster_list(
     common: CommonOptions, more: bool, interval_s: int | None, cluster: str | None
 ) -> None:
-    """List the brokers (106) with the statistics of each (28)."""
+    """List the brokers with the statistics of each."""
     async with common.session() as session:
         while True:
             await _show_once(session, common, cluster, more=more)
@@ -96,7 +97,7 @@ async def _show_once(
             f"Its clusters: {known}.",
         )
     brokers = [b for b in _brokers(info) if cluster in (None, b.cluster)]
-    answers = await session.runtime_infos([b.addr for b in brokers])
+    answers = await runtime_infos(session, [b.addr for b in brokers])
     stats: dict[str, Stats] = {}
     for broker in brokers:
         answer = answers[broker.addr]

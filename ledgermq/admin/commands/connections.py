@@ -10,20 +10,14 @@ import msgspec
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.options import CONSUMER_GROUP, TOPIC
+from ledgermq.admin.options import CONSUMER_GROUP, TOPIC, chosen_or_all
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.session import Session, readable_address
+from ledgermq.client.admin.connections import consumers_of, producers_at, producers_of
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import (
     Connection,
-    ConsumerConnection,
-    ProducerConnection,
-    ProducerTable,
 )
 from ledgermq.remoting.client_versions import version_text
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import ConsumerConnectionRequest, ProducerConnectionRequest
-from ledgermq.remoting.names import LEADER_ID
 
 _CONSUMERS = Columns(
     "%-36s %-22s %-10s %s",
@@ -34,35 +28,6 @@ _CONSUMERS = Columns(
         "#Version": "version",
     },
 )
-
-
-async def consumers_of(
-    session: Session, group: str, broker_addr: str | None = None
-) -> ConsumerConnection:
-    """Return the connected consumers of a group, from one broker or from all leaders (203).
-
-    Raises:
-        AdminError: none is connected.
-    """
-    header = ConsumerConnectionRequest(consumer_group=group)
-    code = RequestCode.GET_CONSUMER_CONNECTION_LIST
-    if broker_addr is not None:
-        accept = {ResponseCode.CONSUMER_NOT_ONLINE}
-        one = await session.call_broker(broker_addr.strip(), code, header, accept=accept)
-        answers = [one] if one.code == ResponseCode.SUCCESS else []
-    else:
-        answers = list((await session.ask_leaders(code, header)).values())
-    if not answers:
-        raise AdminError(
-            f"no consumer of the group {group} is connected",
-            "Start one, or list the groups: mqadmin consumerProgress",
-        )
-    found, *others = [ConsumerConnection.decode(answer.body) for answer in answers]
-    clients = {c.client_id: c for one in (found, *others) for c in one.connection_set}
-    found.connection_set = [clients[client_id] for client_id in sorted(clients)]
-    for other in others:
-        found.subscription_table |= other.subscription_table
-    return found
 
 
 def _rows(clients: Iterable[Connection]) -> list[tuple[str, ...]]:
@@ -77,7 +42,7 @@ def _rows(clients: Iterable[Connection]) -> list[tuple[str, ...]]:
 @CONSUMER_GROUP
 @click.option("-b", "--brokerAddr", "broker_addr", help="Ask only this broker, host:port.")
 async def consumer_connection(common: CommonOptions, group: str, broker_addr: str | None) -> None:
-    """Print the connections, the subscriptions and the group's mode (203)."""
+    """Print the connections, the subscriptions and the group's mode."""
     async with common.session() as session:
         found = await consumers_of(session, group.strip(), broker_addr)
     if common.as_json:
@@ -101,27 +66,15 @@ async def consumer_connection(common: CommonOptions, group: str, broker_addr: st
 @click.option("-g", "--producerGroup", "group", required=True, help="Producer group.")
 @TOPIC
 async def producer_connection(common: CommonOptions, group: str, topic: str) -> None:
-    """Ask a broker that has the topic (204)."""
-    header = ProducerConnectionRequest(producer_group=group.strip())
-    clients: dict[str, Connection] = {}
+    """Ask a broker that has the topic."""
     async with common.session() as session:
-        route = await session.route(topic.strip())
-        for addr in filter(None, map(readable_address, route.broker_datas)):
-            answer = await session.call_broker(
-                addr,
-                RequestCode.GET_PRODUCER_CONNECTION_LIST,
-                header,
-                accept={ResponseCode.SYSTEM_ERROR},
-            )
-            if answer.code == ResponseCode.SUCCESS:
-                found = ProducerConnection.decode(answer.body).connection_set
-                clients |= {c.client_id: c for c in found}
+        clients = await producers_of(session, group.strip(), topic.strip())
     if not clients:
         raise AdminError(
             f"no producer of the group {group} is connected to the brokers of {topic}",
             "Producers connect with their first message. List all: mqadmin producer -b host:port",
         )
-    rows = _rows(client for _, client in sorted(clients.items()))
+    rows = _rows(clients)
     if common.as_json or output.on_terminal():
         output.show(_CONSUMERS.table(rows), as_json=common.as_json)
         return
@@ -136,19 +89,9 @@ async def producer_connection(common: CommonOptions, group: str, topic: str) -> 
 )
 @click.option("-b", "--broker", "broker_addr", help="host:port; without it, all leaders.")
 async def producer(common: CommonOptions, broker_addr: str | None) -> None:
-    """Print the groups with their members (328)."""
+    """Print the groups with their members."""
     async with common.session() as session:
-        if broker_addr is None:
-            info = await session.cluster_info()
-            addresses = [b.broker_addrs.get(LEADER_ID) for b in info.broker_addr_table.values()]
-        else:
-            addresses = [broker_addr.strip()]
-        answers = [
-            await session.call_broker(addr, RequestCode.GET_ALL_PRODUCER_INFO)
-            for addr in addresses
-            if addr
-        ]
-    tables = [ProducerTable.decode(answer.body).data for answer in answers]
+        tables = [await producers_at(session, a) for a in await chosen_or_all(session, broker_addr)]
     if common.as_json:
         output.show_json([msgspec.to_builtins(table) for table in tables])
         return

@@ -17,7 +17,11 @@ from ledgermq.admin.move.facts import Broker
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.net.addresses import join_address, split_address
-from ledgermq.client.admin.session import RUNTIME_INFO_TIMEOUT_MS, Session, Unreachable
+from ledgermq.client.admin.brokers import runtime_infos
+from ledgermq.client.admin.connections import consumers_of, running_info
+from ledgermq.client.admin.groups import groups_in_use
+from ledgermq.client.admin.name_servers import cluster_infos
+from ledgermq.client.admin.session import Session, Unreachable
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.route import (
@@ -38,14 +42,12 @@ from ledgermq.remoting.bodies.route import (
     ClusterInfo,
     TopicRouteData,
 )
-from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE, RETRY_PREFIX
+from ledgermq.remoting.response_codes import ResponseCode
 
 from . import doctor_archive, doctor_layouts
-from .connections import consumers_of
 from .doctor_finding import Finding
 from .doctor_users import StoredUser, differences, stored_users
-from .group_progress import groups_in_use, running_info
 
 # Above it, brokers remove old files at any hour (diskMaxUsedSpaceRatio).
 _DISK_USED = 0.75
@@ -238,7 +240,7 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
         is_reported = bool(dead) and all(_host(node) in down for node in dead)
         repair = "Start the missing nodes: mqbroker -c <broker.conf>"
         known = f"registered ids: {sorted(broker.broker_addrs)}"
-        has_leader = LEADER_ID in broker.broker_addrs
+        has_leader = broker.leader is not None
         if not has_leader and answers and not any(ROLE in f for f in answers.values()):
             yield Finding(
                 f"the master {name} is away, its slaves are there",
@@ -282,7 +284,7 @@ def members(facts: Facts) -> Iterator[Finding]:
     for broker in facts.groups():
         name, nodes = broker.broker_name, facts.answers(broker).values()
         stuck = [f[NEEDS_BOOTSTRAP] for f in nodes if NEEDS_BOOTSTRAP in f]
-        if stuck and LEADER_ID not in broker.broker_addrs:
+        if stuck and not broker.leader:
             evidence, _, repair = stuck[0].partition(". ")
             cause = "Acknowledged messages may have been on the lost stores only"
             yield Finding(f"the group {name} waits for an operator", cause, evidence, repair)
@@ -528,7 +530,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
 @click.option("-t", "--topic", help="Check that clients can use this topic.")
 @click.option("-g", "--groupName", "group", help="Only this consumer group.")
 async def doctor(common: CommonOptions, topic: str | None, group: str | None) -> None:
-    """Ask all name servers (106), brokers (28) and consumers (307), then apply the checks."""
+    """Ask all name servers, brokers and consumers, then apply the checks."""
     async with common.session() as session:
         facts = await _examine(session, topic, group)
     found = [finding for check in CHECKS for finding in check(facts)]
@@ -551,14 +553,13 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
 
 
 async def _examine(session: Session, topic: str | None, group: str | None) -> Facts:
-    answers, silent = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
-    facts = Facts({a: ClusterInfo.decode(answer.body) for a, answer in answers.items()}, silent)
-    if not answers:
+    facts = Facts(*await cluster_infos(session))
+    if not facts.infos:
         return facts
     addresses = sorted(set().union(*map(_addresses, facts.infos.values())))
-    facts.figures, facts.now_ms = await session.runtime_infos(addresses), wall_ms()
+    facts.figures, facts.now_ms = await runtime_infos(session, addresses), wall_ms()
     named = {f.get(GROUP_ADDRESS) for f in facts.figures.values() if isinstance(f, Mapping)}
-    facts.at_group_address = await session.runtime_infos(sorted(filter(None, named)))
+    facts.at_group_address = await runtime_infos(session, sorted(filter(None, named)))
     facts.vip = await _silent_vip_ports(session, facts.figures)
     facts.archive_access = await doctor_archive.access_problems(session, facts.figures)
     await _add_users(session, facts)
@@ -616,11 +617,8 @@ async def _silent_vip_ports(
         if parts is None or isinstance(answer, LedgerMQError):
             continue
         vip = join_address(parts[0], parts[1] - 2)
-        try:
-            code = RequestCode.GET_BROKER_RUNTIME_INFO
-            await session.ask_broker(vip, code, timeout_ms=RUNTIME_INFO_TIMEOUT_MS)
-        except Unreachable as e:
-            silent[address] = e
+        if isinstance(error := (await runtime_infos(session, [vip]))[vip], Unreachable):
+            silent[address] = error
     return silent
 
 

@@ -1,13 +1,11 @@
 """The checks of `mqadmin doctor` for the archive of a broker group."""
 
-import asyncio
 from collections.abc import Iterator, Mapping
 
-from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies import route
-from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT, KVTable
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
 from ledgermq.remoting.names import LEADER_ID
 
@@ -24,18 +22,17 @@ _CHECK_TIMEOUT_MS = 8000
 
 async def access_problems(session: Session, figures: Mapping[str, object]) -> dict[str, str]:
     """Let each broker with an archive try it; return address -> what failed."""
-
-    async def ask(address: str) -> str:
-        code, header = RequestCode.GET_BROKER_RUNTIME_INFO, RuntimeInfoRequest(check_archive=True)
-        try:
-            reply = await session.ask_broker(address, code, header, timeout_ms=_CHECK_TIMEOUT_MS)
-            return KVTable.decode(reply.body).table.get(route.ARCHIVE_ACCESS_PROBLEM, "")
-        except LedgerMQError as e:
-            return f"the check failed: {e}"
-
     asked = [a for a, f in figures.items() if isinstance(f, Mapping) and ARCHIVE_TIMEOUT in f]
-    found = await asyncio.gather(*map(ask, asked))
-    return {address: problem for address, problem in zip(asked, found, strict=True) if problem}
+    options = RuntimeInfoRequest(check_archive=True)
+    problems = {
+        address: stats.get(route.ARCHIVE_ACCESS_PROBLEM)
+        if isinstance(stats, dict)
+        else f"the check failed: {stats}"
+        for address, stats in (
+            await runtime_infos(session, asked, options, _CHECK_TIMEOUT_MS)
+        ).items()
+    }
+    return {address: problem for address, problem in problems.items() if problem}
 
 
 def findings(group: str, nodes: Nodes, access: Mapping[str, str]) -> Iterator[Finding]:

@@ -10,11 +10,8 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
-from ledgermq.client.admin.session import Session, Unreachable, require_success
-from ledgermq.client.errors import AdminError
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.broker import ChangeMembersRequest, ChangeMembersResponse
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.client.admin.brokers import change_members
+from ledgermq.remoting.headers.broker import ChangeMembersRequest
 
 _POLL_S = 0.3
 _PEER = click.option(
@@ -32,7 +29,7 @@ _NODE = click.option("-i", "--node", required=True, help="dLegerSelfId of the me
 @BROKER_NAME
 @_PEER
 async def add_peer(common: CommonOptions, broker_name: str, peer: str) -> None:
-    """Add a member (77003)."""
+    """Add a member."""
     await _change(common, broker_name, ChangeMembersRequest(add=peer.strip()))
 
 
@@ -46,7 +43,7 @@ async def add_peer(common: CommonOptions, broker_name: str, peer: str) -> None:
 @BROKER_NAME
 @_NODE
 async def remove_peer(common: CommonOptions, broker_name: str, node: str) -> None:
-    """Remove a member (77003)."""
+    """Remove a member."""
     await _change(common, broker_name, ChangeMembersRequest(remove=node.strip()))
 
 
@@ -67,17 +64,18 @@ async def remove_peer(common: CommonOptions, broker_name: str, node: str) -> Non
 @_NODE
 @_PEER
 async def replace_peer(common: CommonOptions, broker_name: str, node: str, peer: str) -> None:
-    """Replace a member (77003)."""
+    """Replace a member."""
     requested = ChangeMembersRequest(add=peer.strip(), remove=node.strip())
     await _change(common, broker_name, requested)
 
 
 async def _change(common: CommonOptions, broker_name: str, requested: ChangeMembersRequest) -> None:
-    """Ask the leader (77003) for one step after the other, and report each."""
+    """Ask the leader for one step after the other, and report each."""
     name, reported = broker_name.strip(), ""
     async with common.session() as session:
         while True:
-            pending, members = await _advance(session, name, requested)
+            step = await change_members(session, name, requested)
+            pending, members = step.pending, step.members
             if not pending:
                 break
             if pending != reported and not common.as_json:
@@ -89,25 +87,3 @@ async def _change(common: CommonOptions, broker_name: str, requested: ChangeMemb
     else:
         unchanged = "" if reported else "Nothing had to change. "
         output.print_line(f"{unchanged}The members of {name} are {members}.")
-
-
-async def _advance(session: Session, name: str, requested: ChangeMembersRequest) -> tuple[str, str]:
-    """Return what is pending, and the members; while there is no leader, that is pending."""
-    broker = (await session.cluster_info()).broker_addr_table.get(name)
-    if broker is None:
-        raise AdminError(f"there is no group {name}", "See clusterList")
-    leader = broker.broker_addrs.get(LEADER_ID)
-    if leader is not None:
-        try:
-            reply = await session.ask_broker(leader, RequestCode.CHANGE_MEMBERS, requested)
-        except Unreachable:
-            reply = None
-        if reply is not None and reply.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:
-            raise AdminError(
-                f"the leader of {name}, {leader}, runs an older version that lacks this command",
-                "Install this version on all nodes of the group, and restart one after the other",
-            )
-        if reply is not None and reply.code != ResponseCode.SERVICE_NOT_AVAILABLE:
-            found = ChangeMembersResponse.of(require_success(reply))
-            return found.pending, found.members
-    return f"waiting until {name} has a leader", ""

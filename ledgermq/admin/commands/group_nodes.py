@@ -10,6 +10,7 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
 from ledgermq.admin.output import Columns
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.route import (
@@ -21,9 +22,6 @@ from ledgermq.remoting.bodies.route import (
     match_indexes,
     role_in_group,
 )
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.broker import TransferLeadershipRequest
-from ledgermq.remoting.names import LEADER_ID
 
 _NODES = Columns(
     "%-24s  %-5s  %-22s  %-9s  %-6s  %-12s  %-12s  %-12s  %s",
@@ -44,8 +42,8 @@ _POLL_S = 0.1
 
 
 async def _states(session: Session, broker: BrokerData) -> dict[str, Mapping[str, str]]:
-    """Return the figures (28) of each node by address, without nodes that do not answer."""
-    found = await session.runtime_infos(list(broker.broker_addrs.values()))
+    """Return the figures of each node by address, without nodes that do not answer."""
+    found = await runtime_infos(session, list(broker.broker_addrs.values()))
     for address, answer in found.items():
         if isinstance(answer, LedgerMQError):
             output.warn(f"{address} does not answer: {answer}")
@@ -62,7 +60,7 @@ async def _states(session: Session, broker: BrokerData) -> dict[str, Mapping[str
 )
 @click.option("-b", "--brokerName", "broker_name", help="Only this group.")
 async def group_status(common: CommonOptions, broker_name: str | None) -> None:
-    """Ask every node (28); the leader knows up to where each log is equal to its own."""
+    """Ask every node; the leader knows up to where each log is equal to its own."""
     rows = []
     async with common.session() as session:
         table = (await session.cluster_info()).broker_addr_table
@@ -70,7 +68,7 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
             if name not in table:
                 raise AdminError(f"there is no group {name}", f"Groups: {', '.join(sorted(table))}")
             states = await _states(session, table[name])
-            leader = states.get(table[name].broker_addrs.get(LEADER_ID, ""), {})
+            leader = states.get(table[name].leader or "", {})
             matches = match_indexes(leader)
             for address, state in states.items():
                 if NODE not in state:
@@ -93,20 +91,19 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
 @BROKER_NAME
 @click.option("-i", "--node", required=True, help="dLegerSelfId of the next leader.")
 async def transfer_leader(common: CommonOptions, broker_name: str, node: str) -> None:
-    """Ask the leader (77002), and wait until the name server has the new one."""
+    """Ask the leader, and wait until the name server has the new one."""
     broker_name, node = broker_name.strip(), node.strip()
     async with common.session() as session:
         asked = False
         try:
             async with asyncio.timeout(_TRANSFER_S):
                 while True:
-                    broker = (await session.cluster_info()).broker_addr_table.get(broker_name)
+                    broker = await session.broker_group(broker_name)
                     if broker is None:
                         raise AdminError(f"there is no group {broker_name}", "See clusterList")
-                    leader = broker.broker_addrs.get(LEADER_ID)
+                    leader = broker.leader
                     if leader and not asked:
-                        header = TransferLeadershipRequest(node=node)
-                        await session.call_broker(leader, RequestCode.TRANSFER_LEADERSHIP, header)
+                        await transfer_leadership(session, leader, node)
                         asked = True
                     if leader and (await _states(session, broker))[leader].get(NODE) == node:
                         break

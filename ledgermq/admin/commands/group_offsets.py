@@ -12,11 +12,9 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, timestamp
 from ledgermq.admin.output import Columns
+from ledgermq.client.admin.groups import clone_offsets, reset_offsets
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.consumer import ResetOffsetBody
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.offset import CloneOffsetsRequest, InvokeResetOffsetRequest
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 
 if TYPE_CHECKING:
     from ledgermq.client.consumer.start_offset import Start
@@ -68,7 +66,7 @@ async def reset_offset_by_time(
     queue_id: int | None,
     offset: int | None,
 ) -> None:
-    """Tell the leaders to move the group (222), or commit its offsets if it has no consumer."""
+    """Tell the leaders to move the group, or commit its offsets if it has no consumer."""
     if broker_addr is not None and queue_id is not None and offset is not None:
         await _reset_queue(common, group.strip(), topic.strip(), broker_addr, queue_id, offset)
         return
@@ -110,9 +108,12 @@ async def _reset_queue(
         topic=topic, group=group, timestamp=-1, is_force=True, queue_id=queue_id, offset=offset
     )
     async with common.session() as session:
-        code = RequestCode.INVOKE_BROKER_TO_RESET_OFFSET
-        answer = await session.call_broker(broker_addr.strip(), code, header)
-    moved = ResetOffsetBody.decode(answer.body).offset_table
+        moved = await reset_offsets(session, broker_addr.strip(), header)
+    if moved is None:
+        raise AdminError(
+            f"the broker {broker_addr} moves {group} only while a consumer is connected",
+            "Start one, or give -s in place of -b, -q and -o",
+        )
     rows = [(q.broker_name, q.queue_id, at) for q, at in sorted(moved.items())]
     output.show(_OFFSETS.table(rows), as_json=common.as_json)
 
@@ -142,16 +143,10 @@ async def _reset(
 async def clone_group_offset(
     common: CommonOptions, source: str, target: str, topic: str, offline: bool
 ) -> None:
-    """Ask the leaders that have the topic to copy (314)."""
+    """Ask the leaders that have the topic to copy."""
     source, target, topic = source.strip(), target.strip(), topic.strip()
-    header = CloneOffsetsRequest(src_group=source, dest_group=target, topic=topic, offline=offline)
     async with common.session() as session:
-        brokers = (await session.route(topic)).broker_datas
-        leaders = [addr for b in brokers if (addr := b.broker_addrs.get(LEADER_ID))]
-        if len(leaders) < len(brokers):
-            raise AdminError("a broker group of the topic has no leader", "Try again in a second")
-        for addr in leaders:
-            await session.call_broker(addr, RequestCode.CLONE_GROUP_OFFSET, header)
+        await clone_offsets(session, source, target, topic, offline=offline)
     if common.as_json:
         output.show_json({"srcGroup": source, "destGroup": target, "topic": topic})
         return

@@ -13,18 +13,12 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import CONSUMER_GROUP, ROUTE_CLUSTER, local_time
 from ledgermq.admin.output import Cell, Columns
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.connections import connected_consumers, consumers_of, running_info
+from ledgermq.client.admin.groups import groups_in_use, progress
 from ledgermq.client.admin.session import Session
-from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
-from ledgermq.remoting.bodies.group import SubscriptionGroupTable
 from ledgermq.remoting.bodies.stats import ConsumeStats, MessageQueue
 from ledgermq.remoting.client_versions import version_text
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
-from ledgermq.remoting.headers.query import ConsumeStatsRequest
-from ledgermq.remoting.names import RETRY_PREFIX
-
-from .connections import consumers_of
 
 _QUEUE = {"#Topic": "topic", "#Broker Name": "brokerName", "#QID": "queueId"}
 _OFFSETS = {"#Broker Offset": "brokerOffset", "#Consumer Offset": "consumerOffset"}
@@ -90,7 +84,7 @@ _RATES = Columns(
 async def consumer_progress(
     common: CommonOptions, group: str | None, topic: str | None, with_client: bool
 ) -> None:
-    """Ask the leaders for the group's offsets (208) and, with -s, its consumers (203, 307)."""
+    """Ask the leaders for the group's offsets and, with -s, its consumers."""
     async with common.session() as session:
         if group is None:
             rows = [await _group_row(session, name) for name in await groups_in_use(session)]
@@ -126,34 +120,10 @@ def _behind(stats: ConsumeStats) -> int:
     return sum(o.lag for o in stats.offset_table.values())
 
 
-async def groups_in_use(session: Session) -> list[str]:
-    """Return the consumer groups that programs use or have used, sorted."""
-    answers = await session.ask_leaders(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-    found: set[str] = set()
-    for answer in answers.values():
-        found.update(SubscriptionGroupTable.decode(answer.body).subscription_group_table)
-    # Groups in use have a retry topic; every broker has others that no program uses.
-    retry_topics = [t for t in await session.topics() if t.startswith(RETRY_PREFIX)]
-    return [name for t in retry_topics if (name := t.removeprefix(RETRY_PREFIX)) in found]
-
-
-async def progress(session: Session, group: str, topic: str | None = None) -> ConsumeStats:
-    """Return how far a consumer group is in each queue, or in those of one topic (208)."""
-    header = ConsumeStatsRequest(consumer_group=group, topic=topic)
-    total = ConsumeStats()
-    for answer in (await session.ask_leaders(RequestCode.GET_CONSUME_STATS, header)).values():
-        stats = ConsumeStats.decode(answer.body)
-        total.offset_table |= stats.offset_table
-        total.consume_tps += stats.consume_tps
-    return total
-
-
 async def _group_row(session: Session, group: str) -> tuple[object, ...]:
     stats = await progress(session, group)
     tps, behind = int(stats.consume_tps), _behind(stats)
-    try:
-        known = await consumers_of(session, group)
-    except AdminError:
+    if not (known := await connected_consumers(session, group)):
         return group, 0, "OFFLINE", "", "", tps, behind
     clients, is_pull = known.connection_set, known.consume_type == "CONSUME_ACTIVELY"
     oldest = version_text(min(client.version for client in clients))
@@ -163,12 +133,9 @@ async def _group_row(session: Session, group: str) -> tuple[object, ...]:
 
 async def _clients_by_queue(session: Session, group: str) -> dict[MessageQueue, str]:
     """Return the host of each queue's consumer, without consumers that do not answer."""
-    try:
-        clients = (await consumers_of(session, group)).connection_set
-    except AdminError:
-        return {}
+    known = await connected_consumers(session, group)
     found: dict[MessageQueue, str] = {}
-    for client in clients:
+    for client in known.connection_set if known else ():
         try:
             info = await running_info(session, group, client.client_id)
         except LedgerMQError as e:
@@ -196,7 +163,7 @@ async def _clients_by_queue(session: Session, group: str) -> dict[MessageQueue, 
 async def consumer_status(
     common: CommonOptions, group: str, client_id: str | None, broker_addr: str | None, jstack: bool
 ) -> None:
-    """Ask the consumers through a broker (203, 307)."""
+    """Ask the consumers through a broker."""
     group = group.strip()
     async with common.session() as session:
         if client_id is not None:
@@ -237,28 +204,6 @@ def _same_subscriptions(infos: Mapping[str, ConsumerRunningInfo]) -> bool:
 def _subscribed(info: ConsumerRunningInfo) -> Iterator[tuple[str, str]]:
     for subscription in info.subscription_set:
         yield subscription.topic, subscription.sub_string
-
-
-async def running_info(
-    session: Session, group: str, client_id: str, *, jstack: bool = False
-) -> ConsumerRunningInfo:
-    """Return what a consumer reports of itself (307).
-
-    Raises:
-        AdminError: it is not connected, or does not answer.
-    """
-    header = ConsumerRunningInfoRequest(
-        consumer_group=group, client_id=client_id, jstack_enable=jstack
-    )
-    # A consumer is connected only to the brokers of its topics; others refuse with this code.
-    code, leave_out = RequestCode.GET_CONSUMER_RUNNING_INFO, {ResponseCode.SYSTEM_ERROR}
-    answers = await session.ask_leaders(code, header, leave_out=leave_out)
-    if not answers:
-        raise AdminError(
-            f"no consumer {client_id} of the group {group} is connected",
-            f"List them: mqadmin consumerConnection -g {group}",
-        )
-    return ConsumerRunningInfo.decode(next(iter(answers.values())).body)
 
 
 def _show_info(info: ConsumerRunningInfo) -> None:

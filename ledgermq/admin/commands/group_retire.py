@@ -10,9 +10,8 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move import dead_letters, placement
 from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers, order_values, remaining
-from ledgermq.admin.move.draining import Draining, route_producers_away
+from ledgermq.admin.move.draining import Draining
 from ledgermq.admin.move.facts import Broker, find_own
-from ledgermq.admin.move.failover import despite_failover
 from ledgermq.admin.move.moving import (
     copy_accounts_and_groups,
     is_ordered,
@@ -33,7 +32,10 @@ from ledgermq.admin.move.order_values import names_in
 from ledgermq.admin.move.placement import Move
 from ledgermq.admin.move.remaining import Remaining
 from ledgermq.admin.options import BROKER_NAME
+from ledgermq.client.admin.failover import despite_failover
+from ledgermq.client.admin.name_servers import set_writable
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
@@ -156,7 +158,7 @@ class _Retirement:
             is_strict = await self._is_strict(now, move)
             await switch_producers(self.session, now.brokers, move, is_strict=is_strict)
             self.common.progress(f"{move.topic} has moved to {move.describe()}.")
-        await route_producers_away(self.session, self.name)
+        await set_writable(self.session, self.name, writable=False)
         if now.moves:
             self.draining.routes_changed()
         return now.leaving
@@ -170,7 +172,7 @@ class _Retirement:
         leaving = find_own(await all_brokers(self.session), self.name)
         name = retired_topic(self.name)
         mark = TopicConfig(topic_name=name, read_queue_nums=1, write_queue_nums=0, perm=PERM_READ)
-        await self.session.put_topic(leaving.address, mark)
+        await put_topic(self.session, leaving.address, mark)
 
     async def finish(self, *, carries: bool) -> None:
         """Save what only the drained group has, and let no other group wait for it."""

@@ -12,23 +12,24 @@ import msgspec
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
-from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.errors import PeerError
+from ledgermq.client.admin.connections import connected_consumers, is_orderly
+from ledgermq.client.admin.groups import (
+    delete_group,
+    group_table,
+    groups_of,
+    put_group,
+    put_request_mode,
+)
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import delete_topic
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.consumer import GroupList
 from ledgermq.remoting.bodies.group import (
     GroupRetryPolicy,
     SubscriptionGroupConfig,
-    SubscriptionGroupTable,
 )
 from ledgermq.remoting.bodies.pop import POP_MODE, PULL_MODE, RequestMode
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.client import DeleteSubscriptionGroupRequest
-from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
-
-from .connections import consumers_of
-from .group_progress import running_info
 
 _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consumer group.")
 
@@ -70,7 +71,7 @@ async def update_sub_group(
     attributes: str | None,
     **settings: Any,
 ) -> None:
-    """Send the group's settings to the leaders (200)."""
+    """Send the group's settings to the leaders."""
     given = {name: value for name, value in settings.items() if value is not None}
     config = SubscriptionGroupConfig(group_name=group.strip(), **given)
     changes = filter(None, (attributes or "").strip().split(","))
@@ -86,7 +87,7 @@ async def update_sub_group(
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         for addr in leaders:
-            await session.put_group(addr, config, config.attributes)
+            await put_group(session, addr, config, config.attributes)
             if not common.as_json:
                 output.print_line(f"create subscription group to {addr} success.")
     if common.as_json:
@@ -111,16 +112,13 @@ async def update_sub_group(
 async def delete_sub_group(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, group: str, remove: bool
 ) -> None:
-    """Delete the group at the leaders (207), then its topics (215, 216)."""
+    """Delete the group at the leaders, then its topics."""
     group = group.strip()
-    header = DeleteSubscriptionGroupRequest(
-        group_name=group, clean_offset=remove, remove_offset=remove
-    )
     where = f" in cluster [{cluster}]" if cluster else ""
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         for addr in leaders:
-            await session.call_broker(addr, RequestCode.DELETE_SUBSCRIPTIONGROUP, header)
+            await delete_group(session, addr, group, with_offsets=remove)
             if not common.as_json:
                 output.print_line(
                     f"delete subscription group [{group}] from broker [{addr}]{where} success."
@@ -131,7 +129,7 @@ async def delete_sub_group(
                 if not common.as_json:
                     output.print_line(f"topic [{topic}] stays: it has the retries of {other}.")
                 continue
-            await session.delete_topic(topic, cluster or "", await session.leaders(cluster or ""))
+            await delete_topic(session, topic, cluster or "", await session.leaders(cluster or ""))
             if not common.as_json:
                 output.print_line(f"delete topic [{topic}] from cluster [{cluster}] success.")
     if common.as_json:
@@ -142,11 +140,8 @@ async def _popper(session: Session, group: str, known: Container[str]) -> str | 
     """Find another user of a group's retry topic: group `a` that pops `b` uses that of `a_b`."""
     for at, char in enumerate(group):
         other, topic = group[:at], group[at + 1 :]
-        if char == "_" and topic in known:
-            code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
-            answers = await session.ask_leaders(code, TopicRequest(topic=topic))
-            if any(other in GroupList.decode(a.body).group_list for a in answers.values()):
-                return f"group [{other}] in topic [{topic}]"
+        if char == "_" and topic in known and other in await groups_of(session, topic):
+            return f"group [{other}] in topic [{topic}]"
     return None
 
 
@@ -157,13 +152,12 @@ async def _popper(session: Session, group: str, known: Container[str]) -> str | 
 )
 @_GROUP
 async def get_consumer_config(common: CommonOptions, group: str) -> None:
-    """Ask every leader for its groups (201)."""
+    """Ask every leader for its groups."""
     async with common.session() as session:
         info = await session.cluster_info()
-        answers = await session.ask_leaders(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
+        tables = await session.at_leaders(group_table)
     sections = {}
-    for name, answer in answers.items():
-        groups = SubscriptionGroupTable.decode(answer.body).subscription_group_table
+    for name, groups in tables.items():
         if known := groups.get(group.strip()):
             cluster = info.broker_addr_table[name].cluster
             sections[f"{cluster}:{name}"] = msgspec.json.decode(known.encode())
@@ -208,17 +202,17 @@ async def set_consume_mode(
     mode: str,
     shared: int,
 ) -> None:
-    """Send the mode to the leaders (401)."""
+    """Send the mode to the leaders."""
     topic, group = topic.strip(), group.strip()
-    body = RequestMode(
+    request_mode = RequestMode(
         topic=topic, consumer_group=group, mode=mode, pop_share_queue_num=shared
-    ).encode()
+    )
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         if mode == POP_MODE:
             await _refuse_orderly_listeners(session, group)
         for addr in leaders:
-            await session.call_broker(addr, RequestCode.SET_MESSAGE_REQUEST_MODE, body=body)
+            await put_request_mode(session, addr, request_mode)
             if not common.as_json:
                 output.print_line(f"set consume mode to {addr} success.")
     if common.as_json:
@@ -231,18 +225,9 @@ async def set_consume_mode(
 
 async def _refuse_orderly_listeners(session: Session, group: str) -> None:
     """Refuse pops to consumers that would drop the messages: Java's, as of 5.3.3, do so."""
-    try:
-        clients = (await consumers_of(session, group)).connection_set
-    except AdminError:
-        return  # none is connected
-    for client in clients:
-        if client.language != "JAVA":
-            continue
-        try:
-            info = await running_info(session, group, client.client_id)
-        except LedgerMQError:
-            continue
-        if info.properties.get("PROP_CONSUMEORDERLY") == "true":
+    known = await connected_consumers(session, group)
+    for client in known.connection_set if known else ():
+        if client.language == "JAVA" and await is_orderly(session, group, client.client_id):
             raise AdminError(
                 f"{client.client_id} has a MessageListenerOrderly, which Java's client never calls"
                 " for popped messages",

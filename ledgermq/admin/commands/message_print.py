@@ -65,7 +65,7 @@ async def print_msg(
     with_body: bool,
     parent: str | None,
 ) -> None:
-    """Pull the messages of every queue (11)."""
+    """Pull the messages of every queue."""
     topic = topic.strip()
     read_range = ReadRange(TOOLS_GROUP, None, timestamp(begin), timestamp(end), tags)
     found: list[MessageExt] = []
@@ -120,7 +120,7 @@ async def print_msg_by_queue(
     with_body: bool,
     with_tags: bool,
 ) -> None:
-    """Pull the messages of the queue (11)."""
+    """Pull the messages of the queue."""
     topic = topic.strip()
     read_range = ReadRange(TOOLS_GROUP, None, timestamp(begin), timestamp(end), tags)
     async with common.session() as session:

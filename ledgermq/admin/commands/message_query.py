@@ -4,8 +4,7 @@ Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import click
 import msgspec
@@ -23,28 +22,21 @@ from ledgermq.admin.options import (
 from ledgermq.admin.output import Cell, Columns
 from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import join_address
-from ledgermq.client.admin.session import Session, readable_address
+from ledgermq.client.admin.connections import connected_consumers
+from ledgermq.client.admin.groups import groups_of, progress
+from ledgermq.client.admin.messages import by_key, consume_directly, record_at
+from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
+from ledgermq.client.admin.traces import Report, read_reports
 from ledgermq.client.errors import AdminError, response_code
-from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, GroupList
-from ledgermq.remoting.bodies.stats import ConsumeStats
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
-from ledgermq.remoting.headers.query import (
-    ConsumeStatsRequest,
-    QueryMessageRequest,
-    ViewMessageRequest,
-)
-from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_msg_id
 from ledgermq.remoting.names import TOOLS_GROUP, TRACE_TOPIC
+from ledgermq.remoting.response_codes import ResponseCode
 
-from .connections import consumers_of
 from .message_read import body_text, messages_table
 
-_LONG_MAX = (1 << 63) - 1
-_TRACE_KINDS = {"Pub": "#ProducerGroup", "SubAfter": "#ConsumerGroup"}
+_TRACE_KINDS = {"Pub": "#ProducerGroup", "Sub": "#ConsumerGroup"}
 _FOUND = Columns(
     "%-50s %4s %40s", {"#Message ID": "msgId", "#QID": "queueId", "#Offset": "queueOffset"}
 )
@@ -57,36 +49,6 @@ _BODY_FORMAT = click.option(
     "-f", "--bodyFormat", "charset", default="UTF-8", help="Charset of the body, such as GBK."
 )
 _CLIENT = click.option("-d", "--clientId", "client_id", help="The consumer for -g.")
-
-
-async def _query(
-    session: Session,
-    topic: str,
-    key: str,
-    *,
-    unique: bool = False,
-    count: int = 64,
-    begin: str | None = None,
-    end: str | None = None,
-) -> list[MessageExt]:
-    """Return the messages with a key from all brokers of a topic (12), oldest first."""
-    header = QueryMessageRequest(
-        topic=topic,
-        key=key,
-        max_num=count,
-        begin_timestamp=timestamp(begin) or 0,
-        end_timestamp=timestamp(end) or _LONG_MAX,
-        unique_key_query=unique,
-    )
-    found: list[MessageExt] = []
-    for broker in (await session.route(topic)).broker_datas:
-        if addr := readable_address(broker):
-            accept = {ResponseCode.QUERY_NOT_FOUND}
-            answer = await session.call_broker(
-                addr, RequestCode.QUERY_MESSAGE, header, accept=accept
-            )
-            found += decode_records(answer.body)
-    return sorted(found, key=lambda message: message.store_timestamp_ms)
 
 
 # --- one message ----------------------------------------------------------------------------------
@@ -120,7 +82,7 @@ async def query_msg_by_id(
     resend: bool,
     charset: str,
 ) -> None:
-    """Read the record from the broker in the id (33)."""
+    """Read the record from the broker in the id."""
     found = []
     async with common.session() as session:
         for msg_id in filter(None, map(str.strip, msg_ids.split(","))):
@@ -147,22 +109,16 @@ async def _view(session: Session, msg_id: str) -> MessageExt:
             str(e.remark), "Use the id that sendMessage --json calls offsetMsgId"
         ) from e
     address = join_address(known.ip, known.port)
-    header = ViewMessageRequest(offset=known.offset)
-    answer = await session.call_broker(address, RequestCode.VIEW_MESSAGE_BY_ID, header)
-    return decode_records(answer.body)[0]
+    return decode_records(await record_at(session, address, known.offset))[0]
 
 
 async def _consume_directly(
     session: Session, common: CommonOptions, group: str, client_id: str, msg_id: str
 ) -> None:
-    """Let one consumer process the message (309), and show its answer."""
+    """Let one consumer process the message, and show its answer."""
     known = parse_offset_msg_id(msg_id)
-    header = ConsumeMessageDirectlyRequest(
-        consumer_group=group.strip(), client_id=client_id.strip(), msg_id=msg_id
-    )
-    code, address = RequestCode.CONSUME_MESSAGE_DIRECTLY, join_address(known.ip, known.port)
-    answer = await session.call_broker(address, code, header)
-    result = ConsumeMessageDirectlyResult.decode(answer.body)
+    address = join_address(known.ip, known.port)
+    result = await consume_directly(session, address, group.strip(), client_id.strip(), msg_id)
     if common.as_json:
         output.show_json(msgspec.json.decode(result.encode()))
     else:
@@ -190,9 +146,9 @@ async def query_msg_by_unique_key(
     client_id: str | None,
     show_all: bool,
 ) -> None:
-    """Ask the brokers of the topic for the id (12)."""
+    """Ask the brokers of the topic for the id."""
     async with common.session() as session:
-        found = await _query(session, topic.strip(), msg_id.strip(), unique=True, count=32)
+        found = await by_key(session, topic.strip(), msg_id.strip(), 32, unique=True)
         if not found:
             raise _not_found(topic, msg_id)
         if group and client_id:
@@ -215,7 +171,7 @@ async def query_msg_by_unique_key(
 async def query_msg_by_offset(
     common: CommonOptions, topic: str, broker_name: str, queue_id: int, offset: int, charset: str
 ) -> None:
-    """Pull one message (11)."""
+    """Pull one message."""
     topic = topic.strip()
     async with common.session() as session:
         route = await session.route(topic)
@@ -279,23 +235,14 @@ async def _tracks(session: Session, message: MessageExt) -> list[tuple[str, str]
 
 
 async def _all_tracks(session: Session, message: MessageExt) -> list[tuple[str, str]]:
-    """Return what each consumer group of the topic has done with the message (300, 203, 208)."""
-    header = TopicRequest(topic=message.topic)
-    code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
-    groups: set[str] = set()
-    for answer in (await session.ask_leaders(code, header)).values():
-        groups.update(GroupList.decode(answer.body).group_list)
-    names = sorted(groups)
+    """Return what each consumer group of the topic has done with the message."""
+    names = await groups_of(session, message.topic)
     states = await asyncio.gather(*(_track(session, message, group) for group in names))
     return list(zip(names, states, strict=True))
 
 
 async def _track(session: Session, message: MessageExt, group: str) -> str:
-    try:
-        known = await consumers_of(session, group)
-    except AdminError as e:
-        if response_code(e) == ResponseCode.NO_PERMISSION:
-            raise
+    if not (known := await connected_consumers(session, group)):
         return "NOT_ONLINE"
     if known.consume_type == "CONSUME_ACTIVELY":
         return "PULL"
@@ -306,17 +253,14 @@ async def _track(session: Session, message: MessageExt, group: str) -> str:
         for name, broker in info.broker_addr_table.items()
         if message.store_host in broker.broker_addrs.values()
     }
-    header = ConsumeStatsRequest(consumer_group=group, topic=message.topic)
-    answers = await session.ask_leaders(RequestCode.GET_CONSUME_STATS, header)
-    for answer in answers.values():
-        for queue, offsets in ConsumeStats.decode(answer.body).offset_table.items():
-            if queue.queue_id == message.queue_id and queue.broker_name in names:
-                if offsets.consumer_offset <= message.queue_offset:
-                    return "NOT_CONSUME_YET"
-                subscription = known.subscription_table.get(message.topic)
-                tags = subscription.tags_set if subscription else ()
-                is_wanted = not tags or "*" in tags or message.tag in tags
-                return "CONSUMED" if is_wanted else "CONSUMED_BUT_FILTERED"
+    for queue, offsets in (await progress(session, group, message.topic)).offset_table.items():
+        if queue.queue_id == message.queue_id and queue.broker_name in names:
+            if offsets.consumer_offset <= message.queue_offset:
+                return "NOT_CONSUME_YET"
+            subscription = known.subscription_table.get(message.topic)
+            tags = subscription.tags_set if subscription else ()
+            is_wanted = not tags or "*" in tags or message.tag in tags
+            return "CONSUMED" if is_wanted else "CONSUMED_BUT_FILTERED"
     return "NOT_CONSUME_YET"
 
 
@@ -335,11 +279,18 @@ async def _track(session: Session, message: MessageExt, group: str) -> str:
 @_END
 @click.option("-m", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
 async def query_msg_by_key(
-    common: CommonOptions, topic: str, key: str, count: int, **times: Any
+    common: CommonOptions, topic: str, key: str, count: int, begin: str | None, end: str | None
 ) -> None:
-    """Ask the brokers of the topic (12)."""
+    """Ask the brokers of the topic."""
     async with common.session() as session:
-        found = await _query(session, topic.strip(), key.strip(), count=count, **times)
+        found = await by_key(
+            session,
+            topic.strip(),
+            key.strip(),
+            count,
+            begin_ms=timestamp(begin),
+            end_ms=timestamp(end),
+        )
     rows = [(m.msg_id, m.queue_id, m.queue_offset) for m in found]
     output.show(_FOUND.table(rows), as_json=common.as_json)
 
@@ -357,13 +308,15 @@ async def query_msg_by_key(
 @_END
 @click.option("-c", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
 async def query_msg_trace_by_id(
-    common: CommonOptions, msg_id: str, topic: str, count: int, **times: Any
+    common: CommonOptions, msg_id: str, topic: str, count: int, begin: str | None, end: str | None
 ) -> None:
-    """Find the clients' reports with the message's id in the trace topic (12)."""
+    """Find the clients' reports with the message's id in the trace topic."""
     msg_id = msg_id.strip()
     async with common.session() as session:
-        found = await _query(session, topic.strip(), msg_id, count=count, **times)
-    rows = [row for message in found for row in _trace_rows(message, msg_id)]
+        found = await by_key(
+            session, topic.strip(), msg_id, count, begin_ms=timestamp(begin), end_ms=timestamp(end)
+        )
+    rows = [_trace_row(report) for message in found for report in read_reports(message, msg_id)]
     for kind, title in _TRACE_KINDS.items():
         columns = Columns(
             "%-10s %-20s %-20s %-20s %-10s %-10s",
@@ -376,7 +329,7 @@ async def query_msg_trace_by_id(
                 "#Status": "status",
             },
         )
-        mine = [row for row in rows if row[0] == kind.removesuffix("After")]
+        mine = [row for row in rows if row[0] == kind]
         if mine and not common.as_json:
             output.show(columns.table(mine), as_json=False)
             output.print_line("")
@@ -384,23 +337,10 @@ async def query_msg_trace_by_id(
         output.show(columns.table(rows), as_json=True)
 
 
-def _trace_rows(message: MessageExt, msg_id: str) -> Iterable[tuple[object, ...]]:
-    """Read a client's report: records and their fields end with control characters."""
-    host = message.born_host.rpartition(":")[0]
-    for record in message.body.decode(errors="replace").split("\x02"):
-        fields = record.split("\x01")
-        if fields[0] == "Pub" and len(fields) > 12 and fields[5] == msg_id:
-            group, at, cost, ok = fields[3], fields[1], fields[10], fields[12 + (len(fields) > 13)]
-        elif fields[0] == "SubAfter" and len(fields) > 8 and fields[2] == msg_id:
-            group, at, cost, ok = fields[8], fields[7], fields[3], fields[4]
-        else:
-            continue
-        at_ms = int(at) if at.isdigit() else 0
-        yield (
-            fields[0].removesuffix("After"),
-            group,
-            host,
-            Cell(local_time(at_ms), at_ms),
-            Cell(f"{cost}ms", int(cost) if cost.isdigit() else None),
-            "success" if ok == "true" else "failed",
-        )
+def _trace_row(report: Report) -> tuple[object, ...]:
+    return (
+        *("Pub" if report.sent else "Sub", report.group, report.host),
+        Cell(local_time(report.at_ms), report.at_ms),
+        Cell(f"{report.took_ms}ms", report.took_ms),
+        "success" if report.succeeded else "failed",
+    )

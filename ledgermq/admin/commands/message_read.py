@@ -58,7 +58,7 @@ async def consume_message(
     end: str | None,
     count: int,
 ) -> None:
-    """Get the route (105), then per queue the bounds (30 and 31, or 29) and the messages (11)."""
+    """Get the route, then per queue the bounds (30 and 31, or 29) and the messages."""
     if queue_id is not None and not broker_name:
         raise AdminError("-i needs -b", "Add -b <broker name>: queue ids are per broker.")
     if offset is not None and queue_id is None:

@@ -51,7 +51,7 @@ async def send_message(
     queue_id: int | None,
     traced: bool,
 ) -> None:
-    """Get the route (105), then send to a leader (310)."""
+    """Get the route, then send to a leader."""
     if queue_id is not None and not broker_name:
         raise AdminError("-i needs -b", "Add -b <broker name>: queue ids are per broker.")
     properties = {

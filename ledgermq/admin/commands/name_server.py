@@ -8,17 +8,14 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
-from ledgermq.client.errors import AdminError
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import (
-    AddWritePermResponse,
-    BrokerNameRequest,
-    KVConfigRequest,
-    PutKVConfigRequest,
-    WipeWritePermResponse,
+from ledgermq.client.admin.name_servers import (
+    delete_value,
+    name_server_configs,
+    put_value,
+    set_name_server_key,
+    set_writable,
 )
-
-from .broker import properties
+from ledgermq.client.errors import AdminError
 
 _NAMESPACE = click.option("-s", "--namespace", required=True, help="Such as ORDER_TOPIC_CONFIG.")
 _KEY = click.option("-k", "--key", required=True, help="Key.")
@@ -30,24 +27,14 @@ _VALUE = click.option("-v", "--value", required=True, help="Value.")
 
 async def _change_perm(common: CommonOptions, broker_name: str, *, wipe: bool) -> None:
     broker_name, verb = broker_name.strip(), "wipe" if wipe else "add"
-    header = BrokerNameRequest(broker_name=broker_name)
-    counts = {}
     async with common.session() as session:
-        code = (
-            RequestCode.WIPE_WRITE_PERM_OF_BROKER if wipe else RequestCode.ADD_WRITE_PERM_OF_BROKER
-        )
-        for address, answer in (await session.update_name_servers(code, header)).items():
-            count = (
-                WipeWritePermResponse.from_ext(answer.ext).wipe_topic_count
-                if wipe
-                else AddWritePermResponse.from_ext(answer.ext).add_topic_count
-            )
-            counts[address] = count
-            if not common.as_json:
-                where = f"broker[{broker_name}] in name server[{address}]"
-                output.print_line(f"{verb} write perm of {where} OK, {count}")
+        counts = await set_writable(session, broker_name, writable=not wipe)
     if common.as_json:
         output.show_json(counts)
+        return
+    for address, count in counts.items():
+        where = f"broker[{broker_name}] in name server[{address}]"
+        output.print_line(f"{verb} write perm of {where} OK, {count}")
 
 
 @subcommand(
@@ -59,7 +46,7 @@ async def _change_perm(common: CommonOptions, broker_name: str, *, wipe: bool) -
 )
 @BROKER_NAME
 async def wipe_write_perm(common: CommonOptions, broker_name: str) -> None:
-    """Tell every name server (205)."""
+    """Tell every name server."""
     await _change_perm(common, broker_name, wipe=True)
 
 
@@ -71,7 +58,7 @@ async def wipe_write_perm(common: CommonOptions, broker_name: str) -> None:
 )
 @BROKER_NAME
 async def add_write_perm(common: CommonOptions, broker_name: str) -> None:
-    """Tell every name server (327)."""
+    """Tell every name server."""
     await _change_perm(common, broker_name, wipe=False)
 
 
@@ -84,12 +71,11 @@ async def add_write_perm(common: CommonOptions, broker_name: str) -> None:
     examples="mqadmin getNamesrvConfig -n 127.0.0.1:9876",
 )
 async def get_namesrv_config(common: CommonOptions) -> None:
-    """Ask every name server (319)."""
+    """Ask every name server."""
     async with common.session() as session:
-        answers, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
+        sections, problems = await name_server_configs(session)
     for address, error in problems.items():
         output.warn(f"no configuration of the name server {address}: {error}")
-    sections = {address: properties(answer.body, address) for address, answer in answers.items()}
     output.show_sections(sections, as_json=common.as_json)
     if problems:
         raise AdminError(
@@ -106,11 +92,10 @@ async def get_namesrv_config(common: CommonOptions) -> None:
 @_KEY
 @_VALUE
 async def update_namesrv_config(common: CommonOptions, key: str, value: str) -> None:
-    """Send the key to every name server (318)."""
+    """Send the key to every name server."""
     key, value = key.strip(), value.strip()
     async with common.session() as session:
-        body = f"{key}={value}\n".encode()
-        await session.update_name_servers(RequestCode.UPDATE_NAMESRV_CONFIG, body=body)
+        await set_name_server_key(session, key, value)
     if common.as_json:
         output.show_json({"key": key, "value": value})
         return
@@ -131,12 +116,12 @@ async def update_namesrv_config(common: CommonOptions, key: str, value: str) -> 
 @_KEY
 @_VALUE
 async def update_kv_config(common: CommonOptions, namespace: str, key: str, value: str) -> None:
-    """Tell every name server (100)."""
-    header = PutKVConfigRequest(namespace=namespace.strip(), key=key.strip(), value=value.strip())
+    """Tell every name server."""
+    namespace, key, value = namespace.strip(), key.strip(), value.strip()
     async with common.session() as session:
-        await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+        await put_value(session, namespace, key, value)
     if common.as_json:
-        output.show_json({"namespace": header.namespace, "key": header.key, "value": header.value})
+        output.show_json({"namespace": namespace, "key": key, "value": value})
     else:
         output.print_line("create or update kv config to namespace success.")
 
@@ -151,11 +136,11 @@ async def update_kv_config(common: CommonOptions, namespace: str, key: str, valu
 @_NAMESPACE
 @_KEY
 async def delete_kv_config(common: CommonOptions, namespace: str, key: str) -> None:
-    """Tell every name server (102)."""
-    header = KVConfigRequest(namespace=namespace.strip(), key=key.strip())
+    """Tell every name server."""
+    namespace, key = namespace.strip(), key.strip()
     async with common.session() as session:
-        await session.update_name_servers(RequestCode.DELETE_KV_CONFIG, header)
+        await delete_value(session, namespace, key)
     if common.as_json:
-        output.show_json({"namespace": header.namespace, "key": header.key})
+        output.show_json({"namespace": namespace, "key": key})
     else:
         output.print_line("delete kv config from namespace success.")

@@ -85,7 +85,7 @@ def _mean_ms(rows: list[Row]) -> float:
 @_AMOUNT
 @_SIZE
 async def check_msg_send_rt(common: CommonOptions, topic: str, amount: int, size: int) -> None:
-    """Get the route (105), then send (310)."""
+    """Get the route, then send."""
     async with common.session() as session:
         rows = await _timed_sends(session, topic.strip(), amount, size)
     output.show(_SENDS.table(rows), as_json=common.as_json)
@@ -125,7 +125,7 @@ async def cluster_rt(
     room: str,
     interval_s: int,
 ) -> None:
-    """Send to the topic that is named like the broker group (106, 105, 310)."""
+    """Send to the topic that is named like the broker group."""
     async with common.session() as session:
         while True:
             info = await session.cluster_info()

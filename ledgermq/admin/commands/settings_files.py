@@ -5,8 +5,9 @@ Options, files and texts: the subcommands of the same names of RocketMQ 4.9 and 
 
 import codecs
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,19 +18,17 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
-from ledgermq.client.admin.admin import is_own_group
+from ledgermq.client.admin.brokers import broker_config
+from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
 from ledgermq.client.admin.reordering import writable_queues
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.bodies.group import SubscriptionGroupList, SubscriptionGroupTable
-from ledgermq.remoting.bodies.registration import TopicConfigList, TopicConfigSerializeWrapper
-from ledgermq.remoting.bodies.route import TopicList
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.bodies.group import SubscriptionGroupList
+from ledgermq.remoting.bodies.registration import TopicConfigList
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
-from .broker import properties
 from .topic_change import warn_of_reordering
 
 _TOPICS, _GROUPS = "topicConfigTable", "subscriptionGroupTable"
@@ -87,7 +86,7 @@ async def export_metadata(
     groups: bool,
     special: bool,
 ) -> None:
-    """Ask the leaders for their topics (21, 305) and groups (201)."""
+    """Ask the leaders for their topics and groups."""
     found: dict[str, Any] = {_TOPICS: {}, _GROUPS: {}}
     async with common.session() as session:
         for addr in await chosen_leaders(session, broker_addr, cluster):
@@ -104,10 +103,8 @@ async def export_metadata(
 
 
 async def _topics(session: Session, addr: str, *, special: bool) -> dict[str, Any]:
-    answer = await session.call_broker(addr, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
-    system = set(TopicList.decode(answer.body).topic_list)
-    answer = await session.call_broker(addr, RequestCode.GET_ALL_TOPIC_CONFIG)
-    table = TopicConfigSerializeWrapper.decode(answer.body).topic_config_table
+    system = await system_topics(session, addr)
+    table = (await topic_table(session, addr)).topic_config_table
     return {
         name: msgspec.to_builtins(topic)
         for name, topic in sorted(table.items())
@@ -116,8 +113,7 @@ async def _topics(session: Session, addr: str, *, special: bool) -> dict[str, An
 
 
 async def _groups(session: Session, addr: str) -> dict[str, Any]:
-    answer = await session.call_broker(addr, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-    table = SubscriptionGroupTable.decode(answer.body).subscription_group_table
+    table = await group_table(session, addr)
     return {
         name: msgspec.json.decode(group.encode())
         for name, group in sorted(table.items())
@@ -141,13 +137,12 @@ def _add(known: dict[str, Any], more: Mapping[str, Any], summed: str) -> None:
 @click.option("-c", "--clusterName", "cluster", required=True, help="Every group of this cluster.")
 @_FOLDER
 async def export_configs(common: CommonOptions, cluster: str, folder: Path) -> None:
-    """Ask the leaders (26)."""
+    """Ask the leaders."""
     configs = {}
     async with common.session() as session:
         leaders = await session.leaders(cluster)
         for name, addr in leaders.items():
-            answer = await session.call_broker(addr, RequestCode.GET_BROKER_CONFIG)
-            values = properties(answer.body, addr)
+            values = await broker_config(session, addr)
             configs[name] = {key: values[key] for key in _KEYS if key in values}
         table = (await session.cluster_info()).broker_addr_table
     brokers = sum(len(table[name].broker_addrs) for name in leaders if name in table)
@@ -188,16 +183,15 @@ def _write(common: CommonOptions, path: Path, value: Mapping[str, Any]) -> None:
 async def update_topic_list(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path
 ) -> None:
-    """Send the topics to the leaders (18)."""
-    body = _read(path, _TOPICS, lambda topics: TopicConfigList(topic_config_list=topics))
+    """Send the topics to the leaders."""
+    topics = TopicConfigList(topic_config_list=_read(path, _TOPICS))
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
         with suppress(PeerError):  # the brokers explain what is wrong with the file
-            for topic in TopicConfigList.decode(body).topic_config_list:
+            for topic in TopicConfigList.decode(topics.encode()).topic_config_list:
                 queues = writable_queues(topic.write_queue_nums, topic.perm)
                 await warn_of_reordering(session, topic.topic_name, leaders, queues)
-    code = RequestCode.UPDATE_AND_CREATE_TOPIC_LIST
-    await _send(common, broker_addr, cluster, code, body, "topic config")
+    await _send(common, broker_addr, cluster, partial(put_topics, topics=topics), "topic config")
 
 
 @subcommand(
@@ -214,15 +208,14 @@ async def update_topic_list(
 async def update_sub_group_list(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path
 ) -> None:
-    """Send the groups to the leaders (225)."""
-    body = _read(path, _GROUPS, lambda groups: SubscriptionGroupList(group_config_list=groups))
-    code = RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
+    """Send the groups to the leaders."""
+    groups = SubscriptionGroupList(group_config_list=_read(path, _GROUPS))
     what = "group config" if cluster is None else "subscription group config"
-    await _send(common, broker_addr, cluster, code, body, what)
+    await _send(common, broker_addr, cluster, partial(put_groups, groups=groups), what)
 
 
-def _read(path: Path, table: str, make: Callable[[list[Any]], Body]) -> bytes:
-    """The body of a request with the settings in a file, as a list or in an exported table."""
+def _read(path: Path, table: str) -> list[Any]:
+    """Return the settings in a file, a list or an exported table; the brokers check them."""
     try:
         value = fastjson.loads(path.read_bytes().removeprefix(codecs.BOM_UTF8))
     except fastjson.FastJsonError as e:
@@ -233,15 +226,14 @@ def _read(path: Path, table: str, make: Callable[[list[Any]], Body]) -> bytes:
         raise AdminError(
             f"{path} has neither a list nor {table}", "Write one: mqadmin exportMetadata -f ."
         )
-    return make(value).encode()
+    return value
 
 
 async def _send(
     common: CommonOptions,
     broker_addr: str | None,
     cluster: str | None,
-    code: RequestCode,
-    body: bytes,
+    put: Callable[[Session, str], Awaitable[None]],
     what: str,
 ) -> None:
     errors: list[AdminError] = []
@@ -249,7 +241,7 @@ async def _send(
         leaders = await chosen_leaders(session, broker_addr, cluster)
         for addr in leaders:
             try:
-                await session.call_broker(addr, code, body=body)
+                await put(session, addr)
             except AdminError as e:  # all others are stored, at this broker and at the next ones
                 errors.append(e)
                 continue

@@ -12,9 +12,9 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders, local_time
 from ledgermq.admin.output import Columns
+from ledgermq.client.admin.brokers import replication_info
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.replication import MasterConnection, ReplicationInfo
-from ledgermq.remoting.codes import RequestCode
 
 _SLAVES = Columns(
     "%-32s  %-16s %16s %16s %16s %16s",
@@ -44,7 +44,7 @@ _SLAVES = Columns(
 async def ha_status(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, interval_s: int | None
 ) -> None:
-    """Ask the masters, or one broker (907)."""
+    """Ask the masters, or one broker."""
     async with common.session() as session:
         while True:
             await _show_once(session, common, broker_addr, cluster)
@@ -56,10 +56,8 @@ async def ha_status(
 async def _show_once(
     session: Session, common: CommonOptions, broker_addr: str | None, cluster: str | None
 ) -> None:
-    found = {}
-    for addr in await chosen_leaders(session, broker_addr, cluster):
-        answer = await session.call_broker(addr, RequestCode.GET_BROKER_HA_STATUS)
-        found[addr] = ReplicationInfo.decode(answer.body)
+    brokers = await chosen_leaders(session, broker_addr, cluster)
+    found = {addr: await replication_info(session, addr) for addr in brokers}
     if common.as_json:
         output.show_json({a: msgspec.json.decode(info.encode()) for a, info in found.items()})
         return

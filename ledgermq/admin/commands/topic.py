@@ -15,13 +15,12 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, local_time
 from ledgermq.admin.output import Table
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.client.admin.session import Session, readable_address, require_success
-from ledgermq.remoting.bodies.consumer import ConsumerConnection
-from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupTable
+from ledgermq.client.admin.connections import consumers_at
+from ledgermq.client.admin.groups import group_table, stored_offsets
+from ledgermq.client.admin.session import Session, readable_address
+from ledgermq.client.admin.topics import topic_offsets
 from ledgermq.remoting.bodies.route import ClusterInfo, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue, TopicOffset
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.client import ConsumerConnectionRequest
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 _HIDDEN_PREFIXES = (RETRY_PREFIX, DLQ_PREFIX)
@@ -42,7 +41,7 @@ _ROUTE_LINE_WIDTH = 158
     "-c", "--clusterModel", "cluster_model", is_flag=True, help="With cluster and groups."
 )
 async def topic_list(common: CommonOptions, cluster_model: bool) -> None:
-    """List topics (206); with -c also their clusters (106, 224) and consumer groups."""
+    """List topics; with -c also their clusters and consumer groups."""
     async with common.session() as session:
         topics = await session.topics()
         if not cluster_model:
@@ -88,26 +87,18 @@ async def _consumer_groups(session: Session, info: ClusterInfo) -> Mapping[str, 
 
 
 async def _topic_group_pairs(session: Session, addr: str) -> set[tuple[str, str]]:
-    """Return a broker's pairs of topic and consumer group (43, 201, and 203 for some groups).
+    """Return a broker's pairs of topic and consumer group.
 
     Most pairs follow from the committed offsets. For groups without any, for example broadcasting
     ones, the connected consumers are queried.
     """
-    answer = require_success(await session.ask_broker(addr, RequestCode.GET_ALL_CONSUMER_OFFSET))
-    keys = (key.partition("@") for key in ConsumerOffsetTable.decode(answer.body).offset_table)
-    found = {(topic, group) for topic, _, group in keys}
-    answer = require_success(
-        await session.ask_broker(addr, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-    )
-    known = SubscriptionGroupTable.decode(answer.body).subscription_group_table
-    others = known.keys() - {group for _, group in found}
-    headers = [ConsumerConnectionRequest(consumer_group=group) for group in others]
-    code = RequestCode.GET_CONSUMER_CONNECTION_LIST
-    answers = await asyncio.gather(*(session.ask_broker(addr, code, h) for h in headers))
-    for group, connected in zip(others, answers, strict=True):
-        if connected.code == ResponseCode.SUCCESS:
-            topics = ConsumerConnection.decode(connected.body).subscription_table
-            found.update((topic, group) for topic in topics)
+    found = set(await stored_offsets(session, addr))
+    others = (await group_table(session, addr)).keys() - {group for _, group in found}
+    connected = await asyncio.gather(*(consumers_at(session, addr, group) for group in others))
+    for group, consumers in zip(others, connected, strict=True):
+        found.update(
+            (topic, group) for topic in (consumers.subscription_table if consumers else ())
+        )
     return found
 
 
@@ -125,7 +116,7 @@ async def _topic_group_pairs(session: Session, addr: str) -> set[tuple[str, str]
 @TOPIC
 @click.option("-l", "--list", "as_list", is_flag=True, help="One line for each broker.")
 async def topic_route(common: CommonOptions, topic: str, as_list: bool) -> None:
-    """Print the route (105)."""
+    """Print the route."""
     async with common.session() as session:
         route = await session.route(topic.strip())
     if common.as_json or not (as_list or output.on_terminal()):
@@ -180,11 +171,11 @@ def _route_table(route: TopicRouteData) -> Table:
 @TOPIC
 @ROUTE_CLUSTER
 async def topic_status(common: CommonOptions, topic: str) -> None:
-    """Get the route (105), then the offsets from each of its brokers (202)."""
+    """Get the route, then the offsets from each of its brokers."""
     topic = topic.strip()
     async with common.session() as session:
-        offsets = await session.topic_offsets(
-            topic, lambda e: output.warn(f"queues are missing: {e.problem}")
+        offsets = await topic_offsets(
+            session, topic, lambda e: output.warn(f"queues are missing: {e.problem}")
         )
     output.show(_status_table(offsets), as_json=common.as_json)
 

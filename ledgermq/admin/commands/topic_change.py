@@ -13,20 +13,15 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.client.admin.layouts import first_layout
+from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.namesrv import (
-    GetKVConfigResponse,
-    KVConfigRequest,
-    PutKVConfigRequest,
-)
-from ledgermq.remoting.names import LEADER_ID
+from ledgermq.remoting.response_codes import ResponseCode
 
-ORDER_NAMESPACE = "ORDER_TOPIC_CONFIG"
 _UNIT, _UNIT_SUB = 1, 2
 
 
@@ -76,7 +71,7 @@ async def update_topic(
     attributes: str | None,
     **values: Any,
 ) -> None:
-    """Send the topic to the leaders (17); for an ordered topic, update the name servers (100)."""
+    """Send the topic to the leaders; for an ordered topic, update the name servers."""
     settings, changes = _settings(**values), (attributes or "").strip()
     async with common.session() as session:
         leaders = await _target_leaders(session, broker_addr, cluster, by_name=settings.order)
@@ -84,7 +79,7 @@ async def update_topic(
         await warn_of_reordering(session, settings.topic_name, leaders.values(), queues)
         layout = await first_layout(session, leaders, queues)
         for addr in leaders.values():
-            await session.put_topic(addr, settings, [changes], layout)
+            await put_topic(session, addr, settings, [changes], layout)
             if not common.as_json:
                 output.print_line(f"create topic to {addr} success.")
         if settings.order:
@@ -160,11 +155,11 @@ def _leader_of(info: ClusterInfo, name: str) -> str:
             f"the name server has no broker group {name}",
             f"Give host:port, or one of its broker groups: {known}",
         )
-    if LEADER_ID not in group.broker_addrs:
+    if not group.leader:
         raise AdminError(
             f"the broker group {name} has no leader", "Find the cause with: mqadmin doctor"
         )
-    return group.broker_addrs[LEADER_ID]
+    return group.leader
 
 
 async def _store_order_conf(
@@ -175,22 +170,17 @@ async def _store_order_conf(
     if merge:
         queues = {**await _stored_order_conf(session, settings.topic_name), **queues}
     order = ";".join(f"{name}:{count}" for name, count in sorted(queues.items()))
-    await session.update_name_servers(
-        RequestCode.PUT_KV_CONFIG,
-        PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=settings.topic_name, value=order),
-    )
+    await put_value(session, ORDER_NAMESPACE, settings.topic_name, order)
     return order
 
 
 async def _stored_order_conf(session: Session, topic: str) -> dict[str, str]:
-    header = KVConfigRequest(namespace=ORDER_NAMESPACE, key=topic)
     try:
-        answer = await session.ask_name_server(RequestCode.GET_KV_CONFIG, header)
+        value = await get_value(session, ORDER_NAMESPACE, topic)
     except BrokerRefused as e:
         if e.code == ResponseCode.QUERY_NOT_FOUND:
             return {}
         raise
-    value = GetKVConfigResponse.from_ext(answer.ext).value or ""
     pairs = (part.rpartition(":") for part in value.split(";") if ":" in part)
     return {name: count for name, _, count in pairs}
 
@@ -231,7 +221,7 @@ def describe(settings: TopicConfig, changes: str = "") -> str:
     help="Topic name; several joined by ',', or each with its own -t.",
 )
 async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]) -> None:
-    """Delete topics at the leaders (215), then at every name server (216)."""
+    """Delete topics at the leaders, then at every name server."""
     cluster = cluster.strip()
     names = (name.strip() for text in texts for name in text.split(","))
     topics = list(dict.fromkeys(filter(None, names)))
@@ -268,7 +258,7 @@ async def _delete(
 
     await warn_of_reordering(session, topic, leaders.values(), 0)
     try:
-        await session.delete_topic(topic, cluster, leaders, show)
+        await delete_topic(session, topic, cluster, leaders, show)
     except AdminError as e:
         return e
     return None

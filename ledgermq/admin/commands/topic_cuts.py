@@ -13,11 +13,11 @@ from ledgermq.admin.move.cuts import TopicCuts, topic_cuts
 from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.options import TIMEOUT
 from ledgermq.admin.move.placement import describe_queues, open_queues
-from ledgermq.client.admin.group_queries import connections_of
+from ledgermq.client.admin.brokers import runtime_infos
+from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import Phase
-from ledgermq.remoting.names import LEADER_ID
 
 
 @subcommand(
@@ -61,10 +61,10 @@ async def cut_status(
 
 async def _responding(session: Session) -> list[Broker]:
     groups = sorted((await session.cluster_info()).broker_addr_table.items())
-    addresses = [a for _, group in groups if (a := group.broker_addrs.get(LEADER_ID))]
-    figures, found = await session.runtime_infos(addresses), []
+    addresses = [a for _, group in groups if (a := group.leader)]
+    figures, found = await runtime_infos(session, addresses), []
     for name, group in groups:
-        address = group.broker_addrs.get(LEADER_ID, "")
+        address = group.leader or ""
         stats = figures.get(address, "it has no leader")
         if isinstance(stats, Mapping):
             found.append(Broker(name, group.cluster, address, stats=stats))

@@ -11,7 +11,6 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.move.cluster_state import leading_brokers, with_config
 from ledgermq.admin.move.facts import Broker
-from ledgermq.admin.move.failover import despite_failover
 from ledgermq.admin.move.options import TIMEOUT
 from ledgermq.admin.options import TOPIC
 from ledgermq.admin.restore import archives, source
@@ -23,9 +22,11 @@ from ledgermq.broker.archive.past_state import PastState, last_index
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.operation.past_offsets import past_offsets
-from ledgermq.client.admin.admin import is_own_group
-from ledgermq.client.admin.group_queries import connections_of
+from ledgermq.client.admin.connections import connections_of
+from ledgermq.client.admin.failover import despite_failover
+from ledgermq.client.admin.groups import is_own_group
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import topic_config
 from ledgermq.client.errors import AdminError
 from ledgermq.client.outgoing import check_topic
 from ledgermq.remoting.bodies.registration import (
@@ -137,10 +138,10 @@ async def _brokers(session: Session, target: str) -> dict[str, Broker]:
     found = {}
     for broker in await leading_brokers(session):
         if broker.is_own:
-            mark = await session.topic_config(broker.address, retired_topic(broker.name))
+            mark = await topic_config(session, broker.address, retired_topic(broker.name))
             known = await with_config(session, broker)
             found[broker.name] = with_fields(known, is_retired=mark is not None)
-        elif await session.topic_config(broker.address, target):
+        elif await topic_config(session, broker.address, target):
             raise AdminError(
                 f"the Java broker {broker.name} has the topic {target}", "Choose a name: --as NEW"
             )

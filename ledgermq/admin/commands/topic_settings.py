@@ -9,18 +9,12 @@ from msgspec.structs import replace
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER, CLUSTER, TOPIC, chosen_leaders
+from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, delete_value, get_value, put_value
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
-from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import existing_topic, put_topic
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import (
-    GetKVConfigResponse,
-    KVConfigRequest,
-    PutKVConfigRequest,
-)
 
-from .topic_change import ORDER_NAMESPACE, describe
+from .topic_change import describe
 
 
 @subcommand(
@@ -41,11 +35,11 @@ from .topic_change import ORDER_NAMESPACE, describe
 async def update_topic_perm(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, topic: str, perm: str
 ) -> None:
-    """Read the topic at each leader, and store it with the new permission (17)."""
+    """Read the topic at each leader, and store it with the new permission."""
     topic, changed = topic.strip(), []
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
-        settings = {addr: await _existing(session, addr, topic) for addr in leaders}
+        settings = {addr: await existing_topic(session, addr, topic) for addr in leaders}
         queues = {a: writable_queues(t.write_queue_nums, int(perm)) for a, t in settings.items()}
         if await would_reorder(session, topic, queues):
             output.warn(reorder_warning(topic))
@@ -54,7 +48,7 @@ async def update_topic_perm(
                 output.warn(f"new perm equals to the old one! ({addr})")
                 continue
             new = replace(known, perm=int(perm))
-            await session.put_topic(addr, new)
+            await put_topic(session, addr, new)
             changed.append({"brokerAddr": addr, "from": known.perm, "to": int(perm)})
             if not common.as_json:
                 output.print_line(
@@ -64,13 +58,6 @@ async def update_topic_perm(
                     output.print_line(f"{describe(new)}.")
     if common.as_json:
         output.show_json(changed)
-
-
-async def _existing(session: Session, addr: str, topic: str) -> TopicConfig:
-    known = await session.topic_config(addr, topic)
-    if known is None:
-        raise AdminError(f"{addr} has no topic {topic}", "List topics: mqadmin topicList")
-    return known
 
 
 @subcommand(
@@ -88,18 +75,15 @@ async def _existing(session: Session, addr: str, topic: str) -> TopicConfig:
 async def update_order_conf(
     common: CommonOptions, topic: str, conf: str | None, method: str
 ) -> None:
-    """Use the name servers' key-value store (100, 101, 102)."""
+    """Use the name servers' key-value store."""
     topic, conf = topic.strip(), (conf or "").strip()
-    key = KVConfigRequest(namespace=ORDER_NAMESPACE, key=topic)
     async with common.session() as session:
         if method == "get":
-            answer = await session.ask_name_server(RequestCode.GET_KV_CONFIG, key)
-            conf = GetKVConfigResponse.from_ext(answer.ext).value or ""
+            conf = await get_value(session, ORDER_NAMESPACE, topic)
         elif method == "delete":
-            await session.update_name_servers(RequestCode.DELETE_KV_CONFIG, key)
+            await delete_value(session, ORDER_NAMESPACE, topic)
         elif conf:
-            header = PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=topic, value=conf)
-            await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+            await put_value(session, ORDER_NAMESPACE, topic, conf)
         else:
             raise AdminError("put needs an order configuration", "Add -v 'brokerName:queues;…'")
     if common.as_json:

@@ -4,7 +4,7 @@ Columns and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable
 
 import click
 
@@ -13,14 +13,11 @@ from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import TOPIC
 from ledgermq.admin.output import Columns
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.client.admin.session import Session
-from ledgermq.remoting.bodies.consumer import GroupList
-from ledgermq.remoting.bodies.stats import BrokerStatsData, ConsumeStats
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.broker import ViewBrokerStatsRequest
-from ledgermq.remoting.headers.query import ConsumeStatsRequest
-from ledgermq.remoting.headers.topic import TopicRequest
-from ledgermq.remoting.names import DLQ_PREFIX, LEADER_ID, PERM_READ, RETRY_PREFIX
+from ledgermq.client.admin.brokers import message_counts
+from ledgermq.client.admin.groups import groups_at, progress_at
+from ledgermq.client.admin.session import Session, present_leaders
+from ledgermq.remoting.bodies.stats import BrokerStatsData
+from ledgermq.remoting.names import DLQ_PREFIX, PERM_READ, RETRY_PREFIX
 
 _STATS = Columns(
     "%-64s  %-64s %12s %11s %11s %14s %14s",
@@ -43,7 +40,7 @@ _STATS = Columns(
 )
 @TOPIC
 async def topic_cluster_list(common: CommonOptions, topic: str) -> None:
-    """Print the clusters of the route's brokers (105)."""
+    """Print the clusters of the route's brokers."""
     async with common.session() as session:
         route = await session.route(topic.strip())
     clusters = sorted({broker.cluster for broker in route.broker_datas})
@@ -62,7 +59,7 @@ async def topic_cluster_list(common: CommonOptions, topic: str) -> None:
 @TOPIC
 @click.option("-i", "--ipList", "ips", required=True, help="Consumers, joined by ','.")
 async def allocate_mq(common: CommonOptions, topic: str, ips: str) -> None:
-    """Compute the shares from the route (105); prints JSON, as upstream."""
+    """Compute the shares from the route; prints JSON, as upstream."""
     from ledgermq.client.consumer.rebalance import allocate  # noqa: PLC0415 (imports the client)
     from ledgermq.client.result import MessageQueue  # noqa: PLC0415
 
@@ -97,7 +94,7 @@ async def allocate_mq(common: CommonOptions, topic: str, ips: str) -> None:
 @click.option("-a", "--activeTopic", "only_active", is_flag=True, help="Only topics in use.")
 @click.option("-t", "--topic", help="Only this topic.")
 async def stats_all(common: CommonOptions, only_active: bool, topic: str | None) -> None:
-    """Ask the leaders of each topic for its groups (300), counts (315) and backlog (208)."""
+    """Ask the leaders of each topic for its groups, counts and backlog."""
     async with common.session() as session:
         topics = [topic.strip()] if topic else await session.topics()
         shown = [name for name in topics if not name.startswith((RETRY_PREFIX, DLQ_PREFIX))]
@@ -116,21 +113,17 @@ def _is_active(row: Row) -> bool:
 async def _usage(session: Session, topic: str) -> list[Row]:
     """Return the rows of a topic; none, with a warning, if its brokers do not answer."""
     try:
-        route = await session.route(topic)
-        leaders = [a for b in route.broker_datas if (a := b.broker_addrs.get(LEADER_ID))]
-        in_tps, received = await _counts(session, leaders, "TOPIC_PUT_NUMS", topic)
-        groups: set[str] = set()
-        for addr in leaders:
-            code = RequestCode.QUERY_TOPIC_CONSUME_BY_WHO
-            answer = await session.call_broker(addr, code, TopicRequest(topic=topic))
-            groups.update(GroupList.decode(answer.body).group_list)
+        leaders = present_leaders((await session.route(topic)).broker_datas).values()
+        in_tps, received = await _counts(session, leaders, topic)
+        groups = {group for a in leaders for group in await groups_at(session, a, topic)}
         if not groups:
             idle = output.Cell("NO_CONSUMER", None)
             return [(topic, "", 0, in_tps, None, received, idle)]
         rows: list[Row] = []
         for group in sorted(groups):
-            out_tps, sent = await _counts(session, leaders, "GROUP_GET_NUMS", f"{topic}@{group}")
-            backlog = await _backlog(session, leaders, topic, group)
+            out_tps, sent = await _counts(session, leaders, topic, group)
+            stats = [await progress_at(session, addr, group, topic) for addr in leaders]
+            backlog = sum(queue.lag for one in stats for queue in one.offset_table.values())
             rows.append((topic, group, backlog, in_tps, out_tps, received, sent))
     except LedgerMQError as e:
         output.warn(f"no figures of {topic}: {e}")
@@ -138,29 +131,13 @@ async def _usage(session: Session, topic: str) -> list[Row]:
     return rows
 
 
-async def _counts(session: Session, leaders: list[str], name: str, key: str) -> tuple[float, int]:
-    """Return messages per second and in the last 24 hours; 0 for a name without messages."""
-    header = ViewBrokerStatsRequest(stats_name=name, stats_key=key)
-    code = RequestCode.VIEW_BROKER_STATS_DATA
-    answers = [
-        await session.call_broker(addr, code, header, accept={ResponseCode.SYSTEM_ERROR})
-        for addr in leaders
-    ]
-    found = [BrokerStatsData.decode(a.body) for a in answers if a.code == ResponseCode.SUCCESS]
+async def _counts(
+    session: Session, leaders: Iterable[str], topic: str, group: str | None = None
+) -> tuple[float, int]:
+    """Return messages per second and in the last 24 hours."""
+    found = [d for addr in leaders if (d := await message_counts(session, addr, topic, group))]
     return sum((d.stats_minute.tps for d in found), 0.0), sum(map(_day_sum, found))
 
 
 def _day_sum(data: BrokerStatsData) -> int:
     return data.stats_day.sum or data.stats_hour.sum or data.stats_minute.sum
-
-
-async def _backlog(session: Session, leaders: list[str], topic: str, group: str) -> int:
-    def behind() -> Iterator[int]:
-        for answer in answers:
-            for offsets in ConsumeStats.decode(answer.body).offset_table.values():
-                yield offsets.lag
-
-    header = ConsumeStatsRequest(consumer_group=group, topic=topic)
-    code = RequestCode.GET_CONSUME_STATS
-    answers = [await session.call_broker(addr, code, header) for addr in leaders]
-    return sum(behind())

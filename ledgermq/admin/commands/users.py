@@ -235,7 +235,7 @@ async def list_user(
 @_TO
 @click.option("-u", "--usernames", "names", help="Only these, joined by commas.")
 async def copy_user(common: CommonOptions, source: str, target: str, names: str | None) -> None:
-    """Read each user (3004), then create or update it (3001, 3002)."""
+    """Read each user, then create or update it."""
     async with common.session() as session:
         chosen = _split(names) or [u.username for u in await users.list_users(session, source)]
         known = {user.username for user in await users.list_users(session, target)}
@@ -384,7 +384,7 @@ async def list_acl(
 @_TO
 @click.option("-s", "--subjects", help="Only these, such as User:shop,User:stock.")
 async def copy_acl(common: CommonOptions, source: str, target: str, subjects: str | None) -> None:
-    """Read the rules (3009, 3010), and add them at the target (3006)."""
+    """Read the rules, and add them at the target."""
     async with common.session() as session:
         if names := [name_in(subject) for subject in _split(subjects)]:
             found = {name: await users.get_rules(session, source, name) for name in names}

@@ -1,40 +1,41 @@
-# ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Collects the state of the cluster, on which the moves are decided."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
+from typing import TypeVar
 
-from ledgermq.admin.commands.broker import properties
-from ledgermq.admin.commands.connections import consumers_of
-from ledgermq.admin.commands.group_progress import running_info
-from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
-from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.client.admin.admin import is_own_group
-from ledgermq.client.admin.group_queries import groups_of, is_broadcasting
+from ledgermq.base.errors import PeerError
+from ledgermq.client.admin.brokers import broker_config, delay_offsets, runtime_stats, timer_counts
+from ledgermq.client.admin.connections import connected_consumers, is_broadcasting, is_orderly
+from ledgermq.client.admin.failover import NoLeaderError
+from ledgermq.client.admin.groups import (
+    group_table,
+    groups_of,
+    is_own_group,
+    progress_at,
+    progress_of_all,
+    stored_offsets,
+)
+from ledgermq.client.admin.name_servers import (
+    ORDER_NAMESPACE,
+    Problems,
+    cluster_infos,
+    get_values,
+    name_server_configs,
+)
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import (
+    first_offset,
+    next_offset,
+    queue_offsets,
+    system_topics,
+    topic_table,
+)
 from ledgermq.client.admin.users import list_users
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.bodies.group import (
-    ConsumerOffsetTable,
-    DelayOffsetTable,
-    SubscriptionGroupTable,
-)
 from ledgermq.remoting.bodies.registration import RETIRED_PREFIX, retired_topic
-from ledgermq.remoting.bodies.route import UNDELIVERED, ClusterInfo, KVTable, TopicList
-from ledgermq.remoting.bodies.stats import (
-    BrokerConsumeStats,
-    ConsumeStats,
-    MessageQueue,
-    OffsetWrapper,
-    TopicStatsTable,
-)
-from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.bodies.route import UNDELIVERED
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
-from ledgermq.remoting.headers.namesrv import KVNamespaceRequest
-from ledgermq.remoting.headers.offset import OffsetResponse, QueueOffsetRequest
-from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
-from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import (
     DLQ_PREFIX,
     HALF_TOPIC,
@@ -45,28 +46,16 @@ from ledgermq.remoting.names import (
     SELF_TEST_TOPIC,
     TRANSACTION_GROUP,
 )
+from ledgermq.remoting.response_codes import ResponseCode
 
-from .facts import Broker, Cluster, Members, TopicTable
-from .failover import NoLeaderError
+from .facts import Broker, Cluster, Members
 from .remaining import Remaining, behind, implied_readers, needs_reader
 from .uncounted import uncounted
 
-# Request of RocketMQ 5 for the number of timer messages of each topic.
-_TIMER_METRICS = 61
 _WITHOUT_USERS = (ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.SYSTEM_ERROR)
 _OF_GROUPS = (RETRY_PREFIX, DLQ_PREFIX)
 
-
-class _TimerCount(Body):
-    """Number of timer messages of a topic."""
-
-    count: int = 0
-
-
-class _Timers(Body):
-    """Response to request 61, the timer's metrics."""
-
-    timing_count: dict[str, _TimerCount] = {}
+T = TypeVar("T")
 
 
 async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
@@ -75,9 +64,7 @@ async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
     Raises:
         AdminError: a server does not respond or returns an error, or that side has no broker.
     """
-    responses, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
-    _require_responses(problems)
-    name_servers = {address: properties(a.body, address) for address, a in responses.items()}
+    name_servers = _of_all(*await name_server_configs(session))
     brokers = tuple(await brokers_of_side(session, own=own))
     groups = {name for broker in brokers for name in broker.groups}
     members = {name: await _members(session, name) for name in sorted(groups)}
@@ -89,12 +76,14 @@ async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
     )
 
 
-def _require_responses(problems: Mapping[str, LedgerMQError]) -> None:
+def _of_all(result: T, problems: Problems) -> T:
+    """Return the result of an operation if every name server has responded."""
     if problems:
         raise AdminError(
             "; ".join(f"the name server {address}: {e}" for address, e in problems.items()),
             "Start it, or correct -n",
         )
+    return result
 
 
 async def brokers_of_side(session: Session, *, own: bool) -> list[Broker]:
@@ -122,7 +111,7 @@ async def _found(session: Session, *, own: bool) -> list[Broker]:
     if not found:
         listed = "; ".join(
             f"{address} lists {', '.join(sorted(info.broker_addr_table)) or 'no broker'}"
-            for address, info in (await _cluster_infos(session)).items()
+            for address, info in _of_all(*await cluster_infos(session)).items()
         )
         raise AdminError(
             f"the cluster has no {'broker of ledgermq' if own else 'Java broker'}: {listed}",
@@ -131,22 +120,16 @@ async def _found(session: Session, *, own: bool) -> list[Broker]:
     return found
 
 
-async def _cluster_infos(session: Session) -> dict[str, ClusterInfo]:
-    """Return the brokers of every name server: ledgermq's does not know the Java brokers."""
-    responses, problems = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
-    _require_responses(problems)
-    return {address: ClusterInfo.decode(response.body) for address, response in responses.items()}
-
-
 async def leading_brokers(session: Session) -> list[Broker]:
-    """Return all leaders and masters, with their runtime statistics (request 28) only.
+    """Return all leaders and masters, with their runtime statistics only.
 
     Raises:
         AdminError: a broker has no leader or master, or does not respond.
     """
-    infos = reversed((await _cluster_infos(session)).values())
+    # Ask every name server: ledgermq's does not know the Java brokers.
+    infos = reversed(_of_all(*await cluster_infos(session)).values())
     table = {name: broker for info in infos for name, broker in info.broker_addr_table.items()}
-    missing = [name for name, broker in table.items() if LEADER_ID not in broker.broker_addrs]
+    missing = [name for name, broker in table.items() if not broker.leader]
     if missing:
         raise NoLeaderError(
             f"no leader or master: {', '.join(sorted(missing))}",
@@ -168,30 +151,9 @@ async def leading_brokers(session: Session) -> list[Broker]:
     return found
 
 
-async def runtime_stats(
-    session: Session, address: str, header: RuntimeInfoRequest | None = None
-) -> dict[str, str]:
-    """Return the runtime information of a broker (request 28)."""
-    response = await session.call_broker(address, RequestCode.GET_BROKER_RUNTIME_INFO, header)
-    return KVTable.decode(response.body).table
-
-
 async def with_config(session: Session, broker: Broker) -> Broker:
-    """Add a broker's configuration (request 26)."""
-    response = await session.call_broker(broker.address, RequestCode.GET_BROKER_CONFIG)
-    return replace(broker, config=properties(response.body, broker.address))
-
-
-async def topic_table(session: Session, address: str) -> TopicTable:
-    """Return all topics of a broker (request 21)."""
-    response = await session.call_broker(address, RequestCode.GET_ALL_TOPIC_CONFIG)
-    return TopicTable.decode(response.body)
-
-
-async def system_topics(session: Session, address: str) -> set[str]:
-    """Return the topics that a broker manages itself (request 305)."""
-    response = await session.call_broker(address, RequestCode.GET_SYSTEM_TOPIC_LIST_FROM_BROKER)
-    return set(TopicList.decode(response.body).topic_list)
+    """Add a broker's configuration."""
+    return replace(broker, config=await broker_config(session, broker.address))
 
 
 async def with_details(session: Session, broker: Broker) -> Broker:
@@ -199,8 +161,7 @@ async def with_details(session: Session, broker: Broker) -> Broker:
     address = broker.address
     system = {*await system_topics(session, address), broker.cluster, broker.name}
     topics = await topic_table(session, address)
-    response = await session.call_broker(address, RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG)
-    groups = SubscriptionGroupTable.decode(response.body).subscription_group_table
+    groups = await group_table(session, address)
     broker = await with_config(session, broker)
     return replace(
         broker,
@@ -229,36 +190,26 @@ async def _user_names(session: Session, broker: Broker) -> tuple[str, ...]:
 
 
 async def unread(session: Session, address: str, topic: str | None = None) -> dict[str, int]:
-    """Return the backlog of each consumer group at a broker (requests 21, 208, 317).
+    """Return the backlog of each consumer group at a broker.
 
     The backlog includes the group's retries. With `topic`, only that topic is counted.
     """
-    header = BrokerConsumeStatsRequest(is_order=False)
-    response = await session.call_broker(address, RequestCode.GET_BROKER_CONSUME_STATS, header)
+    stats = await progress_of_all(session, address)
     # Java's 317 covers the write queues of a topic, its 208 the read queues.
     settings = (await topic_table(session, address)).topic_config_table
     narrowed = {name for name, t in settings.items() if t.write_queue_nums < t.read_queue_nums}
     found: dict[str, int] = {}
-    for by_group in BrokerConsumeStats.decode(response.body).consume_stats_list:
+    for by_group in stats.consume_stats_list:
         for group, topics in by_group.items():
             if not is_own_group(group):
                 continue
             rows = {queue: row for one in topics for queue, row in one.offset_table.items()}
             if narrowed and topics:
-                readable = await _progress(session, address, group)
+                readable = (await progress_at(session, address, group)).offset_table
                 rows |= {queue: row for queue, row in readable.items() if queue.topic in narrowed}
             counts = [row.lag for queue, row in rows.items() if topic in (None, queue.topic)]
             found[group] = found.get(group, 0) + sum(counts)
     return found
-
-
-async def _progress(
-    session: Session, address: str, group: str, topic: str | None = None
-) -> dict[MessageQueue, OffsetWrapper]:
-    """The offsets of a group in the read queues of one topic, or of all its topics (208)."""
-    header = ConsumeStatsRequest(consumer_group=group, topic=topic)
-    response = await session.call_broker(address, RequestCode.GET_CONSUME_STATS, header)
-    return ConsumeStats.decode(response.body).offset_table
 
 
 async def remaining(session: Session, broker: Broker) -> Remaining:
@@ -273,9 +224,10 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
         return replace(left, stored=stored, undelivered=known.get(UNDELIVERED, ""))
     groups = await unread(session, address)
     broker = await with_config(session, replace(broker, stats=known))
-    response = await session.call_broker(address, RequestCode.GET_ALL_DELAY_OFFSET)
-    delivered = DelayOffsetTable.decode(response.body).offset_table
-    checked = await _progress(session, address, TRANSACTION_GROUP)
+    delivered = await delay_offsets(session, address)
+    checked = (await progress_at(session, address, TRANSACTION_GROUP)).offset_table
+    # Java creates the topic of half messages only at its first check, so `_ends` may miss them.
+    half = (session, address, HALF_TOPIC, 0)
     return Remaining(
         groups,
         stored,
@@ -284,7 +236,7 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
             {level - 1: offset for level, offset in delivered.items()},
         ),
         transactions=behind(
-            {0: await _half_ends(session, address)},
+            {0: (await first_offset(*half), await next_offset(*half))},
             {q.queue_id: o.consumer_offset for q, o in checked.items() if q.topic == HALF_TOPIC},
         ),
         timers=await _timers(session, broker),
@@ -314,29 +266,12 @@ async def _own_backlog(session: Session, broker: Broker) -> Remaining:
     )
 
 
-async def stored_offsets(session: Session, address: str) -> dict[tuple[str, str], dict[int, int]]:
-    """Return (topic, consumer group) -> queue id -> offset at a broker (request 43)."""
-    response = await session.call_broker(address, RequestCode.GET_ALL_CONSUMER_OFFSET)
-    return _by_reader(response.body)
-
-
-def _by_reader(body: bytes) -> dict[tuple[str, str], dict[int, int]]:
-    table = ConsumerOffsetTable.decode(body).offset_table
-    return {name.partition("@")[::2]: offsets for name, offsets in table.items()}
-
-
-async def queue_ends(session: Session, address: str, topic: str) -> list[int]:
-    """Return the next offset of each queue of a topic (request 202)."""
-    return [end for _, (_, end) in sorted((await _ends(session, address, topic)).items())]
-
-
 async def _timers(session: Session, broker: Broker) -> int:
-    """The number of timer messages and unacknowledged pops of RocketMQ 5 (request 61)."""
+    """The number of timer messages and unacknowledged pops of RocketMQ 5."""
     if not broker.is_on("timerWheelEnable"):
         return 0
-    response = await session.call_broker(broker.address, _TIMER_METRICS)
-    counts = [one.count for one in _Timers.decode(response.body).timing_count.values()]
-    # 61 omits the messages that the timer has not read from its topic yet.
+    counts = await timer_counts(session, broker.address)
+    # They omit the messages that the timer has not read from its topic yet.
     counts.append(int(broker.stats.get("timerOffsetBehind", "0")))
     # A count can be negative after a crash; it must not cancel that of another topic.
     return sum(count for count in counts if count > 0)
@@ -344,49 +279,17 @@ async def _timers(session: Session, broker: Broker) -> int:
 
 async def _ends(session: Session, address: str, topic: str) -> dict[int, tuple[int, int]]:
     """The first and the next offset of each queue; nothing if there is no such topic."""
-    header, accept = TopicRequest(topic=topic), {ResponseCode.TOPIC_NOT_EXIST}
-    code = RequestCode.GET_TOPIC_STATS_INFO
-    response = await session.call_broker(address, code, header, accept=accept)
-    table = TopicStatsTable.decode(response.body).offset_table
+    table = await queue_offsets(session, address, topic, missing_ok=True)
     return {queue.queue_id: (o.min_offset, o.max_offset) for queue, o in table.items()}
 
 
-async def _half_ends(session: Session, address: str) -> tuple[int, int]:
-    """The first and the next offset of half messages (requests 31, 30).
-
-    Request 202 cannot be used: Java creates the topic of half messages only with its first
-    transaction check.
-    """
-    header = QueueOffsetRequest(topic=HALF_TOPIC, queue_id=0)
-    first, end = [
-        OffsetResponse.from_ext((await session.call_broker(address, code, header)).ext).offset
-        for code in (RequestCode.GET_MIN_OFFSET, RequestCode.GET_MAX_OFFSET)
-    ]
-    return first, end
-
-
 async def order_values(session: Session) -> dict[str, str]:
-    """Return the queues of ordered topics at the name server that responds first (request 219)."""
-    header = KVNamespaceRequest(namespace=ORDER_NAMESPACE)
-    responses, problems = await session.ask_name_servers(
-        RequestCode.GET_KVLIST_BY_NAMESPACE, header
-    )
-    _require_responses(
-        {
-            address: e
-            for address, e in problems.items()
-            if not (isinstance(e, PeerError) and e.code == ResponseCode.QUERY_NOT_FOUND)
-        }
-    )
-    return KVTable.decode(next(iter(responses.values())).body).table if responses else {}
+    """Return the queues of ordered topics at the name server that responds first."""
+    return _of_all(*await get_values(session, ORDER_NAMESPACE))
 
 
 async def _members(session: Session, group: str) -> Members | None:
-    try:
-        known = await consumers_of(session, group)
-    except AdminError as e:
-        if e.__cause__ is not None:  # a broker failed, so the group may have orderly members
-            raise
+    if not (known := await connected_consumers(session, group)):
         return None
     ids = [client.client_id for client in known.connection_set]
     return Members(
@@ -400,9 +303,6 @@ async def _members(session: Session, group: str) -> Members | None:
 async def _is_orderly(session: Session, group: str, client_ids: Iterable[str]) -> bool:
     """Whether the first member that responds has an orderly listener."""
     for client_id in client_ids:
-        try:
-            info = await running_info(session, group, client_id)
-        except AdminError:
-            continue
-        return info.properties.get("PROP_CONSUMEORDERLY") == "true"
+        if (orderly := await is_orderly(session, group, client_id)) is not None:
+            return orderly
     return False

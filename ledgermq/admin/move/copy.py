@@ -8,7 +8,9 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.client.admin.session import Session, additions
+from ledgermq.client.admin.groups import put_group
+from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import additions, put_topic
 from ledgermq.client.errors import AdminError
 
 from .cluster_state import brokers_of_side, read_cluster
@@ -80,7 +82,7 @@ async def copy(
             await asyncio.sleep(pause_s)
         for target in targets:
             for topic in plans[target.name].to_open:
-                await session.put_topic(target.address, topic)
+                await put_topic(session, target.address, topic)
             opened = len(plans[target.name].to_open)
             common.progress(f"{target.name}: {opened} topics opened for producers")
         for name, value in _only(topics, old.order_values).items():
@@ -111,10 +113,10 @@ async def create_missing(session: Session, target: Broker, found: Plan) -> None:
     for group in found.groups:
         changes = {f"+{name}": value for name, value in group.attributes.items()}
         with found.recording_rejection(f"group {group.group_name}"):
-            await session.put_group(target.address, group, changes)
+            await put_group(session, target.address, group, changes)
     for topic in found.topics:
         with found.recording_rejection(f"topic {topic.topic_name}"):
-            await session.put_topic(target.address, topic, additions(topic.attributes))
+            await put_topic(session, target.address, topic, additions(topic.attributes))
     found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.rejected]
 
 

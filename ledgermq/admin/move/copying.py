@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 import msgspec
 
 from ledgermq.base.errors import PeerError
+from ledgermq.client.admin.failover import is_failover
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.names import PERM_WRITE
 
 from .facts import Broker
-from .failover import is_failover
 from .findings import missing_feature
 
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 
 from ledgermq.client.admin.layouts import holds_at
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import system_topics, topic_table
 from ledgermq.remoting.bodies.layout import Cut, Hold, TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
-from .cluster_state import system_topics, topic_table
 from .placement import open_queues
 
 

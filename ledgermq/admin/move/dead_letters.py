@@ -1,14 +1,15 @@
 """Copies the dead letters of a broker group that is retired to another one."""
 
 from ledgermq.client.admin.dead_letters import copy_of
+from ledgermq.client.admin.groups import put_offset, stored_offsets
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.session_reads import Queue, ReadRange, bounds, read_messages
 from ledgermq.client.admin.session_sends import Target, send
+from ledgermq.client.admin.topics import put_topic, topic_config, topic_table
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.names import DLQ_PREFIX, TOOLS_GROUP
 
-from .cluster_state import stored_offsets, topic_table
 from .facts import Broker
 
 # A copy for redelivery loses these; a dead letter that only moves keeps them.
@@ -33,9 +34,9 @@ async def carry(session: Session, source: Broker, target: Broker) -> int:
     """Copy dead letters, and return their number. An interruption may copy one of them twice."""
     count = 0
     for queue, offsets in (await not_carried(session, source)).items():
-        if await session.topic_config(target.address, queue.topic) is None:
+        if await topic_config(session, target.address, queue.topic) is None:
             settings = TopicConfig(topic_name=queue.topic, read_queue_nums=1, write_queue_nums=1)
-            await session.put_topic(target.address, settings)
+            await put_topic(session, target.address, settings)
         async for letter in read_messages(session, queue, _from(offsets.start), len(offsets)):
             await _copy(session, letter, queue, target)
             count += 1
@@ -47,7 +48,7 @@ async def _copy(session: Session, letter: MessageExt, queue: Queue, target: Brok
     copy.properties.update({name: v for name, v in letter.properties.items() if name in _KEPT})
     await send(session, copy, Target(target.name, 0, target.address))
     done = letter.queue_offset + 1
-    await session.put_offset(queue.addr, TOOLS_GROUP, queue.topic, queue.queue_id, done)
+    await put_offset(session, queue.addr, TOOLS_GROUP, queue.topic, queue.queue_id, done)
 
 
 def _from(offset: int | None) -> ReadRange:

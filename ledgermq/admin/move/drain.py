@@ -7,15 +7,14 @@ import click
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import BROKER_NAME
+from ledgermq.client.admin.failover import despite_failover
+from ledgermq.client.admin.name_servers import set_writable
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import BrokerNameRequest
 
 from .cluster_state import all_brokers, leading_brokers, remaining
-from .draining import Draining, route_producers_away
+from .draining import Draining
 from .facts import find, is_marked_ordered
-from .failover import despite_failover
 from .moving import release
 from .options import ABANDON, TIMEOUT
 from .placement import open_queues
@@ -53,14 +52,13 @@ async def drain(
     name = broker_name.strip()
     async with common.session(timeout_s * 1000) as session:
         if undo:
-            header = BrokerNameRequest(broker_name=name)
-            await session.update_name_servers(RequestCode.ADD_WRITE_PERM_OF_BROKER, header)
+            await set_writable(session, name, writable=True)
             common.progress(f"Producers may use {name} again.")
             return
         await _check(session, name, watch=watch, anyway=anyway)
 
         async def look() -> Remaining:
-            await route_producers_away(session, name)
+            await set_writable(session, name, writable=False)
             found = await remaining(session, find(await leading_brokers(session), name))
             return found.without_topics(found.without_reader)  # as at a Java broker
 

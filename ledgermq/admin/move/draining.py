@@ -6,11 +6,9 @@ from collections.abc import Awaitable, Callable, Collection
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.admin.group_queries import connections_of
+from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import BrokerNameRequest
 
 from .remaining import Remaining
 
@@ -104,13 +102,3 @@ def _is_quiet(before: Remaining | None, now: Remaining | None) -> bool:
     if before is None or now is None:
         return False
     return before.is_empty and now.is_empty and before.stored == now.stored
-
-
-async def route_producers_away(session: Session, name: str) -> None:
-    """Remove a broker's write permission from the routes (request 205).
-
-    Repeat it in every round: a name server forgets it at a restart, and when the broker registers
-    changed topics.
-    """
-    header = BrokerNameRequest(broker_name=name)
-    await session.update_name_servers(RequestCode.WIPE_WRITE_PERM_OF_BROKER, header)

@@ -5,17 +5,11 @@ from dataclasses import dataclass, field
 
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigSerializeWrapper
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import NODE
 
 # Prefix of the version that a ledgermq broker reports.
 _OWN_VERSION = "ledgermq"
-
-
-class TopicTable(TopicConfigSerializeWrapper):
-    """Response to GET_ALL_TOPIC_CONFIG, with RocketMQ 5's static topics, which ledgermq lacks."""
-
-    topic_queue_mapping_detail_map: dict[str, object] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,18 +9,18 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from ledgermq.admin import output
-from ledgermq.client.admin.group_queries import clustering_groups_of, groups_of, is_broadcasting
+from ledgermq.client.admin.connections import clustering_groups_of, is_broadcasting
+from ledgermq.client.admin.groups import groups_of, put_offset, put_request_mode, stored_offsets
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
-from ledgermq.client.admin.session import Session, additions
+from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import additions, put_topic, queue_ends, reserve_hours_in_effect
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import QueueEnds
 from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
-from ledgermq.remoting.bodies.registration import RESERVE_TIME_IN_EFFECT, TopicConfig
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.topic import TopicRequest
+from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.names import PERM_WRITE
 
-from .cluster_state import all_brokers, order_values, queue_ends, stored_offsets
+from .cluster_state import all_brokers, order_values
 from .copy import FIND_QUEUES_S, create_missing
 from .copying import plan, without_reserve_time
 from .facts import Broker, is_marked_ordered
@@ -70,7 +70,7 @@ async def stage(session: Session, brokers: Sequence[Broker], moves: Sequence[Mov
                 if is_new:
                     settings = await _without_ignored_retention(session, brokers, settings)
                 changes = additions(settings.attributes) if is_new else ()
-                await session.put_topic(broker.address, settings, changes)
+                await put_topic(session, broker.address, settings, changes)
         for source in sources:
             await _copy_pop_modes(session, source, broker, added)
     await _wait_for_broadcasting_consumers(session, sorted(growing))
@@ -80,12 +80,11 @@ async def _without_ignored_retention(
     session: Session, brokers: Sequence[Broker], topic: TopicConfig
 ) -> TopicConfig:
     """Drop a `reserve.time` that has no effect: a new group would remove messages by it."""
-    code, header = RequestCode.GET_TOPIC_CONFIG, TopicRequest(topic=topic.topic_name)
     for broker in brokers:
         known = broker.topics.get(topic.topic_name)
         if broker.is_own and known and known.reserve_hours:
-            response = await session.call_broker(broker.address, code, header)
-            if response.field(RESERVE_TIME_IN_EFFECT) == str(topic.reserve_hours):
+            hours = await reserve_hours_in_effect(session, broker.address, topic.topic_name)
+            if hours == str(topic.reserve_hours):
                 return topic
     return without_reserve_time(topic)
 
@@ -123,8 +122,7 @@ async def _copy_pop_modes(
             mode = RequestMode(
                 topic=topic, consumer_group=group, mode=POP_MODE, pop_share_queue_num=stored - 1
             )
-            code = RequestCode.SET_MESSAGE_REQUEST_MODE
-            await session.call_broker(target.address, code, body=mode.encode())
+            await put_request_mode(session, target.address, mode)
 
 
 async def _wait_for_broadcasting_consumers(session: Session, topics: Sequence[str]) -> None:
@@ -173,7 +171,7 @@ async def _switch_priorities(session: Session, brokers: Sequence[Broker], move: 
         if perm & ~topic.perm:
             await _add_start_offsets(session, broker.address, move.topic)
         if perm != topic.perm:
-            await session.put_topic(broker.address, replace(topic, perm=perm))
+            await put_topic(session, broker.address, replace(topic, perm=perm))
 
 
 async def _add_start_offsets(session: Session, address: str, topic: str) -> None:
@@ -182,7 +180,7 @@ async def _add_start_offsets(session: Session, address: str, topic: str) -> None
     for group in await clustering_groups_of(session, topic):
         for queue_id, end in enumerate(ends):
             if not end and queue_id not in known.get((topic, group), {}):
-                await session.put_offset(address, group, topic, queue_id, 0)
+                await put_offset(session, address, group, topic, queue_id, 0)
 
 
 async def release(session: Session, name: str, only: str = "") -> bool:

@@ -5,10 +5,8 @@ With `orderMessageEnable`, Java producers use such a list instead of the topic's
 
 from collections.abc import Mapping
 
-from ledgermq.admin.commands.topic_change import ORDER_NAMESPACE
+from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, put_value
 from ledgermq.client.admin.session import Session
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.namesrv import PutKVConfigRequest
 
 
 def order_value(queues: Mapping[str, int]) -> str:
@@ -23,6 +21,5 @@ def names_in(value: str) -> set[str]:
 
 
 async def put_order_value(session: Session, topic: str, value: str) -> None:
-    """Store a topic's list at all name servers (request 100)."""
-    header = PutKVConfigRequest(namespace=ORDER_NAMESPACE, key=topic, value=value)
-    await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+    """Store a topic's list at all name servers."""
+    await put_value(session, ORDER_NAMESPACE, topic, value)

@@ -10,16 +10,17 @@ from msgspec.structs import replace
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import TOPIC
+from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.layouts import change_layout
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import put_topic, queue_ends
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.names import PERM_WRITE
 
-from .cluster_state import brokers_of_side, order_values, queue_ends, unread
+from .cluster_state import brokers_of_side, order_values, unread
 from .copying import read_only
 from .draining import Draining
 from .facts import Broker
-from .failover import despite_failover
 from .moving import is_ordered, release, stage, switch_producers
 from .options import ABANDON, TIMEOUT
 from .order_values import order_value, put_order_value
@@ -103,7 +104,7 @@ class _Switch:
         if both_if_ordered and await is_ordered(self.session, [*closing, *new], self.topic):
             closing += [broker for broker in new if open_queues(broker.topics[self.topic])]
         for broker in closing:
-            await self.session.put_topic(broker.address, read_only(broker.topics[self.topic]))
+            await put_topic(self.session, broker.address, read_only(broker.topics[self.topic]))
         await self._list_queues({broker.name: 0 for broker in closing})
 
     async def cut(self) -> None:
@@ -134,8 +135,8 @@ class _Switch:
         _, new = await self.sides()
         for broker in new:
             known = broker.topics[self.topic]
-            await self.session.put_topic(
-                broker.address, replace(known, perm=known.perm | PERM_WRITE)
+            await put_topic(
+                self.session, broker.address, replace(known, perm=known.perm | PERM_WRITE)
             )
         await self._list_queues(self._queues(new))
 

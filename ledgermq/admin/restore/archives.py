@@ -10,7 +10,6 @@ from ledgermq.admin import output
 from ledgermq.admin.commands.archive import describe_generation
 from ledgermq.admin.move.cluster_state import leading_brokers
 from ledgermq.admin.move.facts import Broker
-from ledgermq.admin.move.failover import despite_failover
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.broker.archive.archived_log import ArchivedLog
 from ledgermq.broker.archive.generations import ArchiveReader
@@ -18,6 +17,7 @@ from ledgermq.broker.archive.names import group_prefix
 from ledgermq.broker.archive.open_store import open_store
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
+from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies import route

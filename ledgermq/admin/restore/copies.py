@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
-from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from ledgermq.remoting.message import PropertyName, SysFlag
 from ledgermq.remoting.message.batch import BatchItem, encode_batch
@@ -68,8 +67,8 @@ def _shares_header(first: OutgoingRecord, message: OutgoingRecord) -> bool:
 
 def send_request(
     topic: str, queue_id: int, batch: Sequence[OutgoingRecord]
-) -> tuple[RequestCode, SendMessageRequestV2, bytes]:
-    """Return code, header and body of the request for one of the `batches`."""
+) -> tuple[SendMessageRequestV2, bytes]:
+    """Return header and body of the request for one of the `batches`."""
     first = batch[0]
     header = SendMessageRequestV2(
         producer_group=RESTORE_GROUP,
@@ -85,6 +84,6 @@ def send_request(
     # Only a batch carries properties that are not UTF-8, and only a single send the largest body.
     if len(batch) == 1 and text.encode() == items[0].properties:
         header.properties = text
-        return RequestCode.SEND_MESSAGE_V2, header, first.body
+        return header, first.body
     header.batch = True
-    return RequestCode.SEND_BATCH_MESSAGE, header, encode_batch(items)
+    return header, encode_batch(items)

@@ -11,10 +11,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from ledgermq.admin.move.facts import Broker
-from ledgermq.admin.move.failover import despite_failover
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.archive.past_topic import PastTopic
 from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.layouts import change_layout, layout_at
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.registration import TopicConfig

@@ -11,21 +11,21 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from ledgermq.admin.move.cluster_state import queue_ends
-from ledgermq.admin.move.failover import NoLeaderError, despite_failover, is_failover
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
-from ledgermq.client.admin.session import Session, additions
+from ledgermq.client.admin.failover import NoLeaderError, despite_failover, is_failover
+from ledgermq.client.admin.groups import put_offset
+from ledgermq.client.admin.messages import queue_units, record_at
+from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.session_sends import send_once
+from ledgermq.client.admin.topics import additions, put_topic, queue_ends, topic_config
 from ledgermq.client.errors import AdminError
-from ledgermq.client.routing.failure import STORED_CODES
-from ledgermq.remoting.bodies.consumer import ConsumeQueueBody
 from ledgermq.remoting.bodies.layout import layout_text
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.headers.query import QueryConsumeQueueRequest, ViewMessageRequest
-from ledgermq.remoting.headers.send import SendMessageResponse
-from ledgermq.remoting.names import LEADER_ID, TOOLS_GROUP
+from ledgermq.remoting.headers.query import QueryConsumeQueueRequest
+from ledgermq.remoting.names import TOOLS_GROUP
+from ledgermq.remoting.response_codes import ResponseCode
 
 from .copies import batches, is_copy, send_request
 from .plan import Queue
@@ -61,15 +61,15 @@ class Target:
     async def _leader(self, broker: str) -> str:
         if address := self._leaders.get(broker):
             return address
-        group = (await self._session.cluster_info()).broker_addr_table.get(broker)
-        if group is None or LEADER_ID not in group.broker_addrs:
+        group = await self._session.broker_group(broker)
+        if group is None or not (address := group.leader):
             raise NoLeaderError(f"{broker} has no leader", "Start it, and repeat the command")
-        self._leaders[broker] = group.broker_addrs[LEADER_ID]
-        return group.broker_addrs[LEADER_ID]
+        self._leaders[broker] = address
+        return address
 
     async def settings(self, broker: str) -> TopicConfig | None:
         """Return the topic's settings at a group; None if it does not have the topic."""
-        return await self._at_leader(broker, lambda a: self._session.topic_config(a, self.topic))
+        return await self._at_leader(broker, lambda a: topic_config(self._session, a, self.topic))
 
     async def put_settings(
         self, broker: str, settings: TopicConfig, layout: Mapping[str, int]
@@ -77,17 +77,17 @@ class Target:
         """Create the topic at a group, or give it exactly these settings and attributes."""
 
         async def put(address: str) -> None:
-            known = await self._session.topic_config(address, self.topic) or TopicConfig()
+            known = await topic_config(self._session, address, self.topic) or TopicConfig()
             changes = [f"-{name}" for name in known.attributes.keys() - settings.attributes.keys()]
             changes += additions(settings.attributes)
             named = replace(settings, topic_name=self.topic)
-            await self._session.put_topic(address, named, changes, layout_text(layout))
+            await put_topic(self._session, address, named, changes, layout_text(layout))
 
         await self._at_leader(broker, put)
 
     async def put_offset(self, group: str, queue: Queue, offset: int) -> None:
         """Store a consumer group's offset."""
-        put = self._session.put_offset
+        put = partial(put_offset, self._session)
         await self._at_leader(
             queue.broker, lambda a: put(a, group, self.topic, queue.queue_id, offset)
         )
@@ -97,7 +97,7 @@ class Target:
 
         async def ask(address: str) -> list[int]:
             if settled:  # its response follows the commit of all earlier entries
-                await self._session.put_offset(address, TOOLS_GROUP, self.topic, 0, 0)
+                await put_offset(self._session, address, TOOLS_GROUP, self.topic, 0, 0)
             return await queue_ends(self._session, address, self.topic)
 
         return await self._at_leader(broker, ask)
@@ -110,13 +110,12 @@ class Target:
 
     async def _read(self, queue_id: int, offset: int, address: str) -> OutgoingRecord | None:
         """Read without a pull, which the closed topic would refuse."""
-        call = partial(self._session.call_broker, address)
         place = QueryConsumeQueueRequest(topic=self.topic, queue_id=queue_id, index=offset, count=1)
-        found = ConsumeQueueBody.decode((await call(RequestCode.QUERY_CONSUME_QUEUE, place)).body)
+        found = await queue_units(self._session, address, place)
         if not found.queue_data:
             return None
-        header = ViewMessageRequest(offset=found.queue_data[0].physic_offset)
-        return read_stored((await call(RequestCode.VIEW_MESSAGE_BY_ID, header)).body)
+        position = found.queue_data[0].physic_offset
+        return read_stored(await record_at(self._session, address, position))
 
     def has_others(self, queue: Queue) -> AdminError:
         """Return the refusal of a topic that holds other messages than the restored ones."""
@@ -166,11 +165,9 @@ class Target:
     async def _send(self, queue: Queue, batch: Sequence[OutgoingRecord]) -> int | None:
         """Send once; return the offset of the first message, or None if it may be lost again."""
         address = await despite_failover(partial(self._leader, queue.broker))
-        code, header, body = send_request(self.topic, queue.queue_id, batch)
-        answer = await self._session.call_broker(address, code, header, body, accept=STORED_CODES)
-        if answer.code != ResponseCode.SUCCESS:
-            return None
-        return SendMessageResponse.of(answer).queue_offset
+        return await send_once(
+            self._session, address, *send_request(self.topic, queue.queue_id, batch)
+        )
 
 
 def _may_pass(error: AdminError) -> bool:

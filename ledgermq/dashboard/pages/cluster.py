@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.formats import duration, moment, rate, size
 from ledgermq.dashboard.history import CANDIDATE, DOWN, OUTSIDE, Broker
@@ -34,7 +35,6 @@ from ledgermq.remoting.bodies.route import (
     MISSING_COPIES,
     WAITING_FOR,
 )
-from ledgermq.remoting.codes import RequestCode
 
 TONES: Mapping[str, Tone] = {
     "leader": "good",
@@ -179,10 +179,9 @@ async def one_broker(ask: Ask) -> Page:
     if broker.role == DOWN:
         blocks.insert(0, Notice(t("silent_since", time=moment(broker.answered_ms)), "bad"))
     else:
-        answer = await ask.session.call_broker(address, RequestCode.GET_BROKER_CONFIG)
-        lines = (line.partition("=") for line in answer.body.decode(errors="replace").splitlines())
+        keys = await broker_config(ask.session, address)
         # Keys without a value have no effect.
-        config = {name: value for name, _, value in lines if value and ask.matches(name)}
+        config = {name: value for name, value in keys.items() if value and ask.matches(name)}
         status = {name: value for name, value in sorted(info.items()) if ask.matches(name)}
         search = ask.search(t("search_keys"))
         blocks += [

@@ -6,13 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from ledgermq.admin.commands.group_progress import running_info
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.admin import QueueLag
+from ledgermq.client.admin.connections import connected_consumers, running_info
 from ledgermq.client.result import MessageQueue
 from ledgermq.dashboard.formats import NOTHING, moment
-from ledgermq.dashboard.questions import connected
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
     Card,
@@ -44,7 +43,9 @@ _MOST = 200
 async def consumer(ask: Ask) -> Page:
     """Show queues, members, and members that subscribe something else."""
     t, group = ask.t, ask.value("group")
-    queues, members = await asyncio.gather(ask.admin.lag(group), connected(ask.session, group))
+    queues, members = await asyncio.gather(
+        ask.admin.lag(group), connected_consumers(ask.session, group)
+    )
     clients = members.connection_set if members else []
     chosen = ask.matching(clients, lambda c: f"{c.client_id} {c.client_addr}")
     asked = clients if len(clients) <= _MOST else chosen[:_MOST]

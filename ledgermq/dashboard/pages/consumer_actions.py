@@ -4,9 +4,8 @@ from datetime import datetime
 
 from msgspec.structs import replace
 
-from ledgermq.client.admin.group_queries import group_settings
+from ledgermq.client.admin.groups import group_config, group_settings, put_group
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.questions import all_leaders
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Field, Form, hidden
 
@@ -57,18 +56,18 @@ async def skip(ask: Ask) -> Done:
 
 @action("/consumer/change")
 async def change(ask: Ask) -> Done:
-    """Store the group's settings at every leader (200)."""
+    """Store the group's settings at every leader."""
     group = ask.value("group")
     settings = await group_settings(ask.session, group)
     if settings is None:
         raise AdminError(f"no broker has the consumer group {group}", "It may have been deleted")
     retries = ask.number("retries", settings.retry_max_times)
-    for address in (await all_leaders(ask.session)).values():
-        known = await ask.session.group_config(address, group) or settings
+    for address in (await ask.session.leaders()).values():
+        known = await group_config(ask.session, address, group) or settings
         new = replace(
             known, retry_max_times=retries, consume_enable=ask.value("enabled") != "false"
         )
-        await ask.session.put_group(address, new)
+        await put_group(ask.session, address, new)
     return Done(ask.t("group_changed", name=group))
 
 
@@ -76,6 +75,6 @@ async def change(ask: Ask) -> Done:
 async def delete(ask: Ask) -> Done:
     """Delete a group with its offsets."""
     group = ask.value("group")
-    await all_leaders(ask.session)  # otherwise a group without a leader would keep it
+    await ask.session.leaders()  # otherwise a group without a leader would keep it
     await ask.admin.delete_group(group)
     return Done(ask.t("deleted", name=group), "/consumers")

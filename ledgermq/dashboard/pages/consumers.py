@@ -2,9 +2,9 @@
 
 import asyncio
 
-from ledgermq.admin.commands.group_progress import groups_in_use, progress
+from ledgermq.client.admin.connections import connected_consumers
+from ledgermq.client.admin.groups import groups_in_use, progress
 from ledgermq.dashboard.formats import rate
-from ledgermq.dashboard.questions import connected
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Badge, Card, Column, Empty, Link, Page, Table, url
 
@@ -35,7 +35,7 @@ async def consumers(ask: Ask) -> Page:
 async def _row(ask: Ask, group: str) -> list[object]:
     t = ask.t
     stats, members = await asyncio.gather(
-        progress(ask.session, group), connected(ask.session, group)
+        progress(ask.session, group), connected_consumers(ask.session, group)
     )
     lag = sum(o.lag for o in stats.offset_table.values())
     if members is None:

@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 
 from ledgermq.client.admin.dead_letters import DeadLetter
+from ledgermq.client.admin.messages import Place, message_at, place_of
 from ledgermq.client.admin.session_reads import ReadRange, read_messages, readable_queues
-from ledgermq.dashboard.finding import Place, message_at, place_of
+from ledgermq.client.admin.topics import topic_offsets
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import ROWS, Ask, Done, action, page
 from ledgermq.dashboard.view import (
@@ -47,7 +48,7 @@ async def dead_letters(ask: Ask) -> Page:
 
 
 async def _row(ask: Ask, group: str) -> list[object]:
-    offsets = (await ask.session.topic_offsets(DLQ_PREFIX + group)).values()
+    offsets = (await topic_offsets(ask.session, DLQ_PREFIX + group)).values()
     return [
         Link(group, url("/dead-letters", group=group)),
         sum(o.max_offset - o.min_offset for o in offsets),

@@ -2,8 +2,9 @@
 
 import asyncio
 
-from ledgermq.client.admin.group_queries import groups_of
-from ledgermq.dashboard.finding import Report, message_at, reports
+from ledgermq.client.admin.groups import groups_of
+from ledgermq.client.admin.messages import message_at
+from ledgermq.client.admin.traces import Report, reports
 from ledgermq.dashboard.formats import moment, size
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (

@@ -1,16 +1,13 @@
 """What users may do with a message: send it again, or give it to a consumer."""
 
+from ledgermq.client.admin.connections import connected_consumers
 from ledgermq.client.admin.dead_letters import DeadLetter, copy_of
-from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.groups import groups_of
+from ledgermq.client.admin.messages import Place, consume_directly, message_at, place_of
 from ledgermq.client.admin.session_sends import send
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.finding import Place, message_at, place_of
-from ledgermq.dashboard.questions import all_leaders, connected
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Field, Form, hidden
-from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
 from ledgermq.remoting.message import MessageExt
 from ledgermq.remoting.names import DLQ_PREFIX
 
@@ -30,7 +27,7 @@ async def message_forms(ask: Ask, message: MessageExt) -> list[Form]:
     forms = [Form(t("send_again"), "/message/send", of, t("send_again_hint"))]
     consumers: dict[str, str] = {}
     for group in await groups_of(ask.session, message.topic):
-        if members := await connected(ask.session, group):
+        if members := await connected_consumers(ask.session, group):
             consumers |= {
                 f"{group} {client.client_id}": f"{group}: {client.client_id}"
                 for client in members.connection_set
@@ -59,18 +56,11 @@ async def deliver_again(ask: Ask) -> Done:
 
 @action("/message/consume")
 async def consume(ask: Ask) -> Done:
-    """Let one consumer process the message, and show what it answers (309)."""
+    """Let one consumer process the message, and show what it answers."""
     message = await message_at(ask.session, place_in(ask))
     group, _, client = ask.value("consumer").partition(" ")
-    header = ConsumeMessageDirectlyRequest(
-        consumer_group=group, client_id=client, msg_id=message.offset_msg_id
-    )
-    answer = await ask.session.call_broker(
-        (await all_leaders(ask.session))[message.broker_name],
-        RequestCode.CONSUME_MESSAGE_DIRECTLY,
-        header,
-    )
-    result = ConsumeMessageDirectlyResult.decode(answer.body)
+    leader = (await ask.session.leaders())[message.broker_name]
+    result = await consume_directly(ask.session, leader, group, client, message.offset_msg_id)
     if result.consume_result != "CR_SUCCESS":
         raise AdminError(
             f"{client} answered {result.consume_result}: {result.remark or 'no reason given'}",

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from ledgermq.client.admin.session_reads import newest
+from ledgermq.client.admin.messages import by_key, by_offset_id, place_of
+from ledgermq.client.admin.session_reads import newest, newest_first
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.finding import by_key, by_offset_id, place_of
 from ledgermq.dashboard.formats import moment, size
 from ledgermq.dashboard.routes import ROWS, Ask, page
 from ledgermq.dashboard.view import Card, Code, Column, Empty, Field, Link, Page, Search, Table, url
@@ -47,9 +47,9 @@ async def _find(ask: Ask, topic: str, way: str) -> list[MessageExt]:
     if not text:
         return []
     if way == "key":
-        return await by_key(ask.session, topic, text, ROWS)
+        return newest_first(await by_key(ask.session, topic, text, ROWS))
     by_sender = await by_key(ask.session, topic, text, ROWS, unique=True)
-    return by_sender or await by_offset_id(ask.session, text)
+    return newest_first(by_sender) or await by_offset_id(ask.session, text)
 
 
 def times(ask: Ask) -> list[Field]:

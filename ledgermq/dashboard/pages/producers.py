@@ -1,26 +1,22 @@
 """The connected producers."""
 
-import asyncio
-
 from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.client.admin.connections import producers_at
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Card, Code, Column, Empty, Page, Table
-from ledgermq.remoting.bodies.consumer import ProducerInfo, ProducerTable
+from ledgermq.remoting.bodies.consumer import ProducerInfo
 from ledgermq.remoting.client_versions import version_text
-from ledgermq.remoting.codes import RequestCode
 
 
 @page("/producers", every_s=5.0)
 async def producers(ask: Ask) -> Page:
-    """Ask every leader (328); a producer is connected to each broker that it sends to."""
+    """Ask every leader; a producer is connected to each broker that it sends to."""
     t, iteration = ask.t, IterationLimit()
     # "group client" -> the client.
     found: dict[str, ProducerInfo] = {}
-    for answer in (await ask.session.ask_leaders(RequestCode.GET_ALL_PRODUCER_INFO)).values():
-        table = ProducerTable.decode(answer.body)
-        await asyncio.sleep(0)  # thousands of producers take some time
-        for group, members in table.data.items():
+    for table in (await ask.session.at_leaders(producers_at)).values():
+        for group, members in table.items():
             found |= {f"{group} {member.client_id}": member for member in members}
             await iteration.pause()
     shown, pager = ask.page_of("/producers", sorted(ask.matching(found)))

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from ledgermq.client.admin.admin import QueueLag
-from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.brokers import message_counts
+from ledgermq.client.admin.groups import groups_of
+from ledgermq.client.admin.topics import system_topics, topic_configs, topic_offsets
 from ledgermq.dashboard.formats import moment, rate
-from ledgermq.dashboard.questions import message_rate, settings_of, system_topics
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import (
     Badge,
@@ -39,13 +41,16 @@ def permission(ask: Ask, bits: int) -> Badge:
 async def topic(ask: Ask) -> Page:
     """Show queues, consumers and route."""
     t, name, session = ask.t, ask.value("name"), ask.session
-    settings, offsets, groups, system, (per_second, today) = await asyncio.gather(
-        settings_of(session, name),
-        session.topic_offsets(name),
+    settings, offsets, groups, systems, counts = await asyncio.gather(
+        topic_configs(session, name),
+        topic_offsets(session, name),
         groups_of(session, name),
-        system_topics(session),
-        message_rate(session, "TOPIC_PUT_NUMS", name),
+        session.at_leaders(system_topics),
+        session.at_leaders(partial(message_counts, topic=name)),
     )
+    system = set().union(*systems.values())
+    per_second = sum(count.stats_minute.tps for count in counts.values())
+    today = sum(count.stats_day.sum for count in counts.values())
     shown, pager = ask.page_of("/topic", groups)
     lags = dict(zip(shown, await asyncio.gather(*(ask.admin.lag(g, name) for g in shown)),
                     strict=True))  # fmt: skip

@@ -5,11 +5,11 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from ledgermq.client.admin.admin import QueueLag
-from ledgermq.client.admin.group_queries import groups_of
+from ledgermq.client.admin.groups import groups_of
 from ledgermq.client.admin.reordering import would_reorder, writable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
+from ledgermq.client.admin.topics import put_topic, topic_configs
 from ledgermq.client.errors import AdminError
-from ledgermq.dashboard.questions import all_leaders, settings_of
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Card, Column, Field, Form, Table, hidden, url
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
@@ -115,8 +115,10 @@ async def change(ask: Ask) -> Done:
     name, queues = ask.value("name"), ask.number("queues", 0)
     if not queues:
         raise AdminError("a topic needs a queue", "Give 1 or more")
-    closing, leaders = False, await all_leaders(ask.session)
-    settings = {leaders[b]: config for b, config in (await settings_of(ask.session, name)).items()}
+    closing, leaders = False, await ask.session.leaders()
+    settings = {
+        leaders[b]: config for b, config in (await topic_configs(ask.session, name)).items()
+    }
     permissions = {leader: ask.number("permission", c.perm) for leader, c in settings.items()}
     await _check_order(ask, name, {a: writable_queues(queues, p) for a, p in permissions.items()})
     for leader, config in settings.items():
@@ -125,7 +127,7 @@ async def change(ask: Ask) -> Done:
         new = replace(
             config, write_queue_nums=queues, read_queue_nums=reads, perm=permissions[leader]
         )
-        await ask.session.put_topic(leader, new)
+        await put_topic(ask.session, leader, new)
     return Done(ask.t("queues_closing" if closing else "topic_changed", name=name))
 
 
@@ -135,9 +137,9 @@ async def set_retention(ask: Ask) -> Done:
     name, hours = ask.value("name"), ask.value("hours") or "-1"
     if not hours.removeprefix("-").isdecimal():
         raise AdminError(f"{hours!r} is no number of hours", "Give a whole number, or nothing")
-    leaders = await all_leaders(ask.session)
-    for broker, c in (await settings_of(ask.session, name)).items():
-        await ask.session.put_topic(leaders[broker], c, [f"+{RESERVE_TIME}={hours}"])
+    leaders = await ask.session.leaders()
+    for broker, c in (await topic_configs(ask.session, name)).items():
+        await put_topic(ask.session, leaders[broker], c, [f"+{RESERVE_TIME}={hours}"])
     return Done(ask.t("topic_changed", name=name))
 
 
@@ -186,7 +188,7 @@ def _left(settings: Mapping[str, TopicConfig], queues: Sequence[QueueLag]) -> in
 async def finish(ask: Ask) -> Done:
     """Remove the closed queues, if every consumer group has read them."""
     name = ask.value("name")
-    leaders, settings = await all_leaders(ask.session), await settings_of(ask.session, name)
+    leaders, settings = await ask.session.leaders(), await topic_configs(ask.session, name)
     for group in await groups_of(ask.session, name):
         if left := _left(settings, await ask.admin.lag(group, name)):
             raise AdminError(
@@ -195,5 +197,5 @@ async def finish(ask: Ask) -> Done:
             )
     for broker, config in settings.items():
         new = replace(config, read_queue_nums=config.write_queue_nums)
-        await ask.session.put_topic(leaders[broker], new)
+        await put_topic(ask.session, leaders[broker], new)
     return Done(ask.t("topic_changed", name=name))

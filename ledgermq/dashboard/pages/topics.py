@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Sequence
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.client.admin.topics import system_topics, topic_offsets, topic_table
 from ledgermq.dashboard.formats import moment
-from ledgermq.dashboard.questions import system_topics, topic_settings
 from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Card, Column, Empty, Link, Page, Table, url
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -21,7 +21,10 @@ _KINDS = ("normal", "retry", "dead", "system")
 async def topics(ask: Ask) -> Page:
     """Show the topics of one kind."""
     t = ask.t
-    tables, system = await asyncio.gather(topic_settings(ask.session), system_topics(ask.session))
+    at_leaders = ask.session.at_leaders
+    by_broker, systems = await asyncio.gather(at_leaders(topic_table), at_leaders(system_topics))
+    tables = {broker: table.topic_config_table for broker, table in by_broker.items()}
+    system = set().union(*systems.values())
     kind = ask.choice("kind", _KINDS)
     names = set[str]().union(*tables.values())
     found = sorted(name for name in ask.matching(names) if kind_of(name, system) == kind)
@@ -62,7 +65,7 @@ def kind_of(name: str, system: set[str]) -> str:
 
 async def _row(ask: Ask, name: str, configs: Sequence[TopicConfig]) -> list[object]:
     try:
-        offsets = (await ask.session.topic_offsets(name)).values()
+        offsets = (await topic_offsets(ask.session, name)).values()
     except LedgerMQError:  # created or deleted at this moment, or no name server answers
         offsets = None
     return [

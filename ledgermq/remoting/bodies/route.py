@@ -3,6 +3,8 @@
 
 from collections.abc import Mapping
 
+from ledgermq.remoting.names import LEADER_ID
+
 from .base import Body
 
 # The clients that get write aliases, because they retry a failed send at another broker name. The
@@ -30,6 +32,11 @@ class BrokerData(Body):
     broker_addrs: dict[int, str] = {}
     zone_name: str | None = None
     enable_acting_master: bool = False
+
+    @property
+    def leader(self) -> str | None:
+        """The address of the leader or master, if there is one."""
+        return self.broker_addrs.get(LEADER_ID)
 
 
 class TopicRouteData(Body):

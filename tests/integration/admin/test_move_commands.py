@@ -6,8 +6,8 @@ import pytest
 
 from ledgermq.admin.move import draining
 from ledgermq.admin.move.command import move
-from ledgermq.admin.move.facts import TopicTable
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.topics import TopicTable
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import TopicList

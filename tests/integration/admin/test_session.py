@@ -3,6 +3,7 @@
 import pytest
 
 from ledgermq.base.errors import ConnectError, LedgerMQError, PeerError
+from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session, TopicMissingError, readable_address
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.namesrv.app import NamesrvApp
@@ -154,7 +155,7 @@ async def test_returns_statistics_or_the_error_of_each_broker(name_server, make_
     [dead] = free_ports(1)
     dead_address = f"127.0.0.1:{dead}"
     async with Session([name_server]) as session:
-        found = await session.runtime_infos([good.address, dead_address, refusing.address])
+        found = await runtime_infos(session, [good.address, dead_address, refusing.address])
 
     assert found[good.address] == FIGURES
     assert isinstance(found[dead_address], ConnectError)
@@ -164,7 +165,7 @@ async def test_returns_statistics_or_the_error_of_each_broker(name_server, make_
 async def test_returns_an_error_for_undecodable_statistics(name_server, broker):
     broker.answers = {Code.GET_BROKER_RUNTIME_INFO: lambda _: response(0, body=b"{")}
     async with Session([name_server]) as session:
-        found = await session.runtime_infos([broker.address])
+        found = await runtime_infos(session, [broker.address])
 
     assert isinstance(found[broker.address], LedgerMQError)
 

@@ -10,7 +10,6 @@ from ledgermq import InvalidArgument, sync
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.group.node import Node
 from ledgermq.celery_transport.priorities import declared_levels, task_priority
-from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import ResponseCode
 from tests.support import wait_until
@@ -83,7 +82,7 @@ async def test_account_without_get_is_warned_only_of_other_levels(
     def administrator(url: str) -> None:
         with Connection(url) as connection:
             put(connection, JOBS, 1)
-        monkeypatch.setattr(Session, "topic_config", forbidden)
+        monkeypatch.setattr("ledgermq.celery_transport.catalog.topic_config", forbidden)
 
     def worker(url: str) -> None:
         with Connection(url) as connection:

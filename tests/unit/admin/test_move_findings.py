@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from ledgermq.admin.commands.broker import properties
 from ledgermq.admin.move.copying import wanted_topics
 from ledgermq.admin.move.facts import Broker, Cluster, Members
 from ledgermq.admin.move.findings import Verdict, examine
 from ledgermq.admin.move.needs import needs, size_text
+from ledgermq.client.admin.brokers import properties
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import KVTable

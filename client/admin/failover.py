@@ -6,10 +6,11 @@ from typing import TypeVar
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.client.admin.session import Unreachable
 from ledgermq.client.errors import AdminError
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.remoting.command import response
+
+from .session import Unreachable
 
 T = TypeVar("T")
 

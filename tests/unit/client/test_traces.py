@@ -1,6 +1,6 @@
-"""What clients report about a message, and where a message is."""
+"""What clients report about a message."""
 
-from ledgermq.dashboard.finding import Report, _read_reports
+from ledgermq.client.admin.traces import Report, read_reports
 from ledgermq.remoting.message import MessageExt
 
 SENT = ["Pub", "1000", "region", "shop", "Orders", "ID", "tag", "key", "host", "5", "12", "0", "X"]
@@ -16,7 +16,7 @@ def test_reports_of_one_message() -> None:
     others = [[*SENT[:5], "OTHER", *SENT[6:], "true"], ["Pub", "1"], [""]]
     records = [[*SENT, "true"], *others, CONSUMED]
     body = "\x02".join("\x01".join(record) for record in records)
-    assert list(_read_reports(message(body), "ID")) == [
+    assert list(read_reports(message(body), "ID")) == [
         Report(True, "shop", "10.0.0.7", 1000, 12, True),
         Report(False, "stock", "10.0.0.7", 2000, 7, False),
     ]

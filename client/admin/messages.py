@@ -1,0 +1,144 @@
+"""Operations on stored messages: find them by key, by id or at a place; consume or recall one."""
+
+from typing import NamedTuple
+
+from ledgermq.base.errors import PeerError
+from ledgermq.base.net.addresses import join_address
+from ledgermq.client.errors import AdminError, response_code
+from ledgermq.remoting.bodies.consumer import ConsumeMessageDirectlyResult, ConsumeQueueBody
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.client import ConsumeMessageDirectlyRequest
+from ledgermq.remoting.headers.query import (
+    QueryConsumeQueueRequest,
+    QueryMessageRequest,
+    ViewMessageRequest,
+)
+from ledgermq.remoting.headers.send import RecallMessageRequest
+from ledgermq.remoting.message import MessageExt, decode_records, parse_offset_msg_id
+from ledgermq.remoting.message.recall_handle import RecallHandle
+from ledgermq.remoting.names import TOOLS_GROUP
+
+from .session import Session, readable_address
+from .session_reads import (
+    ReadRange,
+    read_messages,
+    readable_queues,
+)
+
+_EVER_MS = (1 << 63) - 1
+
+
+async def by_key(
+    session: Session,
+    topic: str,
+    key: str,
+    count: int,
+    *,
+    unique: bool = False,
+    begin_ms: int | None = None,
+    end_ms: int | None = None,
+) -> list[MessageExt]:
+    """Return the messages with a key, or with a sender's id if `unique`; the oldest first."""
+    header = QueryMessageRequest(
+        topic=topic,
+        key=key,
+        max_num=count,
+        begin_timestamp=begin_ms or 0,
+        end_timestamp=end_ms or _EVER_MS,
+        unique_key_query=unique,
+    )
+    found = []
+    for broker in (await session.route(topic)).broker_datas:
+        if address := readable_address(broker):
+            response = await session.call_broker(
+                address, RequestCode.QUERY_MESSAGE, header, accept={ResponseCode.QUERY_NOT_FOUND}
+            )
+            for message in decode_records(response.body):
+                message.broker_name = broker.broker_name
+                found.append(message)
+    return sorted(found, key=lambda message: message.store_timestamp_ms)
+
+
+async def record_at(session: Session, address: str, position: int) -> bytes:
+    """Return the record at a position of a broker's log."""
+    header = ViewMessageRequest(offset=position)
+    return (await session.call_broker(address, RequestCode.VIEW_MESSAGE_BY_ID, header)).body
+
+
+async def by_offset_id(session: Session, offset_id: str) -> list[MessageExt]:
+    """Return the message with an id that a broker of this cluster has made; ask no other host."""
+    try:
+        known = parse_offset_msg_id(offset_id)
+    except PeerError:
+        return []
+    address = join_address(known.ip, known.port)
+    for name, data in (await session.cluster_info()).broker_addr_table.items():
+        if address in data.broker_addrs.values():
+            try:
+                [message] = decode_records(await record_at(session, address, known.offset))
+            except AdminError as e:
+                if response_code(e) == ResponseCode.SYSTEM_ERROR:
+                    return []
+                raise
+            message.broker_name = name
+            return [message]
+    return []
+
+
+async def queue_units(
+    session: Session, address: str, query: QueryConsumeQueueRequest
+) -> ConsumeQueueBody:
+    """Return units of a consume queue."""
+    return await session.read(address, RequestCode.QUERY_CONSUME_QUEUE, ConsumeQueueBody, query)
+
+
+async def consume_directly(
+    session: Session, address: str, group: str, client_id: str, offset_id: str
+) -> ConsumeMessageDirectlyResult:
+    """Let one consumer process a message of the broker at `address`; return its result."""
+    code = RequestCode.CONSUME_MESSAGE_DIRECTLY
+    header = ConsumeMessageDirectlyRequest(
+        consumer_group=group, client_id=client_id, msg_id=offset_id
+    )
+    return await session.read(address, code, ConsumeMessageDirectlyResult, header)
+
+
+async def recall(session: Session, leader: str, handle: RecallHandle) -> bool:
+    """Recall a timer message; return False if it has become due."""
+    header = RecallMessageRequest(topic=handle.topic, recall_handle=handle.text())
+    response = await session.call_broker(
+        leader, RequestCode.RECALL_MESSAGE, header, accept={ResponseCode.ILLEGAL_OPERATION}
+    )
+    return response.code == ResponseCode.SUCCESS
+
+
+class Place(NamedTuple):
+    """Where a message is; it stays there when another node leads."""
+
+    topic: str
+    broker: str
+    queue: int
+    offset: int
+
+
+def place_of(message: MessageExt) -> Place:
+    """Return where a message is."""
+    return Place(message.topic, message.broker_name, message.queue_id, message.queue_offset)
+
+
+async def message_at(session: Session, place: Place) -> MessageExt:
+    """Return the message at a place.
+
+    Raises:
+        AdminError: there is none.
+    """
+    route = await session.route(place.topic)
+    [queue] = readable_queues(route, place.topic, place.broker, place.queue)
+    wanted = ReadRange(TOOLS_GROUP, place.offset, None, None)
+    async for message in read_messages(session, queue, wanted, 1):
+        if message.queue_offset == place.offset:
+            return message
+    raise AdminError(
+        f"{place.topic} has no message {place.offset} in queue {place.queue} of {place.broker}",
+        "Old messages are removed after fileReservedTime hours",
+    )

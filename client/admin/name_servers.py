@@ -1,0 +1,88 @@
+"""Operations on name servers. They do not replicate to each other, so changes go to all."""
+
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.remoting.bodies.route import ClusterInfo, KVTable
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.namesrv import (
+    AddWritePermResponse,
+    BrokerNameRequest,
+    GetKVConfigResponse,
+    KVConfigRequest,
+    KVNamespaceRequest,
+    PutKVConfigRequest,
+    WipeWritePermResponse,
+)
+
+from .brokers import properties
+from .session import Session
+
+# Its values are the queues of ordered topics, as in "broker-a:4;RaftNode00:4".
+ORDER_NAMESPACE = "ORDER_TOPIC_CONFIG"
+
+# Name server's address -> why its result is missing.
+Problems = dict[str, LedgerMQError]
+
+
+async def cluster_infos(session: Session) -> tuple[dict[str, ClusterInfo], Problems]:
+    """Return the brokers that each name server has."""
+    responses, problems = await session.ask_name_servers(RequestCode.GET_BROKER_CLUSTER_INFO)
+    return {address: ClusterInfo.decode(r.body) for address, r in responses.items()}, problems
+
+
+async def name_server_configs(session: Session) -> tuple[dict[str, dict[str, str]], Problems]:
+    """Return the configuration of each name server."""
+    responses, problems = await session.ask_name_servers(RequestCode.GET_NAMESRV_CONFIG)
+    return {address: properties(r.body, address) for address, r in responses.items()}, problems
+
+
+async def set_name_server_key(session: Session, key: str, value: str) -> None:
+    """Change a configuration key."""
+    body = f"{key}={value}\n".encode()
+    await session.update_name_servers(RequestCode.UPDATE_NAMESRV_CONFIG, body=body)
+
+
+async def set_writable(session: Session, broker_name: str, *, writable: bool) -> dict[str, int]:
+    """Add or remove a broker's write permission in the routes; return the topics by name server.
+
+    A name server forgets a removal at a restart, and when the broker registers changed topics.
+    """
+    header = BrokerNameRequest(broker_name=broker_name)
+    if writable:
+        added = await session.update_name_servers(RequestCode.ADD_WRITE_PERM_OF_BROKER, header)
+        return {a: AddWritePermResponse.from_ext(r.ext).add_topic_count for a, r in added.items()}
+    wiped = await session.update_name_servers(RequestCode.WIPE_WRITE_PERM_OF_BROKER, header)
+    return {a: WipeWritePermResponse.from_ext(r.ext).wipe_topic_count for a, r in wiped.items()}
+
+
+async def get_value(session: Session, namespace: str, key: str) -> str:
+    """Return a value of the key-value store.
+
+    Raises:
+        BrokerRefused: with QUERY_NOT_FOUND if there is none.
+    """
+    header = KVConfigRequest(namespace=namespace, key=key)
+    response = await session.ask_name_server(RequestCode.GET_KV_CONFIG, header)
+    return GetKVConfigResponse.from_ext(response.ext).value or ""
+
+
+async def get_values(session: Session, namespace: str) -> tuple[dict[str, str], Problems]:
+    """Return the values of a namespace, from the first name server that has some."""
+    code, header = RequestCode.GET_KVLIST_BY_NAMESPACE, KVNamespaceRequest(namespace=namespace)
+    responses, problems = await session.ask_name_servers(code, header)
+    return next((KVTable.decode(r.body).table for r in responses.values()), {}), {
+        address: e
+        for address, e in problems.items()
+        if not (isinstance(e, PeerError) and e.code == ResponseCode.QUERY_NOT_FOUND)
+    }
+
+
+async def put_value(session: Session, namespace: str, key: str, value: str) -> None:
+    """Store a value in the key-value store."""
+    header = PutKVConfigRequest(namespace=namespace, key=key, value=value)
+    await session.update_name_servers(RequestCode.PUT_KV_CONFIG, header)
+
+
+async def delete_value(session: Session, namespace: str, key: str) -> None:
+    """Delete a value from the key-value store."""
+    header = KVConfigRequest(namespace=namespace, key=key)
+    await session.update_name_servers(RequestCode.DELETE_KV_CONFIG, header)
