@@ -135,7 +135,7 @@ class Session:
                 if isinstance(answer, LedgerMQError):
                     problems.append(str(answer))
                     continue
-                self._ask_first(address)
+                self.ask_first(address)
                 try:
                     return require_success(answer)
                 except PeerError as e:
@@ -341,8 +341,8 @@ class Session:
         host = connection.local.rpartition(":")[0].strip("[]") if connection else "127.0.0.1"
         return ip_address(host).packed
 
-    def _ask_first(self, address: str) -> None:
-        """Move a name server that answered to the front of the list."""
+    def ask_first(self, address: str) -> None:
+        """Move a name server to the front of the list."""
         self._name_servers.remove(address)
         self._name_servers.insert(0, address)
 

@@ -1,35 +1,33 @@
 """A pytest plugin that finds tests which depend on the machine's speed: `-p tests.support.stalls`.
 
-It pauses each test a few times at random points, as a busy machine does. A correct test passes.
+It blocks the event loop now and then, as a busy machine does, at the worst moment: just after a
+short timeout has started. A correct test passes.
 """
 
-import inspect
+import asyncio
 import random
-import signal
 import time
-from collections.abc import Generator
+from typing import Any
 
 import pytest
 
-STALL_S = 0.25
-MAX_STALLS = 3
-# CPU time until the first stall. Later gaps grow, so that stalls hit short and long tests alike.
-FIRST_GAP_S = 0.004
+MAX_STALL_S = 0.25
+MAX_STALLS = 6
+CHANCE = 0.5
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Function) -> Generator[None, object, object]:
-    if not inspect.iscoroutinefunction(inspect.unwrap(item.function)):
-        return (yield)
-    gaps = (random.uniform(1e-5, FIRST_GAP_S * 8**n) for n in range(MAX_STALLS))
+@pytest.fixture(autouse=True)
+def stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let some of the test's timers expire before anything else can happen."""
+    call_at, left = asyncio.BaseEventLoop.call_at, MAX_STALLS
 
-    def stall(*_: object) -> None:
-        time.sleep(STALL_S)
-        signal.setitimer(signal.ITIMER_PROF, next(gaps, 0))
+    def stalling(loop: Any, when: float, callback: Any, *arguments: Any, **options: Any) -> Any:
+        nonlocal left
+        delay_s = when - loop.time()
+        is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
+        if left and not is_sleep and 0.005 < delay_s <= MAX_STALL_S and random.random() < CHANCE:
+            left -= 1
+            loop.call_soon(time.sleep, delay_s)
+        return call_at(loop, when, callback, *arguments, **options)
 
-    signal.signal(signal.SIGPROF, stall)
-    signal.setitimer(signal.ITIMER_PROF, next(gaps))
-    try:
-        return (yield)
-    finally:
-        signal.setitimer(signal.ITIMER_PROF, 0)
+    monkeypatch.setattr(asyncio.BaseEventLoop, "call_at", stalling)

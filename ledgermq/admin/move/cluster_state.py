@@ -66,6 +66,9 @@ async def read_cluster(session: Session, *, own: bool = False) -> Cluster:
     """
     name_servers = _of_all(*await name_server_configs(session))
     brokers = tuple(await brokers_of_side(session, own=own))
+    # Consumers are found through one name server; ledgermq's does not know the Java brokers.
+    infos, names = _of_all(*await cluster_infos(session)), {broker.name for broker in brokers}
+    session.ask_first(max(infos, key=lambda a: len(names.intersection(infos[a].broker_addr_table))))
     groups = {name for broker in brokers for name in broker.groups}
     members = {name: await _members(session, name) for name in sorted(groups)}
     return Cluster(

@@ -8,7 +8,6 @@ import pytest
 
 from ledgermq.admin import output
 from ledgermq.admin.commands import cluster as cluster_commands
-from ledgermq.client.admin import session
 from ledgermq.remoting.command import response
 from tests.support import free_ports
 
@@ -135,7 +134,7 @@ async def test_keeps_the_row_of_a_dead_broker(name_server, broker, make_broker):
 
 
 async def test_asks_brokers_concurrently(name_server, make_broker, monkeypatch):
-    monkeypatch.setattr(session, "RUNTIME_INFO_TIMEOUT_MS", 300)
+    monkeypatch.setattr("ledgermq.client.admin.brokers.RUNTIME_INFO_TIMEOUT_MS", 300)
     brokers = [await make_broker() for _ in range(3)]
     waiting = asyncio.Event()
     asked = []
@@ -157,7 +156,7 @@ async def test_asks_brokers_concurrently(name_server, make_broker, monkeypatch):
 
 
 async def test_silent_broker_delays_no_longer_than_its_timeout(name_server, broker, monkeypatch):
-    monkeypatch.setattr(session, "RUNTIME_INFO_TIMEOUT_MS", 700)
+    monkeypatch.setattr("ledgermq.client.admin.brokers.RUNTIME_INFO_TIMEOUT_MS", 700)
     broker.answers = {28: lambda _: None}
 
     result = await mqadmin("clusterList", "-n", name_server)

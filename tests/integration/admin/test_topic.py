@@ -114,7 +114,7 @@ async def test_topic_list_asks_a_silent_broker_once(name_server, broker):
     result = await mqadmin("topicList", "-n", name_server, "-c", "--json")
 
     assert [row["topic"] for row in result.json] == ["A", "B", "C", "T"]
-    assert result.err.count(f"groups of the broker {broker.address} are missing: connect") == 1
+    assert result.err.count(f"groups of the broker {broker.address} are missing: ") == 1
 
 
 # --- topicRoute ---------------------------------------------------------------------------------

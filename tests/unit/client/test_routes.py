@@ -79,7 +79,6 @@ async def test_callers_of_a_shared_request_keep_their_own_timeout(made, cluster)
     await patient
     go_on.clear()
     hasty = asyncio.create_task(routes.refresh("T", 50))
-    await until(lambda: server.count(ROUTE) == 2)
     patient = asyncio.create_task(routes.refresh("T", 10_000))
     with pytest.raises(NameServerUnreachable):
         await hasty
@@ -92,7 +91,6 @@ async def test_callers_of_a_repeated_request_keep_their_own_timeout(made, cluste
     (server,) = cluster.name_servers
     server.silent.add(ROUTE)
     hasty = asyncio.create_task(routes.refresh("T", 50))
-    await until(lambda: server.count(ROUTE) == 1)
     patient = asyncio.create_task(routes.refresh("T", 60_000))
     await asyncio.sleep(0)
     with pytest.raises(NameServerUnreachable):
