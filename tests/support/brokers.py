@@ -24,6 +24,7 @@ from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.group.node import Node
 from ledgermq.namesrv.app import NamesrvApp
 from ledgermq.namesrv.config import NamesrvConfig
+from ledgermq.namesrv.route_table import RouteTable
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -208,9 +209,16 @@ class Brokers:
         return await self.client.request(app.config.address, command, timeout_ms)
 
     async def create_topic(self, name: str, queues: int = 1, perm: int = 6) -> None:
-        """Create or change a topic through the leader."""
-        reply = await self.ask(await self.leader(), topic_request(name, queues, perm))
+        """Create or change a topic through the leader; wait for the name servers that know it."""
+        leader = await self.leader()
+        reply = await self.ask(leader, topic_request(name, queues, perm))
         assert reply.code == 0, reply.remark
+
+        def lacks_route(table: RouteTable) -> bool:
+            group = table.member_group(leader.config.broker_name)
+            return bool(group and group.leader) and table.route(name) is None
+
+        await until(lambda: not any(lacks_route(s.server.table) for s in self.name_servers))
 
     async def delete_topic(self, name: str) -> None:
         """Delete a topic through the leader."""
