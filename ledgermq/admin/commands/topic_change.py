@@ -16,7 +16,8 @@ from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
 from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
 from ledgermq.client.admin.session import Session
-from ledgermq.client.admin.topics import delete_topic, put_topic
+from ledgermq.client.admin.topics import delete_topic as delete_everywhere
+from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -220,7 +221,7 @@ def describe(settings: TopicConfig, changes: str = "") -> str:
     multiple=True,
     help="Topic name; several joined by ',', or each with its own -t.",
 )
-async def delete_topics(common: CommonOptions, cluster: str, texts: Sequence[str]) -> None:
+async def delete_topic(common: CommonOptions, cluster: str, texts: Sequence[str]) -> None:
     """Delete topics at the leaders, then at every name server."""
     cluster = cluster.strip()
     names = (name.strip() for text in texts for name in text.split(","))
@@ -258,7 +259,7 @@ async def _delete(
 
     await warn_of_reordering(session, topic, leaders.values(), 0)
     try:
-        await delete_topic(session, topic, cluster, leaders, show)
+        await delete_everywhere(session, topic, cluster, leaders, show)
     except AdminError as e:
         return e
     return None

@@ -315,7 +315,7 @@ class TestNameServers:
     async def test_error_names_both_missing_leader_and_name_server(self, producer, trio):
         await gone(producer, await trio.kill_leader(GROUP))
         await trio.name_servers[0].stop()
-        with pytest.raises(NoLeader, match="no name server answered|no response from a name"):
+        with pytest.raises(NoLeader, match=r"no name server answered|no response from a name"):
             await producer.send("T", b"x", timeout=0.3)
 
 
