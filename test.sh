@@ -29,8 +29,8 @@ usage: test.sh [PART]
              integration tests, scenarios, golden files, $QUICK_SEEDS seeds of the group simulation, a killed leader;
              with the compiled functions, and a smaller part in pure Python
   unit       only tests/unit, which start no server and no program
-  smoke      one case for each feature with real processes and Java clients, and a short chaos
-             run; continuous integration runs it after the tests above
+  smoke      one case for each feature with real processes and Java clients, a short chaos run,
+             and the site; continuous integration runs it after the tests above
   all        everything: the tests above and the parts thorough, sim, small-cases, model, pure,
              processes, chaos, combined
 
@@ -50,6 +50,7 @@ usage: test.sh [PART]
   chaos-long 500 faults, then 200 ends of the leader; an hour
 
   format     format the sources
+  site       write the reference pages, and build the manual into build/site
   lock       write tests/constraints.txt, the versions of the test tools; --upgrade: the newest
   schema     generate the descriptor set and the type stubs of mqproxy's messaging.proto
   mutants    wrong changes of the source, one at a time: a test must notice each; --help
@@ -270,6 +271,7 @@ quick() {
 }
 
 smoke() {
+    part "Reference pages and site" site --check
     which=smoke
     need_java "Java clients" || which="$which and not interop"
     need_browser dashboard || which="$which and not browser"
@@ -376,6 +378,10 @@ schema() {
     ours tests.support.grpc_schema
 }
 
+site() {
+    ours manual "$@"
+}
+
 format() {
     tool ruff check --fix .
     tool ruff format .
@@ -385,7 +391,7 @@ command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
 quick | check | unit | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
-small-cases | model | combined | format | lock | schema | mutants | mutation | bench) ;;
+small-cases | model | combined | format | lock | schema | site | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
     exit
@@ -426,7 +432,7 @@ drill) part "Drills" with_processes -s -m chaos ;;
 chaos) chaos ;;
 combined) combined "$@" ;;
 chaos-long) part "Long chaos run" ours tests.chaos long ;;
-format | lock | schema)
+format | lock | schema | site)
     "$command" "$@"
     exit
     ;;

@@ -55,7 +55,7 @@ def check_mode(mode: str) -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class ProxyConfig(UserKeys, OnePortConfig):
-    """All keys that have an effect; docs/clients.md lists them.
+    """All keys that have an effect; docs/config.md lists them.
 
     Times are in milliseconds and sizes in bytes, unless the name says otherwise.
     """

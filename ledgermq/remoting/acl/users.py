@@ -20,7 +20,7 @@ from .credentials import Credentials
 from .needs import ACTIONS, CLUSTER, GROUP, TOPIC, Need
 from .rules import ALLOW, CUSTOM, DEFAULT, DENY, MAX_RESOURCE_CHARS, Account, Policy, Rule
 
-# Limits; docs/security.md states them.
+# Limits; docs/reference/limits.md states them.
 MAX_NAME_CHARS: Final = 128
 MAX_PASSWORD_CHARS: Final = 256
 MAX_USERS: Final = 20_000

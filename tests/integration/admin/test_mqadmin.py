@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from ledgermq import __version__
 from ledgermq.admin import mqadmin as module
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import response
@@ -21,7 +22,7 @@ SUBCOMMANDS = sorted(module._COMMANDS)
 async def test_prints_the_version():
     result = await mqadmin("--version")
 
-    assert (result.code, result.out) == (0, "ledgermq 0.1.0\n")
+    assert (result.code, result.out) == (0, f"ledgermq {__version__}\n")
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["-h"], ["help"]])

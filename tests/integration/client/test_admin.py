@@ -10,14 +10,13 @@ import pytest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.groups import group_settings
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
 from ledgermq.client.errors import AdminError, ClientClosed, InvalidArgument, TopicNotFound
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue
-from ledgermq.remoting.bodies.group import SubscriptionGroupTable
 from ledgermq.remoting.bodies.route import BrokerData
-from ledgermq.remoting.codes import RequestCode
 from tests.support import free_ports, until
 from tests.support.brokers import GROUP, Brokers
 
@@ -140,10 +139,7 @@ async def test_groups_are_created_and_changed(where: str) -> None:
     async with Admin(where) as admin:
         await admin.create_group("cg", max_retries=2)
         await admin.create_group("cg")
-        known = SubscriptionGroupTable.decode(
-            (await admin._ask_all(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG))[0]
-        )
-        assert known.subscription_group_table["cg"].retry_max_times == 2
+        assert (await group_settings(admin._session, "cg")).retry_max_times == 2
         with pytest.raises(InvalidArgument, match="max_retries=-1"):
             await admin.create_group("cg", max_retries=-1)
 

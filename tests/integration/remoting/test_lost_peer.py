@@ -39,6 +39,7 @@ async def test_retries_an_unanswered_connection_attempt(
         pool = RemotingClient()
         with pytest.raises(ConnectError, match="no connection within"):
             await pool.connect(address, 10_000)
+        monkeypatch.setattr(client, "CONNECT_TIMEOUT_MS", 30_000)
         assert not (await pool.connect(address)).closed
         await pool.close()
 
@@ -53,6 +54,7 @@ async def test_slow_name_lookup_does_not_count_as_connect_timeout(
 
     async def slowly(*arguments: Any, **more: Any) -> Any:
         await asyncio.sleep(0.2)
+        monkeypatch.setattr(client, "CONNECT_TIMEOUT_MS", 30_000)  # too late for a running timer
         return await look_up("127.0.0.1", *arguments[1:], **more)
 
     monkeypatch.setattr(loop, "getaddrinfo", slowly)

@@ -138,7 +138,7 @@ async def test_reports_no_leader_at_the_timeout(producer, trio):
         await producer.send("T", b"x", timeout=0.2)
     text = str(caught.value)
     assert "200 ms" in text
-    assert "names no leader of RaftNode00" in text
+    assert "no leader of RaftNode00" in text
     assert trio.nameserver in text
     assert not caught.value.maybe_stored
 

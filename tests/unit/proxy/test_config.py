@@ -1,9 +1,7 @@
 """The configuration of the gRPC endpoint, from both kinds of file."""
 
 import json
-import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -125,16 +123,6 @@ def test_what_is_printed_can_be_read(tmp_path):
     assert not warnings
     assert replace(again, tls=config.tls) == config
     assert again.tls == config.tls
-
-
-@pytest.mark.parametrize("page", ["clients.md", "clients.zh.md"])
-def test_the_pages_have_every_key_and_its_default(page):
-    text = (Path(__file__).parents[3] / "docs" / page).read_text()
-    rows = dict(re.findall(r"(?m)^\| `(\w+)` \| `(.*?)` \|", text))
-    items = ProxyConfig().items()
-    own = {key: value for key, value in items.items() if not key.startswith("tls.")}
-    assert rows == {key: value for key, value in own.items() if value}
-    assert [key for key in own if f"`{key}`" not in text] == []
 
 
 def test_no_key_is_both_effective_and_inert():

@@ -35,8 +35,8 @@ async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
     yield await marked(tmp_path) if request.param == "folder" else MemoryStore()
 
 
-async def marked(folder: Path, timeout_s: float = 60) -> FolderStore:
-    store = FolderStore(folder, timeout_s)
+async def marked(folder: Path) -> FolderStore:
+    store = FolderStore(folder, 60)
     await store.prepare()
     return store
 
@@ -105,7 +105,8 @@ async def test_unmounted_folder_is_not_an_empty_archive(tmp_path: Path) -> None:
 
 
 async def test_hung_folder_times_out_and_holds_few_threads(tmp_path: Path) -> None:
-    store, before = await marked(tmp_path, 0.1), {*threading.enumerate()}
+    await marked(tmp_path)
+    store, before = FolderStore(tmp_path, 0.1), {*threading.enumerate()}
     os.mkfifo(tmp_path / "hung")  # opening it blocks, as on a dead NFS server
     calls = (store.get("hung") for _ in range(3 * MAX_THREADS))
     errors = await asyncio.gather(*calls, return_exceptions=True)

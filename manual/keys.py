@@ -1,43 +1,38 @@
-"""Writes the tables of docs/config.md and docs/config.zh.md from the tables of keys.
+"""The rows of the tables of configuration keys."""
 
-`python -m ledgermq.local.config_page docs/config*.md` replaces the rows of each table behind a
-comment `<!-- rows: NAME -->`. The text around the tables is written by hand.
-"""
-
-import re
-import sys
 from collections import defaultdict
-from collections.abc import Iterator
-from pathlib import Path
+from collections.abc import Iterator, Mapping
 
 from ledgermq.base.config.keys import Key, keys_of
 from ledgermq.base.config.values import show
 from ledgermq.base.net.tls import settings as tls_settings
+from ledgermq.broker.config.archive_keys import ArchiveKeys
 from ledgermq.broker.config.load import FIELD_OF, KEYS, inert_keys
 from ledgermq.namesrv.config import NamesrvConfig
 from ledgermq.process.restrictions import RESTRICTIONS
+from ledgermq.proxy.config import ProxyConfig
 
-_TABLE = re.compile(r"(<!-- rows: (\w+) -->\n\|.*\n\|[-:| ]+\n)(?:\|.*\n)*")
 
-
-def render(page: str) -> str:
-    """Replace the rows of all generated tables in the text of a page."""
+def tables() -> dict[str, str]:
+    """Return the rows of each table."""
     rows = {
         "rocketmq": _broker_rows(ours=False),
         "ours": _broker_rows(ours=True),
         "namesrv": _name_server_rows(),
-        "tls": _tls_rows(),
+        "proxy": _plain_rows(keys_of(ProxyConfig)),
+        "tls": _plain_rows(tls_settings.KEYS),
         "inert": _inert_rows(),
         "refused": _refused_rows(),
     }
-    return _TABLE.sub(lambda table: table[1] + "".join(rows[table[2]]), page)
+    return {name: "".join(table).rstrip() for name, table in rows.items()}
 
 
 def _broker_rows(*, ours: bool) -> Iterator[str]:
-    for k in KEYS.values():
+    of_archive = keys_of(ArchiveKeys)  # a standalone broker does not start with an archive
+    for field, k in KEYS.items():
         kinds = [kind for kind in ("group", "standalone") if kind not in k.inert]
         if k.ours == ours and kinds:
-            where = kinds[0] if k.inert else "both"
+            where = kinds[0] if k.inert or field in of_archive else "both"
             yield f"| {_name(k)} | {where} | {_live(k)} | {_default(k)} | {k.doc} |\n"
 
 
@@ -46,8 +41,8 @@ def _name_server_rows() -> Iterator[str]:
         yield f"| {_name(k)} | {_default(k)} | {_live(k)} | {k.doc} |\n"
 
 
-def _tls_rows() -> Iterator[str]:
-    for k in tls_settings.KEYS.values():
+def _plain_rows(keys: Mapping[str, Key]) -> Iterator[str]:
+    for k in keys.values():
         yield f"| {_name(k)} | {_default(k)} | {k.doc} |\n"
 
 
@@ -81,8 +76,3 @@ def _refused_rows() -> Iterator[str]:
         if name not in FIELD_OF:
             accepted = f"`{harmless}`" if harmless else "none"
             yield f"| `{name}` | {accepted} | {means} | {instead} |\n"
-
-
-if __name__ == "__main__":
-    for path in map(Path, sys.argv[1:]):
-        path.write_text(render(path.read_text("utf-8")), "utf-8")

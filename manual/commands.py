@@ -1,0 +1,111 @@
+"""Describes every command and option, from the definitions that also make their help."""
+
+import inspect
+import re
+import textwrap
+from collections.abc import Iterator
+
+import click
+
+from ledgermq.admin import mqadmin as mqadmin_module
+from ledgermq.broker import __main__ as mqbroker
+from ledgermq.broker.address.mqaddress import __main__ as mqaddress
+from ledgermq.local import cli
+from ledgermq.namesrv import __main__ as mqnamesrv
+from ledgermq.proxy import __main__ as mqproxy
+
+# Options of all subcommands of mqadmin; the page describes them once.
+_SHARED = frozenset({"namesrv_addr", "as_json", "watch_s", "yes"})
+
+
+def mqadmin() -> str:
+    """Return the subcommands of mqadmin, in the sections of its help."""
+    context = click.Context(mqadmin_module.cli, info_name="mqadmin")
+    parts = []
+    for title, names in mqadmin_module._SECTIONS.items():
+        parts.append(f"## mqadmin: {title[0].lower()}{title[1:]}")
+        for name in names:
+            command = mqadmin_module.cli.get_command(context, name)
+            assert command is not None
+            parts += _describe(command, context, name, _SHARED)
+    return "\n\n".join(parts)
+
+
+def ledgermq() -> str:
+    """Return the subcommands of ledgermq."""
+    context = click.Context(cli.cli, info_name="ledgermq")
+    commands = cli.cli.commands.items()
+    return "\n\n".join(part for name, c in commands for part in _describe(c, context, name))
+
+
+def ledgermq_exit_codes() -> str:
+    """Return the end of the usage of ledgermq."""
+    usage = cli.cli.get_help(click.Context(cli.cli))
+    return usage[usage.index("Exit codes:") :]
+
+
+def servers() -> dict[str, str]:
+    """Return the help of each server program."""
+    return {"mqbroker": mqbroker._HELP, "mqnamesrv": mqnamesrv._HELP, "mqproxy": mqproxy._HELP}
+
+
+def mqaddress_help() -> str:
+    """Return the help of mqaddress and of its subcommands, at a fixed width."""
+    parser = mqaddress._parser()
+    kinds = next(action.choices for action in parser._actions if action.dest == "kind")
+    assert isinstance(kinds, dict)
+    lines = [textwrap.fill(parser.description or "", 100)]
+    for name, kind in kinds.items():
+        arguments = [a for a in kind._actions if a.dest not in ("help", "action")]
+        required = " ".join(a.dest.upper() for a in arguments if not a.option_strings)
+        lines += ["", f"mqaddress {name} [OPTIONS] {required} up|down"]
+        for a in arguments:
+            lines.append(f"  {' '.join(a.option_strings) or a.dest.upper():<15}{a.help % vars(a)}")
+    return "\n".join(lines)
+
+
+def _describe(
+    command: click.Command, parent: click.Context, name: str, omit: frozenset[str] = frozenset()
+) -> Iterator[str]:
+    context = click.Context(command, parent, name)
+    yield f"### {context.command_path}"
+    yield from _paragraphs(command.help)
+    if any(isinstance(parameter, click.Argument) for parameter in command.params):
+        yield f"`{context.command_path} {' '.join(command.collect_usage_pieces(context))}`"
+    options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
+    if rows := [_row(option, context) for option in options if option.name not in omit]:
+        yield "\n".join(["| Option | Meaning |", "|---|---|", *rows])
+    if examples := getattr(command, "examples", ""):
+        yield _block("\n".join(map(str.strip, examples.strip().splitlines())))
+    yield from _paragraphs(command.epilog)
+    if isinstance(command, click.Group):
+        for inner in command.list_commands(context):
+            subcommand = command.get_command(context, inner)
+            assert subcommand is not None
+            yield from _describe(subcommand, context, inner, omit)
+
+
+def _row(option: click.Option, context: click.Context) -> str:
+    names, meaning = option.get_help_record(context) or ("", "")
+    names = names.replace("|", ",")
+    return f"| `{names}` | {_escaped(' '.join(meaning.split()))} |"
+
+
+def _paragraphs(text: str | None) -> Iterator[str]:
+    """Click wraps paragraphs, except those that start with a backspace character."""
+    for paragraph in filter(None, inspect.cleandoc(text or "").split("\n\n")):
+        if paragraph.startswith("\b"):
+            yield _block(paragraph.removeprefix("\b\n"))
+        else:
+            yield _escaped(" ".join(paragraph.split()))
+
+
+def _block(text: str) -> str:
+    return f"```text\n{text}\n```"
+
+
+def _escaped(text: str) -> str:
+    """Keep plain text from being read as Markdown or HTML, except between backquotes."""
+    pieces = text.split("`")
+    pieces[::2] = [re.sub(r"[*|\[\]]", r"\\\g<0>", p).replace("<", "&lt;") for p in pieces[::2]]
+    return "`".join(pieces)

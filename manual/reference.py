@@ -1,0 +1,49 @@
+"""Fills the templates of the reference pages with what the code says."""
+
+import re
+import tomllib
+from pathlib import Path
+
+import jinja2
+
+import ledgermq
+from ledgermq import sync, testing
+
+from . import commands, keys, limits, metrics
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent
+_CHART = ROOT / "deploy" / "helm" / "ledgermq" / "Chart.yaml"
+
+
+def variables() -> dict[str, dict[str, dict[str, str]]]:
+    """Return audience -> environment variable -> its meaning and default."""
+    return tomllib.loads((HERE / "variables.toml").read_text("utf-8"))
+
+
+def generated_files() -> dict[Path, str]:
+    """Return the text that each generated file must have."""
+    templates = jinja2.Environment(
+        loader=jinja2.FileSystemLoader(HERE / "templates"),
+        undefined=jinja2.StrictUndefined,
+        keep_trailing_newline=True,
+        trim_blocks=True,
+    )
+    templates.filters |= limits.FILTERS
+    values = {
+        **limits.FUNCTIONS,
+        "keys": keys.tables(),
+        "commands": commands,
+        "metrics": metrics.collect(),
+        "variables": variables(),
+        "api": {"ledgermq": ledgermq.__all__, "sync": sync.__all__, "testing": testing.__all__},
+    }
+    files = {}
+    for name in templates.list_templates():
+        # Error messages name docs/config.md.
+        folder = ROOT / "docs" / ("" if name.startswith("config.") else "reference")
+        mark = f"\n<!-- Generated from manual/templates/{name} by ./test.sh site. -->\n"
+        files[folder / name] = templates.get_template(name).render(values).rstrip() + "\n" + mark
+    chart = _CHART.read_text("utf-8")
+    files[_CHART] = re.sub(r"(?m)^(version|appVersion): .*", rf"\1: {ledgermq.__version__}", chart)
+    return files

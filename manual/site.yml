@@ -1,0 +1,70 @@
+# The configuration of Zensical. site.py adds the language, and copies the pages beside it.
+site_name: ledgermq
+use_directory_urls: false
+theme:
+  font: false
+  features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+extra_css: [theme/style.css]
+validation: {invalid_links: true, invalid_link_anchors: true}
+markdown_extensions:
+  - admonition
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  # The same anchors as on GitHub, also for Chinese headings.
+  - toc: {permalink: true, toc_depth: 3, slugify: {object: pymdownx.slugs.slugify, kwds: {case: lower}}}
+plugins:
+  - search
+  - offline
+  - mkdocstrings:
+      handlers:
+        python:
+          options:
+            heading_level: 3
+            show_root_heading: true
+            show_source: false
+            show_bases: false
+            inherited_members: true
+            merge_init_into_class: true
+            separate_signature: true
+            show_signature_annotations: true
+            members_order: source
+            docstring_section_style: list
+            filters: ["!^_"]
+nav:
+  - Getting started: [index.md, quickstart.md]
+  - Guides:
+      - Programs: [python.md, celery.md, clients.md, chaos.md]
+      - Clusters:
+          [deploy.md, containers.md, security.md, failover.md, operate.md, scale.md, archive.md,
+           site-loss.md, migrate.md, troubleshooting.md]
+  - Concepts: [concepts.md, guarantees.md, performance.md]
+  - Reference:
+      [reference/commands.md, reference/python-api.md, config.md, reference/environment.md,
+       reference/metrics.md, reference/limits.md, changelog.md]
+  - Internals:
+      - contributing.md
+      - security-policy.md
+      - internals/architecture.md
+      - internals/testing.md
+      - internals/performance.md
+      - internals/differences.md
+      - Details:
+          [internals/client-details.md, internals/operation-details.md, internals/cluster-details.md]
+      - Formats:
+          [internals/formats.md, reference/remoting.md, reference/message-format.md,
+           reference/archive-format.md, reference/broker-behaviour.md, reference/client-quirks.md,
+           reference/java-peer.md]
+chinese:
+  Getting started: 入门
+  Guides: 指南
+  Programs: 程序
+  Clusters: 集群
+  Concepts: 概念
+  Reference: 参考
+  Internals: 内部实现
+  Details: 细节
+  Formats: 格式
