@@ -50,7 +50,7 @@ def test_readme(reader: Reader) -> None:
 def test_quick_start(reader: Reader) -> None:
     reader.install()
     shown = read(reader, "docs/quickstart.md")
-    printed = shown["hello.py"].splitlines()
+    printed = shown["first_orders.py"].splitlines()
     assert [line.startswith("SendResult") for line in printed] == [True] * 3 + [False] * 3
     assert sorted(printed[3:]) == ["order 1", "order 2", "order 3"]
     assert "| Failed: 0 |" in output_of(shown, "ledgermq kill-leader")
@@ -59,7 +59,7 @@ def test_quick_start(reader: Reader) -> None:
 def test_python_client(reader: Reader) -> None:
     reader.install()
     shown = read(reader, "docs/python.md")
-    assert shown["hello.py"].splitlines()[1:] == ["b'hello'"]
+    assert shown["greet.py"].splitlines()[1:] == ["b'hello'"]
     assert shown["send.py"].startswith("SendResult [sendStatus=SEND_OK")
     assert "99 more" in shown["send.py"]
     received = shown["worker.py"].splitlines()
