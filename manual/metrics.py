@@ -35,7 +35,7 @@ async def _of_cluster(folder: Path) -> dict[str, str]:
             Consumer("c", "T", address, start="earliest") as consumer,
         ):
             await producer.send("T", "x")
-            (await anext(aiter(consumer))).ack()
+            await (await anext(aiter(consumer))).ack()
             await uploaded(group)
             rows = await until(lambda: _broker_rows(group), what="a sample of every metric")
         info = group.name_servers[0].server.table.cluster_info()

@@ -7,7 +7,8 @@ from pathlib import Path
 import jinja2
 
 import ledgermq
-from ledgermq import sync, testing
+from ledgermq import testing
+from ledgermq.client import sync
 
 from . import commands, keys, limits, metrics
 

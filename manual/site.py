@@ -46,7 +46,9 @@ def build(output: Path) -> None:
             text = yaml.safe_dump(own, allow_unicode=True, sort_keys=False)
             (folder / "mkdocs.yml").write_text(text, "utf-8")
             command = [sys.executable, "-m", "zensical", "build", "--strict"]
-            subprocess.run(command, cwd=folder, check=True)
+            subprocess.run(
+                command, cwd=folder, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True
+            )
             shutil.copytree(folder / "site", target)
 
 

@@ -33,6 +33,8 @@ plugins:
             show_signature_annotations: true
             members_order: source
             docstring_section_style: list
+            docstring_options: {warn_unknown_params: false, warn_missing_types: false}
+            extensions: [manual.docstrings]
             filters: ["!^_"]
 nav:
   - Getting started: [index.md, quickstart.md]

@@ -29,7 +29,7 @@ Examples:
  mqproxy -c conf/dledger/proxy.conf       with a file
  nohup mqproxy -n localhost:9876 &        keep running after the terminal is closed
  mqproxy -c conf/dledger/proxy.conf -p    print every key, its value and its source
-Log: proxy.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/clients.md.
+Log: proxy.log in $ROCKETMQ_LOG_HOME, or in ~/logs/rocketmqlogs. Keys: docs/config.md.
 """
 
 
