@@ -45,10 +45,9 @@ def build(output: Path) -> None:
                 own["nav"] = _translated(config["nav"], chinese)
             text = yaml.safe_dump(own, allow_unicode=True, sort_keys=False)
             (folder / "mkdocs.yml").write_text(text, "utf-8")
+            env = os.environ | {"PYTHONPATH": str(ROOT)}
             command = [sys.executable, "-m", "zensical", "build", "--strict"]
-            subprocess.run(
-                command, cwd=folder, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True
-            )
+            subprocess.run(command, cwd=folder, env=env, check=True)
             shutil.copytree(folder / "site", target)
 
 

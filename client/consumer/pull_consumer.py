@@ -35,8 +35,9 @@ class PullConsumer(QueueReads):
     Messages that are not committed are delivered again after a restart or rebalance.
 
     Args:
-        group, topics, nameserver, tls, start, max_cached_messages, max_cached_bytes, sql,
-            access_key, secret_key: see `Consumer`.
+        group, topics, nameserver, tls, start, max_cached_messages, max_cached_bytes, sql: see
+            `Consumer`.
+        access_key, secret_key: see `Producer`.
         deserializer: turns the body into `message.value`, for example `json.loads`.
         timeout: seconds for the start; also the default for commits and offset queries.
     """

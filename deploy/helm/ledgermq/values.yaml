@@ -119,7 +119,7 @@ proxy:
   enabled: true
   replicas: 2
   service: {type: ClusterIP, annotations: {}}
-  # Keys of docs/config.md, "mqproxy configuration".
+  # Keys of docs/config.md, "mqproxy".
   settings: {}
   secretSettings: {}
   resources:

@@ -91,7 +91,7 @@ def mean_ms(times: Counter[int]) -> float:
     modifies=True,
 )
 @click.argument("role", type=click.Choice(["producer", "consumer"]))
-@click.option("-t", "--topic", default=BENCHMARK_TOPIC, show_default=True)
+@click.option("-t", "--topic", default=BENCHMARK_TOPIC, show_default=True, help="Topic name.")
 @click.option(
     "-w", "--threadCount", "tasks", type=click.IntRange(1), default=64, help="Messages at a time."
 )
@@ -101,7 +101,9 @@ def mean_ms(times: Counter[int]) -> float:
 @click.option(
     "-q", "--messageQuantity", "quantity", type=click.IntRange(0), default=0, help="0: no limit."
 )
-@click.option("-g", "--group", default="benchmark_consumer", show_default=True)
+@click.option(
+    "-g", "--group", default="benchmark_consumer", show_default=True, help="Consumer group."
+)
 @click.option("--duration", "duration_s", type=click.FloatRange(0.1), help="Seconds.")
 @click.option("--interval", "interval_s", type=click.FloatRange(0.1), default=1.0, help="Seconds.")
 @click.option("--chart", type=click.Path(dir_okay=False, path_type=Path), help="Write an SVG file.")

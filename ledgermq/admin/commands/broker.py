@@ -110,7 +110,14 @@ async def get_broker_config(
     """,
 )
 @click.option("-b", "--brokerAddr", "broker_addr", required=True, help="host:port of the leader.")
-@click.option("-t", "--timeoutMillis", "timeout_ms", type=click.IntRange(1), default=50_000)
+@click.option(
+    "-t",
+    "--timeoutMillis",
+    "timeout_ms",
+    type=click.IntRange(1),
+    default=50_000,
+    help="Timeout of the request.",
+)
 @click.option("-l", "--level", type=int, default=0, help="Only queues with this lag.")
 @click.option("-o", "--order", type=bool, default=False, help="true: only ordered topics.")
 async def broker_consume_stats(
@@ -144,7 +151,14 @@ async def broker_consume_stats(
 @TOPIC
 @click.option("-q", "--queue", "queue_id", type=click.IntRange(0), required=True, help="Queue id.")
 @click.option("-i", "--index", type=click.IntRange(0), required=True, help="First queue offset.")
-@click.option("-c", "--count", type=click.IntRange(1), default=10, show_default=True)
+@click.option(
+    "-c",
+    "--count",
+    type=click.IntRange(1),
+    default=10,
+    show_default=True,
+    help="Number of entries.",
+)
 @click.option("-b", "--broker", "broker_addr", help="host:port; without it, the topic's first.")
 @click.option("-g", "--consumer", "group", help="Show whether this group's filter matches.")
 async def query_cq(

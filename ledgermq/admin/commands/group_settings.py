@@ -48,17 +48,55 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
 @CLUSTER
 @_GROUP
 @click.option("-s", "--consumeEnable", "consume_enable", type=bool, help="true or false.")
-@click.option("-m", "--consumeFromMinEnable", "consume_from_min_enable", type=bool, default=False)
 @click.option(
-    "-d", "--consumeBroadcastEnable", "consume_broadcast_enable", type=bool, default=False
+    "-m",
+    "--consumeFromMinEnable",
+    "consume_from_min_enable",
+    type=bool,
+    default=False,
+    help="Stored, of no effect.",
 )
-@click.option("-o", "--consumeMessageOrderly", "consume_message_orderly", type=bool)
-@click.option("-q", "--retryQueueNums", "retry_queue_nums", type=click.IntRange(0))
+@click.option(
+    "-d",
+    "--consumeBroadcastEnable",
+    "consume_broadcast_enable",
+    type=bool,
+    default=False,
+    help="true: it may consume by broadcasting.",
+)
+@click.option(
+    "-o",
+    "--consumeMessageOrderly",
+    "consume_message_orderly",
+    type=bool,
+    help="true: it consumes in order, also by gRPC.",
+)
+@click.option(
+    "-q",
+    "--retryQueueNums",
+    "retry_queue_nums",
+    type=click.IntRange(0),
+    help="Queues of its retry topic; 0 drops failed messages.",
+)
 @click.option("-r", "--retryMaxTimes", "retry_max_times", type=int, help="Retries of a message.")
 @click.option("-p", "--groupRetryPolicy", "policy", help="Pauses of retries, as JSON.")
-@click.option("-i", "--brokerId", "broker_id", type=click.IntRange(0))
-@click.option("-w", "--whichBrokerWhenConsumeSlowly", "which_broker_when_consume_slowly", type=int)
-@click.option("-a", "--notifyConsumerIdsChanged", "notify_consumer_ids_changed_enable", type=bool)
+@click.option(
+    "-i", "--brokerId", "broker_id", type=click.IntRange(0), help="Broker id to pull from."
+)
+@click.option(
+    "-w",
+    "--whichBrokerWhenConsumeSlowly",
+    "which_broker_when_consume_slowly",
+    type=int,
+    help="Broker id to pull a backlog from.",
+)
+@click.option(
+    "-a",
+    "--notifyConsumerIdsChanged",
+    "notify_consumer_ids_changed_enable",
+    type=bool,
+    help="true: rebalance as soon as its members change.",
+)
 @click.option(
     "--attributes", help="Changes of attributes, as +priority.factor=80 or -priority.factor."
 )
@@ -183,7 +221,11 @@ async def get_consumer_config(common: CommonOptions, group: str) -> None:
 @click.option("-t", "--topicName", "topic", required=True, help="Topic name.")
 @_GROUP
 @click.option(
-    "-m", "--mode", type=click.Choice([PULL_MODE, POP_MODE], case_sensitive=False), required=True
+    "-m",
+    "--mode",
+    type=click.Choice([PULL_MODE, POP_MODE], case_sensitive=False),
+    required=True,
+    help="How its consumers receive.",
 )
 @click.option(
     "-q",

@@ -99,7 +99,9 @@ async def print_msg(
 )
 @TOPIC
 @click.option("-a", "--brokerName", "broker_name", required=True, help="Broker name.")
-@click.option("-i", "--queueId", "queue_id", type=click.IntRange(0), required=True)
+@click.option(
+    "-i", "--queueId", "queue_id", type=click.IntRange(0), required=True, help="Queue id."
+)
 @_CHARSET
 @_TAGS
 @_BEGIN

@@ -165,7 +165,9 @@ async def query_msg_by_unique_key(
 )
 @TOPIC
 @BROKER_NAME
-@click.option("-i", "--queueId", "queue_id", type=click.IntRange(0), required=True)
+@click.option(
+    "-i", "--queueId", "queue_id", type=click.IntRange(0), required=True, help="Queue id."
+)
 @click.option("-o", "--offset", type=click.IntRange(0), required=True, help="Queue offset.")
 @_BODY_FORMAT
 async def query_msg_by_offset(
@@ -277,7 +279,15 @@ async def _track(session: Session, message: MessageExt, group: str) -> str:
 @click.option("-k", "--msgKey", "key", required=True, help="One of the message's keys.")
 @_BEGIN
 @_END
-@click.option("-m", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
+@click.option(
+    "-m",
+    "--maxNum",
+    "count",
+    type=click.IntRange(1),
+    default=64,
+    show_default=True,
+    help="Maximum number of messages.",
+)
 async def query_msg_by_key(
     common: CommonOptions, topic: str, key: str, count: int, begin: str | None, end: str | None
 ) -> None:
@@ -303,10 +313,25 @@ async def query_msg_by_key(
     """,
 )
 @MESSAGE_ID
-@click.option("-t", "--traceTopic", "topic", default=TRACE_TOPIC, show_default=True)
+@click.option(
+    "-t",
+    "--traceTopic",
+    "topic",
+    default=TRACE_TOPIC,
+    show_default=True,
+    help="Topic of the traces.",
+)
 @_BEGIN
 @_END
-@click.option("-c", "--maxNum", "count", type=click.IntRange(1), default=64, show_default=True)
+@click.option(
+    "-c",
+    "--maxNum",
+    "count",
+    type=click.IntRange(1),
+    default=64,
+    show_default=True,
+    help="Maximum number of messages.",
+)
 async def query_msg_trace_by_id(
     common: CommonOptions, msg_id: str, topic: str, count: int, begin: str | None, end: str | None
 ) -> None:

@@ -33,7 +33,14 @@ from ledgermq.remoting.names import TOOLS_GROUP
     "-i", "--queueId", "queue_id", type=click.IntRange(0), help="Only this queue; with -b."
 )
 @click.option("-o", "--offset", type=click.IntRange(0), help="From this queue offset; with -i.")
-@click.option("-g", "--consumerGroup", "group", default=TOOLS_GROUP, show_default=True)
+@click.option(
+    "-g",
+    "--consumerGroup",
+    "group",
+    default=TOOLS_GROUP,
+    show_default=True,
+    help="Consumer group to read as.",
+)
 @click.option(
     "-s", "--beginTimestamp", "begin", help="Stored from here: ms, or yyyy-MM-dd#HH:mm:ss:SSS."
 )

@@ -48,10 +48,22 @@ _UNIT, _UNIT_SUB = 1, 2
 @click.option("-c", "--clusterName", "cluster", help="Every group of this cluster.")
 @click.option("-t", "--topic", required=True, help="Topic name.")
 @click.option(
-    "-r", "--readQueueNums", "reads", type=click.IntRange(1), default=8, show_default=True
+    "-r",
+    "--readQueueNums",
+    "reads",
+    type=click.IntRange(1),
+    default=8,
+    show_default=True,
+    help="Queues that consumers read.",
 )
 @click.option(
-    "-w", "--writeQueueNums", "writes", type=click.IntRange(1), default=8, show_default=True
+    "-w",
+    "--writeQueueNums",
+    "writes",
+    type=click.IntRange(1),
+    default=8,
+    show_default=True,
+    help="Queues that producers use.",
 )
 @click.option(
     "-p",

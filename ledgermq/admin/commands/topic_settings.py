@@ -71,7 +71,9 @@ async def update_topic_perm(
 )
 @TOPIC
 @click.option("-v", "--orderConf", "conf", help="Queues by broker name: a:8;b:8")
-@click.option("-m", "--method", type=click.Choice(["put", "get", "delete"]), required=True)
+@click.option(
+    "-m", "--method", type=click.Choice(["put", "get", "delete"]), required=True, help="What to do."
+)
 async def update_order_conf(
     common: CommonOptions, topic: str, conf: str | None, method: str
 ) -> None:
