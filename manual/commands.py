@@ -87,7 +87,7 @@ def _describe(
 
 def _row(option: click.Option, context: click.Context) -> str:
     names, meaning = option.get_help_record(context) or ("", "")
-    names = names.replace("|", ",")
+    names = names.replace("|", ",").replace(" RANGE", "")
     return f"| `{names}` | {_escaped(' '.join(meaning.split()))} |"
 
 

@@ -23,6 +23,11 @@ _TOP = {
     "LICENSE": "LICENSE.txt",
     "NOTICE": "NOTICE.txt",
 }
+# Pages for contributors, whose many hits would hide the guides.
+_NOT_SEARCHED = re.compile(
+    r"adr/|internals/(architecture|testing|performance|formats)"
+    r"|reference/(remoting|message-format|archive-format|broker-behaviour|client-quirks|java-peer)"
+)
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)")
 _TWIN_LINK = re.compile(r"(?m)^\[(中文|English)\]\(.*\)$")
 
@@ -90,7 +95,9 @@ def _page(file: Path, language: str) -> str:
     def twin(link: re.Match[str]) -> str:
         return f'<a href="{_in_other_language(place, place, language)}">{link[1]}</a>'
 
-    return _LINK.sub(moved, _TWIN_LINK.sub(twin, file.read_text("utf-8")))
+    text = _LINK.sub(moved, _TWIN_LINK.sub(twin, file.read_text("utf-8")))
+    settings = "---\nsearch: {exclude: true}\n---\n" if _NOT_SEARCHED.match(str(place)) else ""
+    return settings + text
 
 
 def _in_other_language(page: Path, target: Path, language: str) -> str:

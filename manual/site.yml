@@ -7,6 +7,8 @@ theme:
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default}
     - {media: "(prefers-color-scheme: dark)", scheme: slate}
+# Otherwise the plugin `offline` loads this file from the internet.
+extra: {polyfills: [theme/iframe-worker.js]}
 extra_css: [theme/style.css]
 validation: {invalid_links: true, invalid_link_anchors: true}
 markdown_extensions:
