@@ -6,15 +6,17 @@ root=$(CDPATH='' cd -- "$(dirname "$0")" && pwd) || exit 1
 
 UNIT="not slow and not chaos and not interop"
 QUICK="$UNIT and not thorough"
-# The tests of code that has a compiled twin: ./test.sh repeats them in pure Python.
+# The tests of code that has a compiled twin: ./test.sh smoke repeats them in pure Python.
 WITH_TWINS="tests/unit/remoting/test_frame.py tests/unit/remoting/test_message_record.py
     tests/unit/broker/requests tests/unit/broker/log tests/unit/broker/queues
     tests/integration/broker/requests tests/integration/broker/log
     tests/integration/dledger/test_group.py tests/golden"
 # Of the group simulation's fixed seeds, compiled and in pure Python.
-QUICK_SEEDS=100
+QUICK_SEEDS=20
+SMOKE_SEEDS=80
 ALL_SEEDS=2000
-QUICK_PURE_SEEDS=10
+FIRST_PURE_SEED=100
+SMOKE_PURE_SEEDS=10
 ALL_PURE_SEEDS=130
 FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
@@ -25,12 +27,12 @@ usage() {
     cat <<END
 usage: test.sh [PART]
 
-  (no part)  what every change must pass, in 8 minutes: lint, types, import rules, unit and
-             integration tests, scenarios, golden files, $QUICK_SEEDS seeds of the group simulation, a killed leader;
-             with the compiled functions, and a smaller part in pure Python
+  (no part)  what every change must pass, in 6 minutes: lint, types, import rules, unit and
+             integration tests, scenarios, golden files, $QUICK_SEEDS seeds of the group simulation, a killed leader
   unit       only tests/unit, which start no server and no program
   smoke      one case for each feature with real processes and Java clients, a short chaos run,
-             and the site; continuous integration runs it after the tests above
+             $SMOKE_SEEDS more seeds, a part of the tests in pure Python, and the site; continuous
+             integration runs it after the tests above
   all        everything: the tests above and the parts thorough, sim, small-cases, model, pure,
              processes, chaos, combined
 
@@ -53,6 +55,7 @@ usage: test.sh [PART]
   site       write the reference pages, and build the manual into build/site
   lock       write tests/constraints.txt, the versions of the test tools; --upgrade: the newest
   schema     generate the descriptor set and the type stubs of mqproxy's messaging.proto
+  stalls     the tests without processes, with timers that expire at the worst moment
   mutants    wrong changes of the source, one at a time: a test must notice each; --help
   mutation   every small change of the Raft core that mutmut knows; --help
   bench      speed beside the Java original, NATS and Kafka; docs/performance.md; --help
@@ -233,11 +236,11 @@ types() {
     return "$types_code"
 }
 
-# The simulation starts first and has the lowest priority: it gets the CPU time that the other parts
+# start_simulation ARGUMENT...: the simulation starts first and has the lowest priority: it gets the CPU time that the other parts
 # leave while they wait or use one core.
 start_simulation() {
     sim_output=$(mktemp)
-    nice -n 19 "$python" -m tests.sim.group --jobs 2 --seeds "$QUICK_SEEDS" >"$sim_output" 2>&1 &
+    nice -n 19 "$python" -m tests.sim.group --jobs 2 "$@" >"$sim_output" 2>&1 &
     sim_pid=$!
     trap 'kill "$sim_pid" 2>/dev/null; rm -f "$sim_output"' EXIT
     trap 'exit 130' INT
@@ -255,23 +258,23 @@ await_simulation() {
 quick() {
     need_compiler "compiled functions" && has_twins=true || has_twins=false
     place_compiled
-    start_simulation
+    start_simulation --seeds "$QUICK_SEEDS"
     part "Lint and import rules" lint
     part "Types" types
-    if "$has_twins"; then
-        compiled "$FEW_EXAMPLES"
-        # shellcheck disable=SC2086  # a list of arguments
-        pure "$FEW_EXAMPLES" $WITH_TWINS
-        part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$QUICK_PURE_SEEDS"
-    else
-        pure "$FEW_EXAMPLES"
-    fi
+    if "$has_twins"; then compiled "$FEW_EXAMPLES"; else pure "$FEW_EXAMPLES"; fi
     part "Rest of the group simulation" await_simulation
     part "Killed leader" with_processes -s "$DRILL"
 }
 
 smoke() {
+    place_compiled
+    start_simulation --first "$QUICK_SEEDS" --seeds "$SMOKE_SEEDS"
     part "Reference pages and site" site --check
+    if has_compiler; then
+        # shellcheck disable=SC2086  # a list of arguments
+        pure "$FEW_EXAMPLES" $WITH_TWINS
+        part "Group simulation in pure Python" pure_sim --first "$FIRST_PURE_SEED" --seeds "$SMOKE_PURE_SEEDS"
+    fi
     which=smoke
     need_java "Java clients" || which="$which and not interop"
     need_browser dashboard || which="$which and not browser"
@@ -282,6 +285,7 @@ smoke() {
     if need_go "short chaos run"; then
         part "Short chaos run" ours tests.chaos run --seed 0xC4A06 --faults 8
     fi
+    part "Rest of the group simulation" await_simulation
 }
 
 thorough() {
@@ -300,6 +304,7 @@ model() {
 
 # Everything that `quick` has not run.
 rest() {
+    part "Reference pages and site" site --check
     thorough
     part "Group simulation" sim --first "$QUICK_SEEDS" --seeds "$((ALL_SEEDS - QUICK_SEEDS))"
     small_cases --nodes 4
@@ -308,7 +313,7 @@ rest() {
         pure
         part "Thorough unit tests in pure Python" unit_tests 1 -m "thorough and not compiled" \
             tests/unit tests/integration
-        part "Group simulation in pure Python" pure_sim --first "$QUICK_SEEDS" --seeds "$ALL_PURE_SEEDS"
+        part "Group simulation in pure Python" pure_sim --first "$FIRST_PURE_SEED" --seeds "$ALL_PURE_SEEDS"
     fi
     processes --deselect "$DRILL"
     chaos
@@ -391,7 +396,7 @@ command=${1:-quick}
 [ $# -eq 0 ] || shift
 case $command in
 quick | check | unit | smoke | all | thorough | sim | sim-long | compiled | pure | processes | interop | drill | chaos | chaos-long) ;;
-small-cases | model | combined | format | lock | schema | site | mutants | mutation | bench) ;;
+stalls | small-cases | model | combined | format | lock | schema | site | mutants | mutation | bench) ;;
 help | -h | --help)
     usage
     exit
@@ -413,6 +418,7 @@ unit) place_compiled && compiled "$FEW_EXAMPLES" tests/unit "$@" ;;
 smoke) smoke ;;
 all) quick && rest ;;
 thorough) thorough ;;
+stalls) place_compiled && compiled "$FEW_EXAMPLES" -p tests.support.stalls "$@" ;;
 small-cases) small_cases "$@" ;;
 model) model "$@" ;;
 sim)
