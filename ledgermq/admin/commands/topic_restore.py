@@ -116,6 +116,7 @@ async def restore_topic(
     else:
         earlier = f" {total - count} of them were there already." if count < total else ""
         output.print_line(f"{name} is restored, with {total} messages.{earlier}")
+        output.print_line("Delayed and half messages that still waited then are not included.")
 
 
 def _target_name(text: str) -> str:
