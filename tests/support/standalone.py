@@ -148,6 +148,10 @@ class StandaloneBroker:
         reply = await self.ask(topic_request(name, queues))
         assert reply.code == 0, reply.remark
 
+    def set_flush_timeout(self, timeout_ms: int) -> None:
+        """Change syncFlushTimeout, so that only the sends that must time out have a short one."""
+        object.__setattr__(self.app.config, "sync_flush_timeout_ms", timeout_ms)
+
     async def delete_topic(self, name: str) -> None:
         """Delete a topic."""
         await self.done(RequestCode.DELETE_TOPIC_IN_BROKER, {"topic": name})

@@ -134,7 +134,7 @@ async def test_keeps_the_row_of_a_dead_broker(name_server, broker, make_broker):
 
 
 async def test_asks_brokers_concurrently(name_server, make_broker, monkeypatch):
-    monkeypatch.setattr("ledgermq.client.admin.brokers.RUNTIME_INFO_TIMEOUT_MS", 300)
+    monkeypatch.setattr("ledgermq.client.admin.brokers.RUNTIME_INFO_TIMEOUT_MS", 60_000)
     brokers = [await make_broker() for _ in range(3)]
     waiting = asyncio.Event()
     asked = []

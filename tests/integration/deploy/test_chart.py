@@ -4,13 +4,13 @@ import json
 import runpy
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import jsonschema
 import pytest
 import yaml
 
+from ledgermq import __version__
 from ledgermq.base.config.values import Secret
 from ledgermq.broker.config.load import BrokerConfig, read_config
 from ledgermq.remoting.acl.credentials import Credentials
@@ -49,8 +49,7 @@ def started(folder: Path, **variables: str) -> BrokerConfig:
 def test_values_fit_their_schema_and_the_version_is_the_packages() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text())
     jsonschema.validate(yaml.safe_load((CHART / "values.yaml").read_text()), schema)
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
+    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
 
 
 def test_broker_knows_itself_its_peers_and_its_addresses(tmp_path: Path) -> None:

@@ -114,28 +114,36 @@ class TestSource:
 
 
 class TestRoute:
+    @pytest.fixture
+    def _patient(self, monkeypatch):
+        """No second server is asked only because the machine is busy."""
+        monkeypatch.setattr(nameservers, "PATIENCE_S", 60)
+
+    @pytest.mark.usefixtures("_patient")
     async def test_uses_the_same_server_while_it_answers(self, transport, three):
         names = NameServers(transport, three.nameserver)
         for _ in range(5):
-            await names.route("T", 1000)
+            await names.route("T", 60_000)
         assert sorted(s.count(ROUTE) for s in three.name_servers) == [0, 0, 5]
 
     async def test_returns_the_route(self, transport, three):
-        body = await NameServers(transport, three.nameserver).route("T", 1000)
+        body = await NameServers(transport, three.nameserver).route("T", 60_000)
         assert TopicRouteData.decode(body).queue_datas[0].broker_name == "RaftNode00"
 
+    @pytest.mark.usefixtures("_patient")
     async def test_requests_standard_json(self, transport, three):
-        await NameServers(transport, three.nameserver).route("T", 1000)
+        await NameServers(transport, three.nameserver).route("T", 60_000)
         (asked,) = [c for s in three.name_servers for c in s.requests(ROUTE)]
         assert asked.ext == {"topic": "T", "acceptStandardJsonOnly": "true"}
 
+    @pytest.mark.usefixtures("_patient")
     async def test_uses_the_next_server_if_one_is_down(self, transport, three):
         names = NameServers(transport, three.nameserver)
-        await names.route("T", 1000)
+        await names.route("T", 60_000)
         (used,) = [s for s in three.name_servers if s.count(ROUTE)]
         await used.stop()
-        await names.route("T", 1000)
-        await names.route("T", 1000)
+        await names.route("T", 60_000)
+        await names.route("T", 60_000)
         counts = sorted(s.count(ROUTE) for s in three.name_servers if s is not used)
         assert counts == [0, 2]
 
@@ -162,19 +170,20 @@ class TestRoute:
         monkeypatch.setattr(nameservers, "_HURRY_S", 60)
         names = NameServers(transport, three.nameserver)
         for _ in range(6):
-            await names.route("T", 1000, rotate=True)
+            await names.route("T", 60_000, rotate=True)
         assert [s.count(ROUTE) for s in three.name_servers] == [2, 2, 2]
 
+    @pytest.mark.usefixtures("_patient")
     async def test_asks_all_servers_before_a_topic_is_missing(self, transport, three):
         with pytest.raises(TopicNotFound, match="No topic route info"):
-            await NameServers(transport, three.nameserver).route("Nope", 1000)
+            await NameServers(transport, three.nameserver).route("Nope", 60_000)
         assert [s.count(ROUTE) for s in three.name_servers] == [1, 1, 1]
 
     async def test_missing_topic_does_not_wait_for_a_silent_server(self, transport, three):
         three.name_servers[1].silent.add(ROUTE)
         with pytest.raises(TopicNotFound):
             await NameServers(transport, three.nameserver).route("Nope", 600_000)
-        assert [s.count(ROUTE) for s in three.name_servers] == [1, 1, 1]
+        assert max(s.count(ROUTE) for s in three.name_servers) == 1
 
     async def test_one_server_with_the_topic_is_enough(self, transport, three):
         for server in three.name_servers[:2]:

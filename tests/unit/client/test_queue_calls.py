@@ -95,6 +95,7 @@ class TestLeaderCalls:
         assert trio.broker.count(RequestCode.GET_MIN_OFFSET) == 1
 
     async def test_raises_if_the_leader_is_silent(self, calls, trio):
+        await calls.search_offset(Q, 0, 60_000)  # opens the connection
         trio.broker.silent.add(RequestCode.SEARCH_OFFSET_BY_TIMESTAMP)
         with pytest.raises(RequestFailed, match="search offset at 127"):
             await calls.search_offset(Q, 0, 120)

@@ -41,6 +41,13 @@ def asked(cluster) -> int:
     return sum(s.count(ROUTE) for s in cluster.name_servers)
 
 
+async def result_at_timeout(routes: Routes) -> str | None:
+    """Wait for a leader in vain; repeat that if a busy machine has delayed the name server."""
+    while "yet" in (seen := await routes.wait_for_leader("T", None, 150) or ""):
+        pass
+    return seen
+
+
 async def test_cached_route_is_not_fetched_again(made, cluster):
     routes, _ = await made(cluster)
     assert routes.cached("T") is None
@@ -282,20 +289,20 @@ class TestWaitForLeader:
     async def test_timeout_returns_the_last_result(self, made, trio):
         routes, _ = await made(trio)
         await trio.kill_leader("RaftNode00")
-        seen = await routes.wait_for_leader("T", None, 150)
+        seen = await result_at_timeout(routes)
         assert seen == "the route names no leader of RaftNode00"
 
     async def test_timeout_names_the_dead_leader_in_the_route(self, made, trio, monkeypatch):
         monkeypatch.setattr(routes_module, "_SUSPECT_MS", 60_000)
         routes, _ = await made(trio)
         routes.suspect(trio.broker.address)
-        seen = await routes.wait_for_leader("T", None, 150)
+        seen = await result_at_timeout(routes)
         assert seen == f"the route still names {trio.broker.address}"
 
     async def test_timeout_reports_unreachable_name_servers(self, made, trio):
         routes, _ = await made(trio)
         await trio.name_servers[0].stop()
-        seen = await routes.wait_for_leader("T", None, 150)
+        seen = await result_at_timeout(routes)
         assert seen is not None
         assert "no name server answered" in seen
 

@@ -90,15 +90,17 @@ async def test_sender_without_wait_is_answered_after_write(tmp_path: Path) -> No
 
 
 async def test_sync_flush_timeout_reports_timeout_but_keeps_message(tmp_path: Path) -> None:
-    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60, **SYNC) as broker:
+    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60_000, **SYNC) as broker:
         disk = await with_topic(broker)
         await broker.send("T", b"0")
+        broker.set_flush_timeout(60)
         disk.hold("commitlog")
         replies = await asyncio.gather(sending(broker, b"1"), sending(broker, b"2"))
         assert {r.code for r in replies} == {ResponseCode.FLUSH_DISK_TIMEOUT}
         assert [r.ext["queueOffset"] for r in replies] == ["1", "2"]
         assert all(r.ext["msgId"] for r in replies)
         assert await broker.bodies() == [b"0"]
+        broker.set_flush_timeout(60_000)
         disk.release()
         assert await broker.send("T", b"3") == 3
         assert await broker.bodies() == [b"0", b"1", b"2", b"3"]

@@ -80,13 +80,15 @@ async def test_last_message_of_batch_decides_wait(tmp_path: Path) -> None:
 
 
 async def test_slow_batch_gets_one_timeout(tmp_path: Path) -> None:
-    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60, **SYNC) as broker:
+    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60_000, **SYNC) as broker:
         disk = await with_topic(broker)
+        broker.set_flush_timeout(60)
         disk.hold("commitlog")
         outcomes: list[Any] = []
         broker.app.node.append_all(batch(b"a", b"b"), outcomes.append)
         await until(lambda: outcomes)
         assert [(o.queue_offset, o.status) for o in outcomes] == [(1, 10)]
+        broker.set_flush_timeout(60_000)
         disk.release()
         assert await broker.send("T", b"c") == 2
         assert await broker.bodies() == [b"a", b"b", b"c"]
