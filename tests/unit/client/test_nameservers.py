@@ -156,7 +156,8 @@ class TestRoute:
             asking = [names.route("T", 3000) for _ in range(4)]
             assert all(await asyncio.gather(*asking))
 
-    async def test_next_server_is_asked_while_one_is_silent(self, transport, three):
+    async def test_next_server_is_asked_while_one_is_silent(self, transport, three, monkeypatch):
+        monkeypatch.setattr(nameservers, "_HURRY_S", 60)
         for server in three.name_servers[:2]:
             server.silent.add(ROUTE)
         names = NameServers(transport, three.nameserver)

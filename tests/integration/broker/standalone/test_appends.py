@@ -90,10 +90,10 @@ async def test_sender_without_wait_is_answered_after_write(tmp_path: Path) -> No
 
 
 async def test_sync_flush_timeout_reports_timeout_but_keeps_message(tmp_path: Path) -> None:
-    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60_000, **SYNC) as broker:
+    async with StandaloneBroker(tmp_path, sync_flush_timeout_ms=60, **SYNC) as broker:
         disk = await with_topic(broker)
-        await broker.send("T", b"0")
-        broker.set_flush_timeout(60)
+        await sending(broker, b"0")  # on a busy machine it times out too
+        await until(lambda: broker.app.reader.max_offset("T", 0) == 1)
         disk.hold("commitlog")
         replies = await asyncio.gather(sending(broker, b"1"), sending(broker, b"2"))
         assert {r.code for r in replies} == {ResponseCode.FLUSH_DISK_TIMEOUT}
