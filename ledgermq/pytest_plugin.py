@@ -1,4 +1,4 @@
-"""The pytest fixture `ledgermq_cluster`.
+"""The pytest fixtures `ledgermq_cluster` and `ledgermq_grpc_cluster`.
 
 pytest loads this module in every run where ledgermq is installed, so it imports nothing more.
 """
@@ -22,9 +22,25 @@ def ledgermq_cluster(
     A test that is a coroutine awaits the methods (`Cluster` of ledgermq.testing), any other calls
     them (`SyncCluster`).
     """
+    yield from _running(request, monkeypatch, grpc=False)
+
+
+@pytest.fixture
+def ledgermq_grpc_cluster(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> "Iterator[Cluster | SyncCluster]":
+    """Like `ledgermq_cluster`, with mqproxy for gRPC clients; ROCKETMQ_ENDPOINT has its address."""
+    yield from _running(request, monkeypatch, grpc=True)
+
+
+def _running(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, *, grpc: bool
+) -> "Iterator[Cluster | SyncCluster]":
     from ledgermq.testing import Cluster, cluster  # noqa: PLC0415  # see above
 
-    with cluster() as running:
+    with cluster(grpc=grpc) as running:
         monkeypatch.setenv("NAMESRV_ADDR", running.nameserver)
+        if grpc:
+            monkeypatch.setenv("ROCKETMQ_ENDPOINT", running.endpoint)
         is_coroutine = inspect.iscoroutinefunction(inspect.unwrap(request.function))
         yield Cluster(running) if is_coroutine else running

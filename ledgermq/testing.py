@@ -19,16 +19,28 @@ They end with the block, and also when the test run is interrupted or killed.
 """
 
 import asyncio
+import time
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import TypeVar
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
+from ledgermq.local.chaos import redelivery
+from ledgermq.local.chaos.redelivery import ForbiddenFaultError, NoVictimError
+from ledgermq.local.chaos.traffic import Traffic, Unanswered, is_own_topic
 from ledgermq.local.keeper import temporary_cluster
-from ledgermq.local.layout import find_node
+from ledgermq.local.layout import PROXY, find_node
 
 __all__ = ["Cluster", "SyncCluster", "TrialError", "cluster"]
+
+_Result = TypeVar("_Result")
+_VICTIM_S = 10.0
+_PAUSE_S = 0.05
+_LONGEST_S = 86_400
 
 
 class SyncCluster:
@@ -88,6 +100,83 @@ class SyncCluster:
         else:
             self._processes.restart(self._find(node))
 
+    def deliver_again(self, group: str, seconds: float = 3.0) -> int:
+        """Move a consumer group back, so that it receives messages again; return their number.
+
+        Waits until it has committed all messages, but 10 s at most.
+
+        Args:
+            group: the consumer group, with or without members.
+            seconds: how far, from the newest message that it has finished in each topic.
+
+        Raises:
+            TrialError: it has committed no message.
+        """
+        if not 0 <= seconds <= _LONGEST_S:
+            raise TrialError(f"seconds={seconds} is not between 0 and {_LONGEST_S:,}.")
+
+        def move_back(traffic: Traffic, is_last_try: bool) -> int:
+            lags = [lag for lag in traffic.admin.lag(group) if is_own_topic(lag.queue.topic)]
+            topics = sorted({lag.queue.topic for lag in lags if lag.committed})
+            if not topics or (any(lag.lag for lag in lags) and not is_last_try):
+                raise NoVictimError(f"The consumer group {group} has not committed a message.")
+            by_topic = ([lag for lag in lags if lag.queue.topic == topic] for topic in topics)
+            return sum(redelivery.deliver_again(traffic, group, own, seconds) for own in by_topic)
+
+        return self._inject(move_back)
+
+    def store_twice(self, topic: str, count: int = 1) -> int:
+        """Store the newest `count` messages of a topic again, as a client's retry does.
+
+        A copy has the id, keys and body of its original, and another offset. Returns their number.
+
+        Raises:
+            TrialError: the topic has no message within 10 s, or a late copy would reorder it: it
+                has the type FIFO, messages that were sent by key, or an ordered consumer.
+        """
+        if count < 1:
+            raise TrialError(f"count={count} stores nothing. Give 1 or more.")
+        return self._inject(lambda t, _: len(list(redelivery.store_twice(t, topic, count))))
+
+    def rebalance(self, group: str, seconds: float = 1.0) -> None:
+        """Join a consumer group, hold a share of its queues for `seconds`, and leave.
+
+        Raises:
+            TrialError: it has no member within 10 s, or it pops or broadcasts.
+        """
+        with ExitStack() as stack:
+            self._inject(lambda t, _: stack.enter_context(redelivery.idle_member(t, group)))
+            time.sleep(seconds)
+
+    def kill_proxy(self) -> None:
+        """Kill mqproxy with SIGKILL and start it again; return when gRPC clients can connect.
+
+        Raises:
+            TrialError: the cluster has no mqproxy.
+        """
+        if not self.endpoint:
+            raise TrialError(
+                "This cluster has no mqproxy. Use the fixture ledgermq_grpc_cluster, or"
+                " cluster(grpc=True)."
+            )
+        self.kill(PROXY)
+        self.restart(PROXY)
+
+    def _inject(self, fault: Callable[[Traffic, bool], _Result]) -> _Result:
+        """Call a fault, with whether it is the last try, until it has a victim and a leader."""
+        end_s = time.monotonic() + _VICTIM_S
+        while True:
+            is_last_try = time.monotonic() >= end_s
+            try:
+                with Traffic(self.nameserver) as traffic:
+                    return fault(traffic, is_last_try)
+            except (ForbiddenFaultError, InvalidArgument, WrongType):
+                raise
+            except Unanswered as e:
+                if is_last_try:
+                    raise TrialError(f"No fault was possible within {_VICTIM_S:.0f} s. {e}") from e
+            time.sleep(_PAUSE_S)
+
     def _find(self, node: str) -> Node:
         return find_node(self._processes.settings, node)
 
@@ -122,6 +211,22 @@ class Cluster:
     async def restart(self, node: str | None = None) -> None:
         """Start a node again, stopping it first if it runs; by default all that do not run."""
         await asyncio.to_thread(self._twin.restart, node)
+
+    async def deliver_again(self, group: str, seconds: float = 3.0) -> int:
+        """Move a consumer group back, so that it receives messages again; return their number."""
+        return await asyncio.to_thread(self._twin.deliver_again, group, seconds)
+
+    async def store_twice(self, topic: str, count: int = 1) -> int:
+        """Store the newest `count` messages of a topic again; return the number of copies."""
+        return await asyncio.to_thread(self._twin.store_twice, topic, count)
+
+    async def rebalance(self, group: str, seconds: float = 1.0) -> None:
+        """Join a consumer group, hold a share of its queues for `seconds`, and leave."""
+        await asyncio.to_thread(self._twin.rebalance, group, seconds)
+
+    async def kill_proxy(self) -> None:
+        """Kill mqproxy with SIGKILL and start it again; return when gRPC clients can connect."""
+        await asyncio.to_thread(self._twin.kill_proxy)
 
 
 class cluster:

@@ -23,6 +23,7 @@ def conf_text(settings: Settings, node: Node) -> str:
             f"grpcServerPort={node.port}\nnamesrvAddr={settings.name_server}\n"
             f"rocketMQClusterName={_cluster_name(settings)}\n"
             f"metricsPromExporterPort={node.metrics_port}\nbindAddress={settings.bind_address}\n"
+            f"{node.extra_conf}"
         )
     if not node.group:
         return (

@@ -14,11 +14,14 @@ from ledgermq.local.typed import program as typed
 
 from . import faults_network
 from .faults import KINDS
+from .findings import CONSUMED, ONCE, summary
+from .record import FOR_PROGRAMS
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
 # The group has three brokers.
-_POSSIBLE = [kind.name for kind in KINDS.values() if kind.least_nodes <= 3]
+_OF_CLUSTER = tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
+_POSSIBLE = [*FOR_PROGRAMS, *_OF_CLUSTER]
 _SERVER = "toxiproxy-server"
 _GET_IT = (
     "Network faults need toxiproxy-server on the PATH, or in --toxiproxy; docs/chaos.md says how to"
@@ -38,36 +41,53 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 @click.command(context_settings={"allow_interspersed_args": False})
 @click.option(
     "--only", "kinds", multiple=True, type=click.Choice(_POSSIBLE), metavar="FAULT",
-    help="Kind of fault; may be repeated. An unknown one lists all.",
+    help="Inject only this kind of fault, such as 'deliver again' or 'kill the leader'; may be"
+    " repeated. An unknown name lists all.",
+)  # fmt: skip
+@click.option(
+    "--no-program-faults", is_flag=True,
+    help="Leave out 'deliver again', 'store twice', 'rebalance' and 'kill the proxy'.",
+)  # fmt: skip
+@click.option(
+    "--expect", "expected", multiple=True, type=click.Choice([CONSUMED, ONCE]),
+    help="Exit with 1 unless the audit confirms this; may be repeated. consumed: no consumer group"
+    " leaves messages or dead letters. once: the program never sends the same keys, tag and body"
+    " again as a new message. A run without messages fails both.",
 )  # fmt: skip
 @click.option(
     "--faults", type=click.IntRange(1), metavar="NUMBER",
     help="Number of faults; by default they go on until the program ends.",
 )  # fmt: skip
 @click.option(
-    "--seed", callback=_seed, metavar="NUMBER", help="The same seed brings the same faults."
-)
+    "--seed", callback=_seed, metavar="NUMBER",
+    help="Repeat the faults of an earlier run, though not the timing of its processes; by default"
+    " a random seed.",
+)  # fmt: skip
 @click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path), default="chaos-report",
     show_default=True, help="Folder for report.html and report.json.",
 )  # fmt: skip
 @click.option(
     "--toxiproxy", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
-    help=f"The program {_SERVER}, by default the one on the PATH.",
+    help=f"The program {_SERVER}, for network faults; by default the one on the PATH.",
 )  # fmt: skip
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def chaos(
+    *,
     kinds: tuple[str, ...],
+    no_program_faults: bool,
+    expected: tuple[str, ...],
     faults: int | None,
     seed: int,
     out: Path,
     toxiproxy: Path | None,
     command: tuple[str, ...],
 ) -> None:
-    """Run a program on a fresh group, and break the group meanwhile.
+    """Run a program on a fresh cluster, inject faults, and audit its traffic.
 
-    The program finds the group in NAMESRV_ADDR. Its exit code is that of this command; 1 too if the
-    group did not recover from a fault.
+    The program finds the name servers in NAMESRV_ADDR, and the endpoint for gRPC clients in
+    ROCKETMQ_ENDPOINT. The exit code is the program's; it is 1 instead of 0 if an --expect fails, or
+    if the brokers do not recover from a fault within 60 s.
     """
     # Slow to import, and only needed here.
     from .program import Plan, run  # noqa: PLC0415
@@ -75,25 +95,34 @@ def chaos(
 
     if not shutil.which(command[0]):
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
+    if no_program_faults and kinds:
+        raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
     server, reason = _find_toxiproxy(toxiproxy)
     if reason:
-        if on_links := [name for name in kinds if KINDS[name].on_links]:
+        if on_links := [name for name in kinds if name in KINDS and KINDS[name].on_links]:
             raise WrongArgumentError(f"'{on_links[0]}' is not possible here. {reason}")
-        _tell(f"{reason} Only brokers and name servers are killed, paused and restarted.")
+        if not kinds:
+            _tell(f"{reason} This run has all other faults.")
     options = [word for kind in kinds for word in ("--only", kind)]
+    options += ["--no-program-faults"] if no_program_faults else []
+    options += [word for name in expected for word in ("--expect", name)]
     options += ["--faults", str(faults)] if faults else []
     options += ["--toxiproxy", str(toxiproxy)] if toxiproxy else []
     again = shlex.join(["chaos", "--seed", f"{seed:#x}", *options, "--", *command])
-    _tell(f"Starting two name servers and three brokers; seed {seed:#x} ...")
-    record = run(
-        Plan(command, seed, faults, kinds or None, server, f"{typed('ledgermq')} {again}"), _tell
-    )
+    _tell(f"Starting two name servers, three brokers and mqproxy; seed {seed:#x} ...")
+    chosen = _OF_CLUSTER if no_program_faults else kinds or None
+    plan = Plan(command, seed, faults, chosen, server, f"{typed('ledgermq')} {again}", expected)
+    record = run(plan, _tell)
+    assert record.program
+    for line in summary(record, record.program.audit):
+        _tell(line)
+    for warning in record.program.warnings:
+        _tell(f"WARNING: {warning}")
     for violation in record.violations:
         _tell(f"FAILED: {violation}")
-    assert record.program
-    code = record.program.exit_code
+    code = record.program.exit_code or int(bool(record.violations))
     _tell(f"Exit code {code}, {len(record.faults)} faults: {write_report(out, [record])}")
-    sys.exit(code or bool(record.violations))
+    sys.exit(code)
 
 
 def _find_toxiproxy(named: Path | None) -> tuple[Path | None, str]:

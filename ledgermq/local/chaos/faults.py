@@ -50,9 +50,9 @@ class Kind:
     bring: Callable[[Field, Random], AbstractContextManager[Victims]]
     least_s: float
     most_s: float
-    least_nodes: int
-    may_end: bool
-    on_links: bool
+    least_nodes: int = 1
+    may_end: bool = False
+    on_links: bool = False
 
 
 KINDS: dict[str, Kind] = {}

@@ -5,6 +5,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
+from ledgermq.local.layout import PROXY
+
 from . import faults
 from .faults import Victims, follower, leader, names_of
 from .field import GROUP, Field
@@ -104,7 +106,7 @@ def no_name_servers(field: Field, _rng: Random) -> Iterator[Victims]:
 @fault("clients cut off", most_s=2)
 def clients_alone(field: Field, _rng: Random) -> Iterator[Victims]:
     """Cut clients off from all brokers and name servers; the group must not be affected."""
-    ends = [GROUP, *field.names, *(f"s{i}" for i in range(len(field.name_servers)))]
+    ends = [GROUP, PROXY, *field.names, *(f"s{i}" for i in range(len(field.name_servers)))]
     yield from _cut(field.between(["clients"], ends), ("clients",))
 
 
@@ -122,10 +124,19 @@ def _some(links: "Sequence[Proxy]", rng: Random) -> "list[Proxy]":
     return rng.sample(links, rng.randint(1, len(links)))
 
 
+def _some_of_all(field: Field, rng: Random) -> "list[Proxy]":
+    """Draw links of peers and clients. That to mqproxy follows, so a seed keeps its draws."""
+    clients = _clients(field)
+    links = _some(_peer_links(field) + clients, rng)
+    if any(link in clients for link in links):
+        links += field.between(["clients"], [PROXY])
+    return links
+
+
 @fault("latency with jitter", least_s=1, most_s=4)
 def latency(field: Field, rng: Random) -> Iterator[Victims]:
     """Delay some links by 20 to 120 ms, with jitter."""
-    links = _some(_peer_links(field) + _clients(field), rng)
+    links = _some_of_all(field, rng)
     ms = rng.randint(20, 80)
     with poisoned(links, "latency", streams=BOTH_WAYS, latency=ms, jitter=ms // 2):
         yield names_of(links)
@@ -155,7 +166,7 @@ def slow_close(field: Field, rng: Random) -> Iterator[Victims]:
 @fault("reset connections", most_s=1)
 def reset(field: Field, rng: Random) -> Iterator[Victims]:
     """Reset the connections of some links repeatedly."""
-    links = _some(_peer_links(field) + _clients(field), rng)
+    links = _some_of_all(field, rng)
     with poisoned(links, "reset_peer", timeout=rng.choice([0, 50, 200])):
         yield names_of(links)
 
@@ -163,7 +174,7 @@ def reset(field: Field, rng: Random) -> Iterator[Victims]:
 @fault("sliced bytes", least_s=1, most_s=3)
 def slices(field: Field, rng: Random) -> Iterator[Victims]:
     """Deliver frames in small pieces with pauses."""
-    links = _some(_peer_links(field) + _clients(field), rng)
+    links = _some_of_all(field, rng)
     with poisoned(
         links, "slicer", streams=BOTH_WAYS, average_size=400, size_variation=300, delay=100
     ):
@@ -173,6 +184,6 @@ def slices(field: Field, rng: Random) -> Iterator[Victims]:
 @fault("frames cut in the middle", least_s=1)
 def cut_frames(field: Field, rng: Random) -> Iterator[Victims]:
     """Close connections after a number of bytes, also inside a frame."""
-    links = _some(_peer_links(field) + _clients(field), rng)
+    links = _some_of_all(field, rng)
     with poisoned(links, "limit_data", streams=BOTH_WAYS, bytes=rng.randint(100, 20_000)):
         yield names_of(links)

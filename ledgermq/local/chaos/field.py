@@ -1,10 +1,11 @@
 """A broker group whose links all pass through toxiproxy.
 
 A link has the names of its ends, the dialling one first: "n0-n1" between brokers, "n0-s1" from a
-broker to a name server, "clients-n0", "clients-s1", and "clients-group" to the group address. Every
-process listens on HOST. Each dialling end has a loopback address of its own, where the proxies of
-its links listen; only Linux has these addresses without configuration. Their ports are those of the
-processes, but 10 higher between brokers, which listen for each other on all addresses.
+broker to a name server, "clients-n0", "clients-s1", "clients-group" to the group address, and
+"clients-proxy" to mqproxy, which itself dials as a client. Every process listens on HOST. Each
+dialling end has a loopback address of its own, where the proxies of its links listen; only Linux
+has these addresses without configuration. Their ports are those of the processes, but 10 higher
+between brokers, which listen for each other on all addresses.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,7 +17,7 @@ import msgspec
 
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.local.cluster import FIRST_GROUP, Cluster
-from ledgermq.local.layout import Node, member, name_server
+from ledgermq.local.layout import PROXY, Node, member, name_server, proxy
 from ledgermq.local.name_server import Groups, NameServer, Server
 from ledgermq.local.ports import release_block
 from ledgermq.local.settings import LOCAL_HOST as HOST
@@ -42,9 +43,11 @@ class Field(Cluster):
         server: the proxy server; None: no links, programs connect directly.
         size: number of brokers.
         extra_conf: lines added to each broker's configuration.
+        grpc: also run mqproxy.
 
     Attributes:
         links: the proxies by name.
+        mqproxy: the endpoint for gRPC clients; None without `grpc`.
         small: the broker whose disk has faults of its own, which may end it; None if none has.
     """
 
@@ -55,8 +58,9 @@ class Field(Cluster):
         *,
         size: int = 3,
         extra_conf: str = "",
+        grpc: bool = False,
     ) -> None:
-        super().__init__(on_free_ports(folder))
+        super().__init__(on_free_ports(folder, grpc=grpc))
         self.links: dict[str, Proxy] = {}
         self.small: Node | None = None
         self._has_proxies = server is not None
@@ -64,6 +68,11 @@ class Field(Cluster):
         members = [member(self.settings, 0, place) for place in range(size)]
         self.brokers = [self._configured(node, members, extra_conf) for node in members]
         self.nodes = [*self.name_servers, *self.brokers]
+        self.mqproxy: Node | None = None
+        if grpc:
+            conf = f"namesrvAddr={self.name_servers_for(CLIENTS)}\n"
+            self.mqproxy = replace(proxy(self.settings), extra_conf=conf)
+            self.nodes.append(self.mqproxy)
         self._servers = {node.name: Server(f"{HOST}:{node.port}") for node in self.brokers}
         self._lists = [NameServer(f"{HOST}:{node.port}") for node in self.name_servers]
         if server is not None:
@@ -93,7 +102,7 @@ class Field(Cluster):
                 name, port, target = f"{dialler}-{node.name}", node.port, node.port
                 if node.raft_port and dialler != CLIENTS:
                     port, target = self._peer_port(node), node.raft_port
-                if node.name != dialler:
+                if node.name != dialler and (node.name != PROXY or dialler == CLIENTS):
                     yield name, f"{host}:{port}", f"{HOST}:{target}"
         if shared := self.brokers[0].group_port:
             yield f"{CLIENTS}-{GROUP}", f"{self._host_for(CLIENTS)}:{shared}", f"{HOST}:{shared}"
@@ -126,6 +135,11 @@ class Field(Cluster):
     def addresses(self) -> dict[str, str]:
         """The addresses at which clients reach the brokers, by name."""
         return {node.name: f"{self._host_for(CLIENTS)}:{node.port}" for node in self.brokers}
+
+    @property
+    def endpoint(self) -> str:
+        """The address at which gRPC clients reach mqproxy; its routes repeat what they dialled."""
+        return f"{self._host_for(CLIENTS)}:{self.settings.proxy_port}"
 
     @property
     def names(self) -> list[str]:

@@ -166,6 +166,11 @@ def end_ns(record: RunRecord) -> int:
     return max(record.begun_ns, record.ended_ns, *record.answers_ns[-1:])
 
 
+def many(count: int, noun: str) -> str:
+    """Return a number with its noun, as "2 faults"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def _standstills(record: RunRecord, from_ns: int, to_ns: int) -> Iterable[tuple[int, int]]:
     """Yield the times between answers, from the one at `from_ns` to the one at `to_ns`."""
     answers = record.answers_ns

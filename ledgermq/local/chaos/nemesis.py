@@ -20,6 +20,7 @@ ENOUGH_ANSWERS = 20
 RECOVERY_S = 60
 # Smaller catch-ups are too short to measure a rate.
 WORTH_TELLING_BYTES = 1 << 20
+_NO_VICTIM_PAUSE_S = 0.2
 
 _now = time.monotonic_ns
 
@@ -29,13 +30,20 @@ class Nemesis:
 
     Args:
         kinds: names of faults; by default all that are possible with this number of brokers.
+        for_program: faults for a user's program. They come in this order, one before each fault of
+            the others; one without a victim is tried again at the next turn.
 
     Attributes:
         halt: set it to repair the present fault and inject no more.
     """
 
     def __init__(
-        self, field: Field, rng: Random, record: RunRecord, kinds: Sequence[str] | None = None
+        self,
+        field: Field,
+        rng: Random,
+        record: RunRecord,
+        kinds: Sequence[str] | None = None,
+        for_program: Sequence[Kind] = (),
     ) -> None:
         self._field = field
         self._rng = rng
@@ -44,6 +52,7 @@ class Nemesis:
         # In the order of the catalogue: the order of `names` must not change the faults of a seed.
         self._kinds = [KINDS[n] for n in KINDS if n in names and self._suits(KINDS[n])]
         self._deck: list[Kind] = []
+        self._for_program = list(for_program)
         self.halt = threading.Event()
 
     def _suits(self, kind: Kind) -> bool:
@@ -59,15 +68,44 @@ class Nemesis:
         """
         self.halt.wait(calm_s)
         total = "" if count is None else f"/{count}"
-        while not self.halt.is_set() and (count is None or len(self._record.faults) < count):
-            if not self._kinds:
+
+        def numbered(number: int, what: str) -> None:
+            tell(f"{number}{total} {what}")
+
+        def goes_on() -> bool:
+            return not self.halt.is_set() and (count is None or len(self._record.faults) < count)
+
+        while goes_on():
+            if not self._kinds and not self._for_program:
                 raise TrialError("None of these faults is possible here.")
-            before = len(self._record.faults)
-            kinds = [self._draw()]
-            if self._rng.random() < TOGETHER and before + 1 != count:
-                kinds.append(self._draw())
-            # Never two of a kind at once: two killed leaders would be a majority of three.
-            self.bring(list(dict.fromkeys(kinds)), lambda n, what: tell(f"{n}{total} {what}"))
+            self._bring_for_program(numbered)
+            if not self._kinds:
+                self.halt.wait(_NO_VICTIM_PAUSE_S)
+            elif goes_on():
+                kinds = [self._draw()]
+                if self._rng.random() < TOGETHER and len(self._record.faults) + 1 != count:
+                    kinds.append(self._draw())
+                # Never two of a kind at once: two killed leaders would be a majority of three.
+                self.bring(list(dict.fromkeys(kinds)), numbered)
+
+    def _bring_for_program(self, tell: Callable[[int, str], None]) -> None:
+        """Inject the first of the program's faults that has a victim; it then comes last."""
+        for kind in self._for_program:
+            # Not `_rng`: a seed brings the same other faults with and without these.
+            turn = sum(fault.kind == kind.name for fault in self._record.faults)
+            rng = Random(f"{self._record.seed} {kind.name} {turn}")
+            hold_s, tried_ns = rng.uniform(kind.least_s, kind.most_s), _now()
+            with kind.bring(self._field, rng) as victims:
+                if not victims:
+                    continue
+                begun_ns = _now()
+                self._record.calm_until_ns = self._record.calm_until_ns or tried_ns
+                tell(len(self._record.faults) + 1, f"{kind.name} ({', '.join(victims)})")
+                self.halt.wait(hold_s)
+            self._record.faults.append(Fault(kind.name, victims, begun_ns, _now()))
+            self._for_program.remove(kind)
+            self._for_program.append(kind)
+            return
 
     def _draw(self) -> Kind:
         """Draw a kind; none is repeated before all others were drawn."""

@@ -17,16 +17,21 @@ from pathlib import Path
 from random import Random
 
 from ledgermq import ClientError, sync
+from ledgermq.local.cluster import wait_for
 from ledgermq.local.errors import TrialError
 from ledgermq.local.keeper import temporary
 from ledgermq.remoting.message.ids import parse_offset_msg_id
 
+from . import findings
+from .audit import read_audit
+from .faults_program import program_faults
 from .field import CLIENTS, Field
-from .nemesis import Nemesis
-from .record import Printed, ProgramRecord, RunRecord
+from .nemesis import RECOVERY_S, Nemesis
+from .record import FOR_PROGRAMS, Audit, Printed, ProgramRecord, RunRecord
 from .toxiproxy import ToxiproxyServer
+from .traffic import PROBE_TOPIC, Traffic
+from .watch import Watch, watching
 
-PROBE_TOPIC = "ledgermq-chaos"
 INTERRUPTED = 130
 _CALM_S = 1.0
 _PROBE_PAUSE_S = 0.01
@@ -34,6 +39,7 @@ _GRACE_S = 5.0
 _POLL_S = 0.05
 _CHUNK_BYTES = 1 << 16
 _LONGEST_LINE = 1000
+_AUDIT_INTERRUPTED = "was interrupted"
 
 _now = time.monotonic_ns
 
@@ -49,6 +55,7 @@ class Plan:
         kinds: names of the faults; None: all that are possible.
         toxiproxy: the server's program; None: no faults of links.
         again: the command that repeats the same faults.
+        expected: the values of `--expect`.
     """
 
     command: tuple[str, ...]
@@ -57,10 +64,11 @@ class Plan:
     kinds: tuple[str, ...] | None
     toxiproxy: Path | None
     again: str
+    expected: tuple[str, ...] = ()
 
 
 def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
-    """Start a group, run the program on it and inject faults until it ends.
+    """Start a group, run the program on it, inject faults until it ends, and audit its traffic.
 
     Ctrl-C ends the program and the run.
 
@@ -73,24 +81,54 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
     with ExitStack() as stack:
         stack.enter_context(temporary(folder))
         server = plan.toxiproxy and stack.enter_context(ToxiproxyServer(plan.toxiproxy, folder))
-        field = stack.enter_context(Field(folder, server or None))
+        field = stack.enter_context(Field(folder, server or None, grpc=True))
+        name_servers = field.name_servers_for(CLIENTS)
+        traffic = stack.enter_context(Traffic(name_servers))
         record = RunRecord(plan.seed, tuple(field.names), _now(), again=plan.again)
         record.program = program = ProgramRecord(shlex.join(plan.command), _now())
-        nemesis = Nemesis(field, Random(plan.seed), record, plan.kinds)
-        with (
-            _probing(field, record),
-            _started(plan.command, field.name_servers_for(CLIENTS), program) as child,
-            ThreadPoolExecutor(1) as thread,
-        ):
-            faults = thread.submit(nemesis.run, plan.faults, _CALM_S, tell)
-            try:
-                program.exit_code = _wait(child, faults)
-                program.ended_ns = _now()
-            finally:
-                nemesis.halt.set()
+        with _probing(field, record):
+            with (
+                watching(name_servers) as watch,
+                _started(plan.command, field, program) as child,
+                ThreadPoolExecutor(1) as thread,
+            ):
+                own = program_faults(traffic, watch, plan.seed, plan.kinds)
+                nemesis = Nemesis(field, Random(plan.seed), record, plan.kinds, own)
+                faults = thread.submit(nemesis.run, plan.faults, _CALM_S, tell)
+                try:
+                    program.exit_code = _wait(child, faults)
+                    program.ended_ns = _now()
+                finally:
+                    nemesis.halt.set()
+            problem = _await_recovery(record, faults)
         record.ended_ns = _now()
         record.violations += _violations(program, faults)
+        program.audit = Audit(incomplete=[problem]) if problem else _audit(name_servers, watch)
+    named = [kind for kind in plan.kinds or () if kind in FOR_PROGRAMS]
+    program.warnings = findings.warnings(record, program.audit, named)
+    record.violations += findings.unmet(record, program, plan.expected)
     return record
+
+
+def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
+    """Wait for a leader that acknowledges, since a deposed one lacks messages; else say why not."""
+    # The send in flight may have been stored before the end of the last fault.
+    enough = len(record.answers_ns) + 2
+    try:
+        if not faults.exception() and wait_for(
+            lambda: len(record.answers_ns) >= enough or None, RECOVERY_S
+        ):
+            return ""
+    except KeyboardInterrupt:
+        return _AUDIT_INTERRUPTED
+    return "was not possible, because the broker group did not recover"
+
+
+def _audit(name_servers: str, watch: Watch) -> Audit:
+    try:
+        return read_audit(name_servers, watch)
+    except KeyboardInterrupt:
+        return Audit(incomplete=[_AUDIT_INTERRUPTED])
 
 
 def _wait(child: "subprocess.Popen[bytes]", faults: "Future[None]") -> int:
@@ -130,7 +168,7 @@ def _violations(program: ProgramRecord, faults: "Future[None]") -> list[str]:
 
 @contextmanager
 def _started(
-    command: Sequence[str], name_servers: str, program: ProgramRecord
+    command: Sequence[str], field: Field, program: ProgramRecord
 ) -> "Iterator[subprocess.Popen[bytes]]":
     """Start the program, and note what it prints; kill it if the block fails.
 
@@ -141,7 +179,8 @@ def _started(
         # Python would keep its output until the end.
         "PYTHONUNBUFFERED": "1",
         **os.environ,
-        "NAMESRV_ADDR": name_servers,
+        "NAMESRV_ADDR": field.name_servers_for(CLIENTS),
+        "ROCKETMQ_ENDPOINT": field.endpoint,
     }
     try:
         child = subprocess.Popen(

@@ -8,6 +8,10 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 LINES_KEPT = 2000
+# The faults of `faults_program`. They need a user's program, so the catalogue does not have them.
+DELIVER_AGAIN, STORE_TWICE = "deliver again", "store twice"
+REBALANCE, KILL_PROXY = "rebalance", "kill the proxy"
+FOR_PROGRAMS = (DELIVER_AGAIN, STORE_TWICE, REBALANCE, KILL_PROXY)
 
 
 class Fault(NamedTuple):
@@ -55,6 +59,96 @@ class Printed(NamedTuple):
     text: str
 
 
+class Place(NamedTuple):
+    """Where a message is stored."""
+
+    topic: str
+    queue_id: int
+    offset: int
+
+
+class Span(NamedTuple):
+    """A time in which nothing moved; by default there was none."""
+
+    begun_ns: int = 0
+    ended_ns: int = 0
+
+    @property
+    def length_ns(self) -> int:
+        """Its length."""
+        return self.ended_ns - self.begun_ns
+
+
+@dataclass(slots=True)
+class TopicAudit:
+    """What a user's program stored in a topic.
+
+    Attributes:
+        messages: all of them, with the duplicates.
+        injected: copies that the fault "store twice" made.
+        retried: further messages with the id of another: a client has repeated a send.
+        sent_twice: messages with the keys, tag and body of another, but with an id of their own.
+        gap: the longest time between two messages.
+        usual_gap_ns: the median of these times.
+    """
+
+    name: str
+    messages: int
+    injected: int = 0
+    retried: int = 0
+    sent_twice: int = 0
+    gap: Span = field(default_factory=Span)
+    usual_gap_ns: int = 0
+
+    @property
+    def duplicates(self) -> int:
+        """The number of messages that repeat another."""
+        return self.injected + self.retried + self.sent_twice
+
+
+@dataclass(slots=True)
+class GroupAudit:
+    """What a consumer group of a user's program did.
+
+    Attributes:
+        topics: those that it subscribed, without its retry topics.
+        broadcasts: its members keep their offsets themselves, so it has no figures.
+        finished: messages before its highest offsets.
+        left: messages that it never finished: unread, unacknowledged, or waiting for a retry.
+        delivered_again: messages by which the fault "deliver again" moved it back.
+        stall: the longest time in which it had a backlog and its offsets did not move.
+        backlog: times and numbers of unfinished messages.
+    """
+
+    name: str
+    topics: set[str] = field(default_factory=set)
+    broadcasts: bool = False
+    finished: int = 0
+    left: int = 0
+    retries: int = 0
+    dead_letters: int = 0
+    delivered_again: int = 0
+    stall: Span = field(default_factory=Span)
+    backlog: list[tuple[int, int]] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class Audit:
+    """What the brokers have stored about a user's program at its end.
+
+    Attributes:
+        open_transactions: without a commit or rollback, also those that the brokers gave up.
+        delayed: delayed messages that are not due yet.
+        incomplete: why some figures may be too low; empty if all was counted.
+    """
+
+    topics: list[TopicAudit] = field(default_factory=list)
+    groups: list[GroupAudit] = field(default_factory=list)
+    open_transactions: int = 0
+    delayed: int = 0
+    incomplete: list[str] = field(default_factory=list)
+
+
 @dataclass(slots=True)
 class ProgramRecord:
     """What a user's program did during a run.
@@ -63,6 +157,8 @@ class ProgramRecord:
         command: its command line.
         exit_code: as a shell has it, 128 and more after a signal; None while it runs.
         printed: its last lines.
+        audit: its traffic.
+        warnings: why the run may prove less than it seems to.
     """
 
     command: str
@@ -70,6 +166,8 @@ class ProgramRecord:
     ended_ns: int = 0
     exit_code: int | None = None
     printed: deque[Printed] = field(default_factory=lambda: deque(maxlen=LINES_KEPT))
+    audit: Audit = field(default_factory=Audit)
+    warnings: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)

@@ -1,11 +1,12 @@
 """Writes the report of chaos runs: `report.json` for programs, `report.html` for people."""
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, outage_ms
-from .record import ProgramRecord, RunRecord
+from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, many, outage_ms
+from .findings import gap_causes, pause_text, stall_causes
+from .record import Audit, ProgramRecord, RunRecord, Span
 from .timeline import escaped, timeline_svg
 
 # Size of the picture of one kind's outages, in px.
@@ -34,6 +35,9 @@ th,td{padding:.45rem .9rem .45rem 0;border-bottom:1px solid var(--line);text-ali
 white-space:nowrap}
 th{font-size:.85rem;font-weight:500}tbody th{font-size:1rem;color:var(--ink)}
 th:first-child,.left{text-align:left}
+.audit{margin-top:2rem;table-layout:fixed;min-width:56rem}.audit th,.audit td{white-space:normal;
+overflow-wrap:anywhere;vertical-align:bottom}.audit thead th:first-child{width:18%}
+.audit tr>:last-child{width:30%;padding-left:1.5rem;text-align:left}
 td svg{display:block;fill:var(--right)}
 code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace;padding:.15em .45em;
 border:1px solid var(--line);border-radius:.3em;user-select:all}
@@ -71,12 +75,14 @@ def as_html(records: Sequence[RunRecord]) -> str:
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width,initial-scale=1">',
-        f"<title>Chaos: {_many(found.violations, 'violation')}</title>",
+        f"<title>Chaos: {many(found.violations, 'violation')}</title>",
         f"<style>{STYLE}</style></head>",
         f'<body class="{"wrong" if wrong else "right"}">',
         *_verdict(found, records),
+        # Beside a user's program, its own run matters more than the probe's figures.
+        *(line for record in records if record.program for line in _run(record)),
         *_by_kind(found.outages),
-        *(line for record in records for line in _run(record)),
+        *(line for record in records if not record.program for line in _run(record)),
         "</body></html>\n",
     ]
     return "\n".join(parts)
@@ -109,6 +115,8 @@ def _run_json(record: RunRecord) -> dict[str, object]:
         and {
             "command": record.program.command,
             "exit_code": record.program.exit_code,
+            "warnings": record.program.warnings,
+            "audit": _audit_json(record, record.program.audit),
             "printed": [
                 {"at_s": (line.at_ns - record.begun_ns) / S, "text": line.text}
                 for line in record.program.printed
@@ -117,30 +125,68 @@ def _run_json(record: RunRecord) -> dict[str, object]:
     }
 
 
+def _audit_json(record: RunRecord, audit: Audit) -> dict[str, object]:
+    def pause(span: Span, kinds: Sequence[str]) -> dict[str, object]:
+        at_s = (span.begun_ns - record.begun_ns) / S if span.length_ns else None
+        return {"at_s": at_s, "lasted_ms": span.length_ns / MS, "faults": kinds}
+
+    return {
+        "topics": {
+            topic.name: {
+                "messages": topic.messages,
+                "duplicates": topic.duplicates,
+                "by_store_twice": topic.injected,
+                "by_client_retry": topic.retried,
+                "sent_twice": topic.sent_twice,
+                "longest_gap": pause(topic.gap, gap_causes(record, topic)),
+            }
+            for topic in audit.topics
+        },
+        "consumer_groups": {
+            group.name: {"topics": sorted(group.topics), "broadcasts": group.broadcasts}
+            | (
+                {}
+                if group.broadcasts
+                else {
+                    "left": group.left,
+                    "delivered_again": group.delivered_again,
+                    "retries": group.retries,
+                    "dead_letters": group.dead_letters,
+                    "longest_stall": pause(group.stall, stall_causes(record, group)),
+                }
+            )
+            for group in audit.groups
+        },
+        "transactions_without_outcome": audit.open_transactions,
+        "delayed_not_due": audit.delayed,
+        "incomplete": audit.incomplete,
+    }
+
+
 def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
     # Without acknowledgements no rule can be violated, but that is not a success.
     idle = sum(not record.answers_ns for record in records)
     if found.violations:
-        verdict = f"<span>&#10005;</span> {_many(found.violations, 'violation')}"
+        verdict = f"<span>&#10005;</span> {many(found.violations, 'violation')}"
     elif idle or not records:
-        verdict = f"Nothing was acknowledged in {_many(idle, 'run')}" if idle else "No run"
+        verdict = f"Nothing was acknowledged in {many(idle, 'run')}" if idle else "No run"
     elif programs := [record.program for record in records if record.program]:
         verdict = f"<span>&#10003;</span> Exit code {programs[-1].exit_code}"
     else:
         verdict = "<span>&#10003;</span> Every promise was kept"
     yield f"<header><h1>{verdict}</h1>"
+    if len(records) == 1 and records[0].program:
+        yield from _program_facts(records[0], records[0].program)
+        return
     broken = [r for r in records if r.violations]
     if broken:
         links = ", ".join(f'<a href="#run-{r.seed:#x}">{r.seed:#x}</a>' for r in broken)
-        yield f"<p>In {_many(len(broken), 'run')}: {links}</p>"
+        yield f"<p>In {many(len(broken), 'run')}: {links}</p>"
     yield _facts(
         {
             "runs": f"{found.runs:,}",
             "faults": f"{found.faults:,}",
-            # Beside a user's program only the probe's sends are counted.
-            "probe sends acknowledged" if any(r.program for r in records) else "acknowledged": (
-                f"{found.acknowledged:,}"
-            ),
+            "acknowledged": f"{found.acknowledged:,}",
             "violations": f"{found.violations:,}",
         }
     )
@@ -148,19 +194,85 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
     yield _facts(
         {
             "in all": _duration(found.seconds),
-            # The probe beside a user's program reads none.
             **({"messages read": f"{found.read:,}"} if found.read else {}),
             "changes of the leader": f"{found.leader_changes:,}",
             f"elections an hour, in {_duration(found.calm_s)} of calm": (
                 "&ndash;" if hourly is None else f"{hourly:.3g}"
             ),
-            f"median of {_many(len(found.catch_ups_mb_s), 'catch-up')}": (
+            f"median of {many(len(found.catch_ups_mb_s), 'catch-up')}": (
                 "&ndash;" if rate is None else f"{rate:,.1f} MB/s"
             ),
         },
         "small",
     )
     yield "</header>"
+
+
+def _program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
+    """Return the rest of the header for a user's program, and the tables of its audit."""
+    audit = program.audit
+    problems = [*record.violations, *(f"warning: {text}" for text in program.warnings)]
+    if problems:
+        yield _problems(problems)
+    yield _facts(
+        {
+            "faults": f"{len(record.faults):,}",
+            "messages": f"{sum(topic.messages for topic in audit.topics):,}",
+            "duplicates": f"{sum(topic.duplicates for topic in audit.topics):,}",
+            "left": f"{sum(group.left for group in audit.groups):,}",
+            "transactions without an outcome": f"{audit.open_transactions:,}",
+            "delayed messages not due": f"{audit.delayed:,}",
+        }
+    )
+    yield "</header>"
+    yield from _audit_table(
+        (
+            "Topic",
+            "Messages",
+            "Stored twice by the fault",
+            "by a client's retry",
+            "Sent twice by the program",
+            "Longest gap",
+        ),
+        {
+            t.name: (
+                (t.messages, t.injected, t.retried, t.sent_twice),
+                pause_text(t.gap, gap_causes(record, t)),
+            )
+            for t in audit.topics
+        },
+    )
+    yield from _audit_table(
+        ("Consumer group", "Left", "Delivered again", "Retries", "Dead letters", "Longest stall"),
+        {
+            g.name: ((None,) * 4, "no figures, because it broadcasts")
+            if g.broadcasts
+            else (
+                (g.left, g.delivered_again, g.retries, g.dead_letters),
+                pause_text(g.stall, stall_causes(record, g)),
+            )
+            for g in audit.groups
+        },
+    )
+
+
+def _audit_table(
+    heads: Sequence[str], rows: Mapping[str, tuple[Sequence[int | None], str]]
+) -> Iterator[str]:
+    """Return a table whose rows have a name, numbers and a text; nothing without rows."""
+    if not rows:
+        return
+    cells = "".join(f'<th scope="col">{head}</th>' for head in heads)
+    yield f'<div class="wide"><table class="audit"><thead><tr>{cells}</tr></thead><tbody>'
+    for name, (counts, text) in rows.items():
+        cells = "".join("<td></td>" if n is None else f"<td>{n:,}</td>" for n in counts)
+        yield f'<tr><th scope="row">{escaped(name)}</th>{cells}<td>{escaped(text)}</td></tr>'
+    yield "</tbody></table></div>"
+
+
+def _problems(texts: Sequence[str]) -> str:
+    lines = "".join(f"<li>{escaped(text)}</li>" for text in texts)
+    return f'<ul class="violations">{lines}</ul>'
 
 
 def _by_kind(outages: Sequence[Outages]) -> Iterator[str]:
@@ -199,14 +311,14 @@ def _strip(samples_ms: Sequence[float], longest_ms: float) -> str:
 def _run(record: RunRecord) -> Iterator[str]:
     yield f'<section id="run-{record.seed:#x}"><h2>Run {record.seed:#x}</h2>'
     read = f", {record.read:,} read" if record.read else ""
+    whose = " probe sends" if record.program else ""
     yield (
         f'<p class="faint">{_duration((end_ns(record) - record.begun_ns) / S)},'
-        f" {_many(len(record.faults), 'fault')}, {len(record.answers_ns):,} acknowledged"
+        f" {many(len(record.faults), 'fault')}, {len(record.answers_ns):,}{whose} acknowledged"
         f"{read}. Again: <code>{escaped(record.again)}</code></p>"
     )
-    if record.violations:
-        lines = "".join(f"<li>{escaped(text)}</li>" for text in record.violations)
-        yield f'<ul class="violations">{lines}</ul>'
+    if record.violations and not record.program:
+        yield _problems(record.violations)
     yield f'<div class="wide">{timeline_svg(record)}</div>'
     if record.faults:
         yield from _faults(record)
@@ -255,10 +367,6 @@ def _output(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
 def _facts(facts: dict[str, str], kind: str = "large") -> str:
     cells = "".join(f"<div><dt>{name}</dt><dd>{text}</dd></div>" for name, text in facts.items())
     return f'<dl class="{kind}">{cells}</dl>'
-
-
-def _many(count: int, noun: str) -> str:
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def _duration(seconds: float) -> str:

@@ -11,7 +11,16 @@ from itertools import groupby
 from typing import NamedTuple
 
 from .figures import MS, S, end_ns, outage_ms
-from .record import Fault, ProgramRecord, RunRecord
+from .findings import pause_text, stall_causes
+from .record import (
+    DELIVER_AGAIN,
+    REBALANCE,
+    STORE_TWICE,
+    Fault,
+    GroupAudit,
+    ProgramRecord,
+    RunRecord,
+)
 
 # All lengths are in units of the view box.
 WIDTH = 1000
@@ -23,6 +32,7 @@ LETTER = 6.4
 LONGEST_LABEL = 40
 ELSEWHERE = "other"
 PROGRAM_HEIGHT = 22
+BACKLOG_HEIGHT, CAPTION_HEIGHT = 30, 18
 SHOWN_LINES = 10
 
 # Blue and orange are distinct for colour-blind people; position has the same meaning as colour.
@@ -35,6 +45,7 @@ STYLE = """
 .timeline .line{stroke:var(--line)}.timeline .acks{fill:var(--acks)}
 .timeline .lane{fill:var(--line);opacity:.45}.timeline .leader{fill:var(--leader)}
 .timeline .reign{fill:var(--leader);opacity:.12}.timeline .fault rect{fill:var(--fault)}
+.timeline .stall{fill:var(--fault);opacity:.15}
 .timeline .printed{fill:var(--ink);opacity:.55}
 .timeline .fault:hover text,.timeline .wrong{fill:var(--fault);font-weight:600}
 """
@@ -72,14 +83,24 @@ def timeline_svg(record: RunRecord) -> str:
     axis = Axis(record.begun_ns, end_ns(record))
     parts = list(_acknowledgements(record, axis))
     y = TOP + CHART_HEIGHT + LANE_GAP
+    groups = record.program.audit.groups if record.program else []
+    of_cluster = [f for f in record.faults if not any(_hits(f, group) for group in groups)]
     for node in [*record.nodes, ELSEWHERE]:
-        rows = pack([f for f in record.faults if node in lanes_of(f, record.nodes)], axis)
+        rows = pack([f for f in of_cluster if node in lanes_of(f, record.nodes)], axis)
         if node == ELSEWHERE and not rows:
             continue
         height = LEADER_HEIGHT + ROW_HEIGHT * max(1, len(rows)) + 4
         parts += _lane(record, axis, node, y, height)
         for number, row in enumerate(rows):
             parts += [_bar(record, bar, y + LEADER_HEIGHT + ROW_HEIGHT * number) for bar in row]
+        y += height + LANE_GAP
+    for group in groups:
+        rows = pack([f for f in record.faults if _hits(f, group)], axis)
+        top = y + CAPTION_HEIGHT + BACKLOG_HEIGHT
+        height = top - y + ROW_HEIGHT * len(rows) + 4
+        parts += _group_lane(record, axis, group, y, height)
+        for number, row in enumerate(rows):
+            parts += [_bar(record, bar, top + ROW_HEIGHT * number) for bar in row]
         y += height + LANE_GAP
     if record.program:
         parts += _program(record.program, axis, y)
@@ -183,6 +204,42 @@ def _lane(record: RunRecord, axis: Axis, node: str, y: float, height: float) -> 
         )
 
 
+def _hits(fault: Fault, group: GroupAudit) -> bool:
+    """Whether a fault belongs in the lane of a consumer group."""
+    if fault.kind == STORE_TWICE:
+        return not group.topics.isdisjoint(fault.victims)
+    return fault.kind in {DELIVER_AGAIN, REBALANCE} and group.name in fault.victims
+
+
+def _group_lane(
+    record: RunRecord, axis: Axis, group: GroupAudit, y: float, height: float
+) -> Iterator[str]:
+    """Draw the lane of a consumer group: its backlog, and its longest stall."""
+    peak = max((count for _, count in group.backlog), default=0)
+    caption = "broadcasts" if group.broadcasts else f"backlog, at most {peak:,}"
+    yield (
+        f'<rect class="lane" x="{LEFT}" y="{y}" width="{RIGHT - LEFT}" height="{height}"/>'
+        f'<text x="{LEFT - 8}" y="{y + 13}" text-anchor="end">group</text>'
+        f'<text x="{LEFT + 4}" y="{y + 13}">{escaped(group.name)}'
+        f'<tspan class="faint" dx="8">{caption}</tspan></text>'
+    )
+    top = y + CAPTION_HEIGHT
+    if group.stall.length_ns:
+        x = axis.x(group.stall.begun_ns)
+        text = pause_text(group.stall, stall_causes(record, group))
+        yield (
+            f'<g><title>longest stall: {escaped(text)}</title><rect class="stall" x="{x}" y="{top}"'
+            f' width="{round(axis.x(group.stall.ended_ns) - x, 1)}" height="{BACKLOG_HEIGHT}"/></g>'
+        )
+    if peak:
+        base = top + BACKLOG_HEIGHT
+        steps = "".join(
+            f"H{axis.x(at_ns)}V{base - BACKLOG_HEIGHT * count / peak:.1f}"
+            for at_ns, count in group.backlog
+        )
+        yield f'<path class="acks" d="M{LEFT} {base}{steps}H{RIGHT}V{base}Z"/>'
+
+
 def _program(program: ProgramRecord, axis: Axis, y: float) -> Iterator[str]:
     """Draw the lane of the user's program: when it ran, when it printed, and its exit code."""
     x, end = axis.x(program.begun_ns), axis.x(program.ended_ns or axis.ended_ns)
@@ -217,7 +274,8 @@ def _acknowledgements(record: RunRecord, axis: Axis) -> Iterator[str]:
         for number, answers in groupby((at - axis.begun_ns) // step_ns for at in record.answers_ns)
     }
     base, peak = TOP + CHART_HEIGHT, max(counts.values(), default=0)
-    yield f'<text class="faint" x="{LEFT}" y="14">acknowledgements per second</text>'
+    whose = ", of a probe" if record.program else ""
+    yield f'<text class="faint" x="{LEFT}" y="14">acknowledgements per second{whose}</text>'
     yield f'<path class="line" d="M{LEFT} {base}H{RIGHT}"/>'
     if not peak:
         return

@@ -1,0 +1,206 @@
+"""Reads what the brokers have stored about a user's program, after it has ended."""
+
+import time
+from array import array
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from itertools import pairwise
+
+import msgspec
+
+from ledgermq import MessageExt, MessageQueue, QueueLag
+from ledgermq.broker.delivery.invisible import Ended, GroupQueue, Handle, Note
+from ledgermq.local.cluster import wait_for
+from ledgermq.remoting import names
+from ledgermq.remoting.message import PropertyName
+
+from .figures import MS
+from .record import Audit, GroupAudit, Place, Span, TopicAudit
+from .traffic import Traffic, Unanswered, is_own_topic
+from .watch import MAX_GROUPS, Progress, Watch
+
+# The audit keeps about 200 bytes for each message of the topic that it reads.
+MAX_MESSAGES = 500_000
+PATIENCE_S = 60
+_TIMEOUT_S = 10.0
+
+
+def read_audit(name_servers: str, watch: Watch, limit: int = MAX_MESSAGES) -> Audit:
+    """Return the audit; it reads `limit` messages of the program and as many internal ones."""
+    problem = ""
+
+    def attempt() -> Audit | None:
+        nonlocal problem
+        try:
+            with Traffic(name_servers, _TIMEOUT_S) as traffic:
+                return _Reading(traffic, watch, limit).audit()
+        except Unanswered as e:
+            problem = str(e)
+            return None
+
+    found = wait_for(attempt, PATIENCE_S)
+    return found or Audit(incomplete=[f"could not read the brokers for {PATIENCE_S} s: {problem}"])
+
+
+class _Reading:
+    """One attempt to read everything."""
+
+    def __init__(self, traffic: Traffic, watch: Watch, limit: int) -> None:
+        self._traffic = traffic
+        self._watch = watch
+        self._limit = limit
+        self._topics = traffic.topics()
+        self._found = Audit()
+        # Messages that were read, by whether they are the program's.
+        self._read_so_far = Counter[bool]()
+
+    def audit(self) -> Audit:
+        found = self._found
+        # In the order in which messages move: a message may count twice, but none is missed.
+        found.open_transactions = self._open_transactions()
+        waiting = self._waiting()
+        unacknowledged = self._unacknowledged()
+        self._topics = self._traffic.topics()
+        found.delayed = sum(count for topic, count in waiting.items() if is_own_topic(topic))
+        for progress in self._watch.find_groups(self._traffic):
+            group = self._group(progress, waiting, unacknowledged[progress.audit.name])
+            if group.topics:
+                found.groups.append(group)
+        found.groups.sort(key=lambda group: group.name)
+        if not self._watch.has_all_groups:
+            found.incomplete.append(f"stopped counting after {MAX_GROUPS} consumer groups")
+        for topic in filter(is_own_topic, self._topics):
+            if any((ends := self._ends(topic)).values()):
+                found.topics.append(self._topic(topic, ends))
+        return found
+
+    def _ends(self, topic: str) -> dict[MessageQueue, int]:
+        """Return the next offset of each queue; nothing if there is no such topic."""
+        return self._traffic.admin.offsets(topic) if topic in self._topics else {}
+
+    def _read(
+        self, ends: Mapping[MessageQueue, int], starts: Mapping[MessageQueue, int] | None = None
+    ) -> Iterator[MessageExt]:
+        """Yield the messages of queues, until the limit is reached."""
+        for queue, end in ends.items():
+            is_own, start = is_own_topic(queue.topic), (starts or {}).get(queue, 0)
+            count = min(end - start, self._limit - self._read_so_far[is_own])
+            self._read_so_far[is_own] += count
+            yield from self._traffic.read(queue, start, start + count)
+            if start + count < end:
+                what = "duplicates and gaps" if is_own else "transactions, delays and pops"
+                text = f"stopped counting {what} after {self._limit:,} messages"
+                if text not in self._found.incomplete:
+                    self._found.incomplete.append(text)
+                return
+
+    def _topic(self, name: str, ends: Mapping[MessageQueue, int]) -> TopicAudit:
+        found = TopicAudit(name, sum(ends.values()))
+        found.injected = sum(place.topic == name for place in self._watch.copies)
+        ids: set[int] = set()
+        contents: set[int] = set()
+        times_ms = array("q")
+        for message in self._read(ends):
+            if Place(name, message.queue_id, message.queue_offset) in self._watch.copies:
+                continue
+            times_ms.append(message.store_timestamp_ms)
+            # Hashes of 64 bits: a false duplicate among MAX_MESSAGES has a chance of 10^-8.
+            own_id, content = hash(message.msg_id), hash((*message.keys, message.tag, message.body))
+            if own_id in ids:
+                # A program may change one message object and send it again, with the same id.
+                found.retried += content in contents
+            else:
+                found.sent_twice += content in contents
+            ids.add(own_id)
+            contents.add(content)
+        if len(times_ms) > 1:
+            shift_ns, ordered = time.monotonic_ns() - time.time_ns(), sorted(times_ms)
+            longest = max(pairwise(ordered), key=lambda pair: pair[1] - pair[0])
+            found.gap = Span(*(ms * MS + shift_ns for ms in longest))
+            gaps = sorted(later - earlier for earlier, later in pairwise(ordered))
+            found.usual_gap_ns = gaps[(len(gaps) - 1) // 2] * MS
+        return found
+
+    def _group(self, progress: Progress, waiting: Counter[str], unacknowledged: int) -> GroupAudit:
+        found, admin = replace(progress.audit), self._traffic.admin
+        if found.broadcasts:
+            return found
+        committed = {lag.queue.topic for lag in admin.lag(found.name)}
+        found.topics = found.topics | set(filter(is_own_topic, committed))
+        retry = names.RETRY_PREFIX + found.name
+        # A consumer group that pops has a retry topic for each topic.
+        retries = {retry, *(f"{retry}_{topic}" for topic in found.topics)}
+        found.left = unacknowledged
+        for topic in sorted(found.topics | retries):
+            lags = self._lags(found.name, topic)
+            progress.note_highest(lags)
+            for lag in lags:
+                highest = progress.highest[topic, lag.queue.queue_id]
+                found.left += max(0, lag.end - highest) - self._copies_from(lag.queue, highest)
+                if topic in retries:
+                    found.retries += lag.end
+                else:
+                    found.finished += highest
+            if topic in retries:
+                found.left += waiting[topic]
+                found.retries += waiting[topic]
+        found.dead_letters = sum(self._ends(names.DLQ_PREFIX + found.name).values())
+        return found
+
+    def _lags(self, group: str, topic: str) -> list[QueueLag]:
+        return self._traffic.admin.lag(group, topic) if topic in self._topics else []
+
+    def _copies_from(self, queue: MessageQueue, offset: int) -> int:
+        """Count the injected copies from an offset on; a program may end without them."""
+        key = queue.topic, queue.queue_id
+        return sum(place[:2] == key and place.offset >= offset for place in self._watch.copies)
+
+    def _open_transactions(self) -> int:
+        """A half message that is stored again for a check keeps the offset of its first copy."""
+        newest: dict[int, int] = {}
+        for half in self._read(self._ends(names.HALF_TOPIC)):
+            first = half.properties.get(PropertyName.TRAN_PREPARED_QUEUE_OFFSET, half.queue_offset)
+            newest[int(first)] = half.queue_offset
+        still_open = set(newest.values())
+        for marker in self._read(self._ends(names.OP_HALF_TOPIC)):
+            still_open.difference_update(map(int, marker.body.split(b",")))
+        return len(still_open) + sum(self._ends(names.CHECK_MAX_TIME_TOPIC).values())
+
+    def _waiting(self) -> Counter[str]:
+        """Count the delayed messages and retries that are not due, by their real topic."""
+        found = Counter[str]()
+        for topic in (names.SCHEDULE_TOPIC, names.WHEEL_TOPIC):
+            lags = [lag for lag in self._lags(names.SCHEDULE_GROUP, topic) if lag.lag]
+            ends, starts = {q.queue: q.end for q in lags}, {q.queue: q.committed for q in lags}
+            found.update(m.properties[PropertyName.REAL_TOPIC] for m in self._read(ends, starts))
+        return found
+
+    def _unacknowledged(self) -> Counter[str]:
+        """Count the popped messages without an ack, by consumer group; offsets do not show them.
+
+        Injected copies, and messages that are popped again after a reset, do not count.
+        """
+        popped: dict[Handle, set[int]] = {}
+        highest = Counter[GroupQueue]()
+        for message in self._read(self._ends(names.POP_TOPIC)):
+            for note in msgspec.json.decode(message.body, type=list[Note]):
+                handle, queue = note.handle, note.handle.queue
+                offsets = popped.pop(handle, set())
+                if isinstance(note, Ended):
+                    offsets.difference_update(note.offsets)
+                else:
+                    first_new = 0 if note.following is None else highest[queue]
+                    highest[queue] = max(highest[queue], note.following or 0)
+                    places = (Place(queue.topic, queue.queue_id, o) for o in note.offsets)
+                    offsets.update(
+                        place.offset
+                        for place in places
+                        if place.offset >= first_new and place not in self._watch.copies
+                    )
+                if offsets:
+                    popped[handle] = offsets
+        found = Counter[str]()
+        for handle, offsets in popped.items():
+            found[handle.queue.group] += len(offsets)
+        return found

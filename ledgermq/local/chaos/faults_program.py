@@ -1,0 +1,115 @@
+"""Faults that test a user's program instead of the brokers; they need no toxiproxy.
+
+They are generators as in `faults`. One that yields no victims may find some later.
+"""
+
+import re
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPConnection, HTTPException
+from random import Random
+
+from ledgermq.local.layout import Node
+from ledgermq.local.settings import LOCAL_HOST
+
+from . import redelivery
+from .faults import Kind, Victims
+from .field import Field
+from .record import DELIVER_AGAIN, KILL_PROXY, REBALANCE, STORE_TWICE
+from .traffic import Traffic, Unanswered
+from .watch import Progress, Watch
+
+_MOST_BACK_S = 3.0
+_MOST_COPIES = 5
+_METRICS_TIMEOUT_S = 3.0
+_HAS_CLIENTS = re.compile(rb"(?m)^ledgermq_proxy_clients\b.* [1-9]\d*(\.0)?$")
+
+
+def program_faults(
+    traffic: Traffic, watch: Watch, seed: int, names: Collection[str] | None
+) -> list[Kind]:
+    """Return the faults with these names, or all, in the order of a seed.
+
+    The duplicates come first, so that a short run has one too.
+    """
+    rng = Random(f"{seed} program")
+    duplicates = [(DELIVER_AGAIN, _deliver_again, 1.0), (STORE_TWICE, _store_twice, 1.0)]
+    others = [(REBALANCE, _rebalance, 3.0), (KILL_PROXY, _kill_proxy, 2.0)]
+    return [
+        Kind(name, contextmanager(partial(bring, traffic, watch)), most_s / 2, most_s)
+        for name, bring, most_s in rng.sample(duplicates, 2) + rng.sample(others, 2)
+        if names is None or name in names
+    ]
+
+
+def _groups(watch: Watch, rng: Random) -> list[Progress]:
+    """Return the consumer groups in a random order."""
+    groups = [progress for _, progress in sorted(watch.groups.copy().items())]
+    return rng.sample(groups, len(groups))
+
+
+def _deliver_again(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:
+    """Move each connected consumer group back by up to 3 s, in one of its topics."""
+    seconds = rng.uniform(_MOST_BACK_S / 3, _MOST_BACK_S)
+    victims = []
+    for progress in _groups(watch, rng):
+        group = progress.audit.name
+        with suppress(*Unanswered):
+            connected = traffic.connected(group)
+            with watch.lock:
+                floors = progress.floors.copy()
+            if not connected or progress.audit.broadcasts or not floors:
+                continue
+            topic = rng.choice(sorted(floors))
+            lags = traffic.admin.lag(group, topic)
+            with watch.lock:
+                progress.note_highest(lags)
+            has_read_all = connected.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
+            floor = None if has_read_all else floors[topic]
+            if count := redelivery.deliver_again(traffic, group, lags, seconds, floor):
+                progress.audit.delivered_again += count
+                victims.append(group)
+    yield tuple(sorted(victims))
+
+
+def _store_twice(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:
+    """Store the newest messages of each topic again that a consumer group subscribes."""
+    count = rng.randint(1, _MOST_COPIES)
+    victims = set()
+    for topic in {topic for group in _groups(watch, rng) for topic in group.audit.topics.copy()}:
+        with suppress(*Unanswered):
+            for place in redelivery.store_twice(traffic, topic, count):
+                watch.copies.add(place)
+                victims.add(topic)
+    yield tuple(sorted(victims))
+
+
+def _rebalance(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:
+    """Join each consumer group, take a share of its queues, and leave."""
+    victims = []
+    with ExitStack() as stack:
+        for progress in _groups(watch, rng):
+            with suppress(*Unanswered):
+                stack.enter_context(redelivery.idle_member(traffic, progress.audit.name))
+                victims.append(progress.audit.name)
+        yield tuple(sorted(victims))
+
+
+def _kill_proxy(_traffic: Traffic, _watch: Watch, field: Field, _rng: Random) -> Iterator[Victims]:
+    """SIGKILL for mqproxy, if it has clients."""
+    node = field.mqproxy
+    if node is None or not _has_clients(node):
+        yield ()
+        return
+    field.kill([node])
+    yield (node.name,)
+    field.restart(node)
+
+
+def _has_clients(mqproxy: Node) -> bool:
+    connection = HTTPConnection(LOCAL_HOST, mqproxy.metrics_port, timeout=_METRICS_TIMEOUT_S)
+    with closing(connection), suppress(OSError, HTTPException):
+        connection.request("GET", "/metrics")
+        return bool(_HAS_CLIENTS.search(connection.getresponse().read()))
+    return False

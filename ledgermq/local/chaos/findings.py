@@ -1,0 +1,123 @@
+"""Interprets the audit of a user's program: causes, lines for the terminal, verdict. No I/O."""
+
+from collections.abc import Collection, Iterator, Sequence
+
+from .figures import MS, RECOVERY_NS, S, many
+from .record import Audit, Fault, GroupAudit, ProgramRecord, RunRecord, Span, TopicAudit
+
+CONSUMED, ONCE = "consumed", "once"
+NO_TRAFFIC = (
+    "the program sent and received nothing. It must connect to the name servers in NAMESRV_ADDR,"
+    " or to the gRPC endpoint in ROCKETMQ_ENDPOINT"
+)
+# No fault is blamed for a shorter pause, nor for one that is usual for the program.
+_NOTICEABLE_NS, _TIMES_USUAL = 200 * MS, 2
+# A pause starts at the last message or sample before the fault.
+_EARLY_NS = S
+
+
+def causes(faults: Sequence[Fault], span: Span, usual_ns: int = 0) -> list[str]:
+    """Return the kinds of the faults at the start of a pause; several if they came together."""
+    if span.length_ns < max(_NOTICEABLE_NS, _TIMES_USUAL * usual_ns):
+        return []
+    latest_ns = min(span.ended_ns, span.begun_ns + usual_ns + _EARLY_NS)
+    near = [
+        f for f in faults if f.begun_ns < latest_ns and span.begun_ns < f.healed_ns + RECOVERY_NS
+    ]
+    if not near:
+        return []
+    # The overlap is negative for a fault that was repaired before: then the last one wins.
+    most = max(near, key=lambda f: min(f.healed_ns, span.ended_ns) - max(f.begun_ns, span.begun_ns))
+    return [fault.kind for fault in faults if fault.healed_ns == most.healed_ns]
+
+
+def gap_causes(record: RunRecord, topic: TopicAudit) -> list[str]:
+    """Return the faults that caused the longest gap of a topic."""
+    return causes(record.faults, topic.gap, topic.usual_gap_ns)
+
+
+def stall_causes(record: RunRecord, group: GroupAudit) -> list[str]:
+    """Return the faults that caused the longest stall of a consumer group."""
+    return causes(record.faults, group.stall)
+
+
+def pause_text(span: Span, kinds: Sequence[str]) -> str:
+    """Describe a pause, as "1.5 s (kill the leader)"."""
+    return f"{span.length_ns / S:,.1f} s" + (f" ({' and '.join(kinds)})" if kinds else "")
+
+
+def has_traffic(audit: Audit) -> bool:
+    """Whether the program has stored any message."""
+    return bool(audit.topics or audit.open_transactions or audit.delayed)
+
+
+def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
+    """Yield a line for each topic and consumer group, and for what still waits."""
+    for topic in audit.topics:
+        kinds = {
+            "by store twice": topic.injected,
+            "by a client's retry": topic.retried,
+            "sent twice by the program": topic.sent_twice,
+        }
+        which = ", ".join(f"{count:,} {kind}" for kind, count in kinds.items() if count)
+        yield (
+            f"topic {topic.name}: {many(topic.messages, 'message')},"
+            f" {many(topic.duplicates, 'duplicate')}{which and f' ({which})'};"
+            f" longest gap {pause_text(topic.gap, gap_causes(record, topic))}"
+        )
+    for group in audit.groups:
+        if group.broadcasts:
+            yield f"consumer group {group.name}: no figures, because it broadcasts"
+            continue
+        yield (
+            f"consumer group {group.name}: {group.left:,} left, {group.delivered_again:,} delivered"
+            f" again, {group.retries:,} {'retry' if group.retries == 1 else 'retries'},"
+            f" {many(group.dead_letters, 'dead letter')};"
+            f" longest stall {pause_text(group.stall, stall_causes(record, group))}"
+        )
+    if audit.open_transactions:
+        yield f"{many(audit.open_transactions, 'transaction')} without an outcome"
+    if audit.delayed:
+        yield f"{many(audit.delayed, 'delayed message')} not due yet"
+
+
+def warnings(record: RunRecord, audit: Audit, wanted: Collection[str]) -> list[str]:
+    """Return why a run proves little; `wanted` are the program's faults that the user named."""
+    found = [f"the audit {text}" for text in audit.incomplete]
+    if not found and not has_traffic(audit):
+        return [NO_TRAFFIC]
+    missed = sorted(set(wanted) - {fault.kind for fault in record.faults})
+    return found + [
+        f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
+    ]
+
+
+def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) -> Iterator[str]:
+    """Yield what violates the values of `--expect`; what was not counted does not pass."""
+    audit = program.audit
+    for name in sorted(set(expected)):
+        problems = [f"the audit {text}" for text in audit.incomplete]
+        if not problems and not has_traffic(audit):
+            problems.append("the program sent no message")
+        elif name == CONSUMED:
+            problems += _not_consumed(record, program)
+        else:
+            problems += [
+                f"the program sent {many(topic.sent_twice, 'message')} twice to {topic.name}"
+                for topic in audit.topics
+                if topic.sent_twice
+            ]
+        yield from (f"--expect {name}: {problem}" for problem in problems)
+
+
+def _not_consumed(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
+    groups = [group for group in program.audit.groups if not group.broadcasts]
+    if not program.audit.incomplete and not any(group.finished or group.left for group in groups):
+        yield "no consumer group has committed a message"
+    last = [f.kind for f in record.faults if f.begun_ns < program.ended_ns <= f.healed_ns]
+    hint = f"; the program ended during '{last[0]}', maybe before its last commit" if last else ""
+    for group in groups:
+        if group.left:
+            yield f"the consumer group {group.name} left {many(group.left, 'message')}{hint}"
+        if group.dead_letters:
+            yield f"the consumer group {group.name} has {many(group.dead_letters, 'dead letter')}"

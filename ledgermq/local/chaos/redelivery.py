@@ -1,0 +1,165 @@
+"""Causes what at-least-once delivery allows: redeliveries, duplicates and rebalances.
+
+`ledgermq chaos` and `ledgermq.testing` share these functions. They use only requests that any
+client can send, and never skip or reorder a message.
+"""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import datetime, timedelta
+
+from ledgermq import MessageExt, QueueLag
+from ledgermq.local.errors import TrialError
+from ledgermq.local.name_server import Server
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
+from ledgermq.remoting.bodies.registration import MESSAGE_TYPE
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.headers.client import UnregisterClientRequest
+from ledgermq.remoting.headers.send import SendMessageRequestV2, SendMessageResponse
+from ledgermq.remoting.message import PropertyName, encode_properties
+from ledgermq.remoting.names import DEFAULT_TOPIC, TOOLS_GROUP
+
+from .record import Place
+from .traffic import Traffic, Unanswered
+
+# It sorts before the ids of real clients, so this member gets a queue even if there is only one.
+_MEMBER_ID = "!ledgermq-chaos"
+# With these, a broker would hold the copy back as a delayed or a half message.
+_NOT_COPIED = frozenset({PropertyName.DELAY, "HELD_UNTIL", PropertyName.TRAN_MSG})
+# The reading client has added these.
+_NOT_STORED = frozenset({PropertyName.MIN_OFFSET, PropertyName.MAX_OFFSET})
+
+
+class NoVictimError(TrialError):
+    """A fault has nothing to act on; that may change while the program runs."""
+
+
+class ForbiddenFaultError(TrialError):
+    """A fault would do what never happens in production."""
+
+
+def deliver_again(
+    traffic: Traffic,
+    group: str,
+    lags: list[QueueLag],
+    seconds: float,
+    floor: datetime | None = None,
+) -> int:
+    """Move a consumer group back in a topic; return the number of messages that it gets again.
+
+    Args:
+        traffic: the cluster.
+        group: the consumer group.
+        lags: its present progress in all queues of the topic.
+        seconds: how far, from the store time of the newest message that it has finished.
+        floor: it stays after the messages that were stored until then.
+
+    Raises:
+        NoVictimError: it has finished nothing, or the reset could skip messages.
+    """
+    newest = max((lag.committed_until for lag in lags if lag.committed_until), default=None)
+    if newest is None or (floor and newest <= floor):
+        raise NoVictimError(f"The consumer group {group} has not committed a message yet.")
+    topic, time = lags[0].queue.topic, newest - timedelta(seconds=seconds)
+    if floor:
+        time = max(time, floor + timedelta(milliseconds=1))
+    # In a queue without a committed offset, a reset moves the consumer group forward too.
+    wanted = traffic.admin.offsets(topic, time)
+    if any(not lag.committed and wanted.get(lag.queue) for lag in lags):
+        raise NoVictimError(f"The consumer group {group} has not committed all queues of {topic}.")
+    moved = traffic.admin.reset(group, topic, time, skip=False)
+    return sum(max(0, lag.committed - moved.get(lag.queue, lag.committed)) for lag in lags)
+
+
+def store_twice(traffic: Traffic, topic: str, count: int) -> Iterator[Place]:
+    """Store the newest messages of a topic again, as a client's retry does; yield the copies.
+
+    Raises:
+        NoVictimError: it has no messages.
+        ForbiddenFaultError: their order matters: a late copy would break it.
+    """
+    if reason := _why_ordered(traffic, topic):
+        raise ForbiddenFaultError(f"A late copy would reorder the topic {topic}: {reason}.")
+    ends = [(queue, end) for queue, end in traffic.admin.offsets(topic).items() if end]
+    found = [m for queue, end in ends for m in traffic.read(queue, max(0, end - count), end)]
+    if any(PropertyName.SHARDING_KEY in message.properties for message in found):
+        raise ForbiddenFaultError(
+            f"A late copy would reorder the topic {topic}: it is sent by key."
+        )
+    found = sorted((m for m in found if not m.unpack_error), key=lambda m: m.physical_offset)
+    if not found:
+        raise NoVictimError(f"The topic {topic} has no messages yet.")
+    for message in found[-count:]:
+        stored = _send_again(traffic, message)
+        # The leader drops a repeated send whose first response may have been lost.
+        if stored.queue_offset != message.queue_offset:
+            yield Place(topic, stored.queue_id, stored.queue_offset)
+
+
+def _why_ordered(traffic: Traffic, topic: str) -> str:
+    """Return why the order in a topic matters, or ""."""
+    settings = traffic.admin.settings(topic).values()
+    if any(each.attributes.get(MESSAGE_TYPE) == "FIFO" for each in settings):
+        return "its type is FIFO"
+    for group in traffic.admin.groups():
+        members = [m for m in traffic.admin.members(group) if topic in m.topics]
+        if members and traffic.is_orderly(group, members[0].client_id):
+            return f"the consumer group {group} consumes in order"
+    return ""
+
+
+def _send_again(traffic: Traffic, message: MessageExt) -> SendMessageResponse:
+    properties = {
+        name: value
+        for name, value in message.properties.items()
+        if name not in _NOT_COPIED | _NOT_STORED and not name.startswith("TIMER_")
+    }
+    header = SendMessageRequestV2(
+        producer_group=TOOLS_GROUP,
+        topic=message.topic,
+        default_topic=DEFAULT_TOPIC,
+        default_topic_queue_nums=1,
+        queue_id=message.queue_id,
+        sys_flag=0,
+        born_timestamp=message.born_timestamp_ms,
+        flag=message.flag,
+        properties=encode_properties(properties),
+    )
+    response = traffic.ask_leader(RequestCode.SEND_MESSAGE_V2, header, message.body)
+    return SendMessageResponse.from_ext(response.ext)
+
+
+@contextmanager
+def idle_member(traffic: Traffic, group: str) -> Iterator[None]:
+    """Be a member of a consumer group while the block runs: get queues, and consume nothing.
+
+    Raises:
+        NoVictimError: it has no members.
+        ForbiddenFaultError: they do not divide the queues among them.
+    """
+    found = traffic.connected(group)
+    if found is None:
+        raise NoVictimError(f"The consumer group {group} has no members.")
+    if found.message_model == "BROADCASTING" or found.consume_type == "CONSUME_POP":
+        raise ForbiddenFaultError(f"The consumer group {group} pops or broadcasts: no queue moves.")
+    consumer = ConsumerData(
+        group_name=group,
+        consume_type=found.consume_type,
+        consume_from_where=found.consume_from_where,
+        subscription_data_set=list(found.subscription_table.values()),
+    )
+    heartbeat = HeartbeatData(client_id=_MEMBER_ID, consumer_data_set=[consumer]).encode()
+    with ExitStack() as stack:
+        # Each node has its own table of members.
+        for address in set(traffic.brokers().values()):
+            broker = stack.enter_context(closing(Server(address)))
+            broker.ask(request(RequestCode.HEART_BEAT, body=heartbeat))
+            stack.callback(_leave, broker, group)
+        yield
+
+
+def _leave(broker: Server, group: str) -> None:
+    header = UnregisterClientRequest(client_id=_MEMBER_ID, consumer_group=group)
+    with suppress(*Unanswered):  # a closed connection ends the membership too
+        broker.ask(request(RequestCode.UNREGISTER_CLIENT, header.to_ext()))

@@ -1,0 +1,107 @@
+"""Looks at the topics and consumer groups of a user's program, through the clients' addresses."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from typing import Self
+
+from ledgermq import MessageExt, MessageQueue, sync
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.local.cluster import FIRST_GROUP
+from ledgermq.local.name_server import NameServer, Server
+from ledgermq.remoting import names
+from ledgermq.remoting.bodies.consumer import ConsumerConnection, ConsumerRunningInfo
+from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.client import ConsumerConnectionRequest, ConsumerRunningInfoRequest
+
+PROBE_TOPIC = "ledgermq-chaos"
+# What a call raises while a fault lasts.
+Unanswered = (OSError, LedgerMQError)
+
+_OTHERS_PREFIXES = (names.RETRY_PREFIX, names.DLQ_PREFIX, names.SYSTEM_PREFIX, "RMQ_SYS_")
+_OTHERS_TOPICS = frozenset(
+    {PROBE_TOPIC, names.SCHEDULE_TOPIC, names.CHECK_MAX_TIME_TOPIC, names.OFFSET_MOVED_TOPIC}
+)
+_READ_AT_ONCE = 256
+
+
+def is_own_topic(name: str) -> bool:
+    """Whether the messages of a topic come from the program, not from brokers or the probe."""
+    return name not in _OTHERS_TOPICS and not name.startswith(_OTHERS_PREFIXES)
+
+
+class Traffic:
+    """Blocking clients of a cluster with one broker group; all calls may raise `Unanswered`.
+
+    Args:
+        name_servers: their addresses, with ";" between them.
+        timeout_s: of a request of `admin` and `reader`.
+    """
+
+    def __init__(self, name_servers: str, timeout_s: float = 3.0) -> None:
+        self._name_servers = name_servers.split(";")
+        self.admin = sync.Admin(name_servers, timeout=timeout_s)
+        self.reader = sync.Reader(name_servers, timeout=timeout_s)
+        self._opened = ExitStack()
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            stack.enter_context(self.admin)
+            stack.enter_context(self.reader)
+            self._opened = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._opened.close()
+
+    def brokers(self) -> dict[int, str]:
+        """Return the brokers' addresses by id, from a name server that lists a leader."""
+        for address in self._name_servers:
+            with closing(NameServer(address)) as server:
+                found = (server.groups() or {}).get(FIRST_GROUP, {})
+            if names.LEADER_ID in found:
+                return found
+        raise ConnectionError("no name server lists a leader")
+
+    def ask_leader(
+        self, code: RequestCode, header: Header | None, body: bytes = b""
+    ) -> RemotingCommand:
+        """Return the leader's successful response, on a connection of its own."""
+        with closing(Server(self.brokers()[names.LEADER_ID])) as leader:
+            response = leader.ask(request(code, header.to_ext() if header else {}, body))
+        if response.code != ResponseCode.SUCCESS:
+            raise PeerError(response.code, response.remark or "no reason given")
+        return response
+
+    def topics(self) -> list[str]:
+        """Return the leader's topics; a name server learns of a new one later."""
+        body = self.ask_leader(RequestCode.GET_ALL_TOPIC_CONFIG, None).body
+        return sorted(TopicConfigSerializeWrapper.decode(body).topic_config_table)
+
+    def connected(self, group: str) -> ConsumerConnection | None:
+        """Return the members of a consumer group and how they consume; None if it has none."""
+        header = ConsumerConnectionRequest(consumer_group=group)
+        try:
+            response = self.ask_leader(RequestCode.GET_CONSUMER_CONNECTION_LIST, header)
+        except PeerError as e:
+            if e.code == ResponseCode.CONSUMER_NOT_ONLINE:
+                return None
+            raise
+        return ConsumerConnection.decode(response.body)
+
+    def is_orderly(self, group: str, client_id: str) -> bool:
+        """Ask a member of a consumer group whether it consumes in order."""
+        header = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id)
+        body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        return ConsumerRunningInfo.decode(body).properties.get("PROP_CONSUMEORDERLY") == "true"
+
+    def read(self, queue: MessageQueue, offset: int, end: int) -> Iterator[MessageExt]:
+        """Yield the messages of a queue from `offset` to before `end`."""
+        while offset < end:
+            pulled = self.reader.read(queue, offset, max=min(_READ_AT_ONCE, end - offset))
+            if pulled.next_offset <= offset:
+                raise ConnectionError(f"{queue} has no message at offset {offset} yet")
+            yield from pulled.messages
+            offset = pulled.next_offset
