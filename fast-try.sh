@@ -13,7 +13,11 @@ unset ROCKETMQ_HOME
 
 # The dashboard and the network faults have packages of their own.
 case " $* " in
-" chaos "*) "$python" -c 'import toxiproxy' 2>/dev/null || ensure_venv chaos ;;
+" chaos "*)
+    "$python" -c 'import toxiproxy' 2>/dev/null || ensure_venv chaos
+    # `ledgermq chaos` builds toxiproxy-server there, unless it is on the PATH.
+    export LEDGERMQ_TOXIPROXY_FOLDER="$venv/toxiproxy"
+    ;;
 *" dashboard "* | *" --dashboard "*)
     "$python" -c 'import aiohttp, jinja2' 2>/dev/null || ensure_venv dashboard
     ;;

@@ -29,6 +29,12 @@ public class Payments {
         return booked.size();
     }
 
+    static void awaitBooked(int count) throws InterruptedException {
+        while (bookedCount() < count) {
+            Thread.sleep(100);
+        }
+    }
+
     /** Sends a payment until the broker has acknowledged it. */
     static void pay(DefaultMQProducer producer, int number) throws InterruptedException {
         byte[] amount = String.valueOf(AMOUNT).getBytes();
@@ -69,16 +75,11 @@ public class Payments {
         });
         consumer.start();
 
+        awaitBooked(1);
         for (int number = 1; number < count; number++) {
             pay(producer, number);
-            // The payments do not run far ahead of the bookings.
-            while (bookedCount() < number - 50) {
-                Thread.sleep(100);
-            }
         }
-        while (bookedCount() < count) {
-            Thread.sleep(100);
-        }
+        awaitBooked(count);
         consumer.shutdown();
         producer.shutdown();
         System.out.println("paid " + count * AMOUNT + ", balance " + balance);

@@ -9,12 +9,12 @@ from pathlib import Path
 
 from ledgermq.local.chaos import field
 from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
+from ledgermq.local.chaos.toxiproxy_program import MODULE, VERSION
 from ledgermq.local.layout import Node
 from ledgermq.local.settings import LOCAL_HOST
 from tests.support import go
 from tests.support.cluster import ROOT
 
-TOXIPROXY, VERSION = "github.com/Shopify/toxiproxy/v2/cmd/server", "v2.12.0"
 WRAP = Path(__file__).parent / "wrap"
 # Read by wrap/sitecustomize.py: error of the wall clock and additional time of a sync, in ms.
 LAYOUT = struct.Struct("<qq")
@@ -82,7 +82,7 @@ class Field(field.Field):
 @contextmanager
 def running_field(folder: Path, size: int = 3) -> Iterator[Field]:
     """Run toxiproxy, which Go builds once, and a group behind it."""
-    program = go.install(TOXIPROXY, VERSION, "server")
+    program = go.install(MODULE, VERSION, "server")
     with ToxiproxyServer(program, folder) as server, Field(folder, server, size=size) as running:
         yield running
 

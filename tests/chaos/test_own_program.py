@@ -1,20 +1,20 @@
-"""`ledgermq chaos` with a user's program and the command of docs/chaos.md."""
+"""`ledgermq chaos` with a user's program."""
 
-import json
 import os
 import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.support import go
+from ledgermq import sync, testing
+from ledgermq.local.chaos.audit import read_audit
+from ledgermq.local.chaos.watch import Watch
 from tests.support.cluster import ROOT
 
-from .field import TOXIPROXY, VERSION
+from .shop import audit, environment, make_shop, report, run, toxiproxy
 
 pytestmark = pytest.mark.chaos
 
@@ -36,48 +36,126 @@ with sync.Producer("orders") as producer:
         time.sleep(0.01)
 print("all orders sent")
 """
+# It repeats a send as a new message, leaves a transaction open, and its handler fails.
+CARELESS = """
+import threading
+import time
+
+from ledgermq import Retry, sync
+
+def fail(message):
+    raise Retry(delay=3600)
+
+with sync.Admin() as admin, sync.Producer("shop") as producer:
+    admin.create_topic("Orders", queues=2)
+    for body in ("order 1", "order 1", "order 2"):
+        producer.send("Orders", body)
+    producer.send("Orders", "tomorrow", delay=3600)
+    with sync.TransactionProducer("till", check=lambda message: None) as till:
+        with till.begin("Orders", "committed"):
+            pass
+        try:
+            with till.begin("Orders", "open"):
+                raise KeyError
+        except KeyError:
+            pass
+    admin.create_topic("Mail", queues=1)
+    admin.create_topic("Jobs", queues=1)
+    producer.send("Mail", "poison")
+    producer.send("Jobs", "later")
+    for group, topic, retries in (("mail", "Mail", 0), ("jobs", "Jobs", 1)):
+        with sync.Consumer(group, topic, start="earliest", max_retries=retries) as consumer:
+            threading.Thread(target=consumer.run, args=(fail,), daemon=True).start()
+            while not consumer.stats.retried + consumer.stats.dead_lettered:
+                time.sleep(0.05)
+    with sync.SimpleConsumer("pops", "Orders", start="earliest") as consumer:
+        popped = []
+        while len(popped) < 4:
+            popped += consumer.receive(invisible=600)
+        consumer.ack(popped[0])
+"""
+HALFWAY = """
+from ledgermq import sync
+
+with sync.Admin() as admin, sync.Producer("shop") as producer:
+    admin.create_topic("Orders", queues=1)
+    for number in range(20):
+        producer.send("Orders", f"order {number}")
+with sync.Consumer("stock", "Orders", start="earliest") as consumer:
+    for message in consumer:
+        if message.body == b"order 9":
+            break
+"""
+# Without gRPC clients this fault has no victim, so the audit's figures are exact.
+CALM = "ledgermq chaos --only 'kill the proxy'"
 
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Path:
-    """A user's folder with a program, and the commands `python` and `ledgermq`."""
-    for name, words in {"python": "", "ledgermq": "-P -m ledgermq"}.items():
-        script = tmp_path / "bin" / name
-        script.parent.mkdir(exist_ok=True)
-        script.write_text(f'#!/bin/sh\nexec "{sys.executable}" {words} "$@"\n')
-        script.chmod(0o755)
     (tmp_path / "orders.py").write_text(ORDERS)
-    return tmp_path
-
-
-def environment(shop: Path) -> dict[str, str]:
-    return os.environ | {"PATH": f"{shop / 'bin'}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
-
-
-def run(shop: Path, command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        ["/bin/sh", "-c", command], cwd=shop, env=environment(shop), capture_output=True,
-        text=True, timeout=120, check=False,
-    )  # fmt: skip
-
-
-def report(shop: Path) -> dict[str, Any]:
-    """The only run of the report."""
-    assert (shop / "chaos-report" / "report.html").exists()
-    found = json.loads((shop / "chaos-report" / "report.json").read_text())
-    run: dict[str, Any] = found["runs"][0]
-    return run
+    return make_shop(tmp_path)
 
 
 @pytest.mark.smoke
-def test_command_of_the_page(shop: Path) -> None:
-    [command] = re.findall(r"(?m)^ledgermq chaos .*", PAGE.read_text())
-    done = run(shop, command)
+def test_a_duplicate_shows_the_naive_handler(shop: Path) -> None:
+    only = "--only 'deliver again' --only 'store twice' --faults 2 --expect consumed"
+    done = run(shop, f"ledgermq chaos {only} -- python examples/payments.py naive --count 80")
+    assert done.returncode == 1, done.stderr
+    assert report(shop)["violations"] == ["the program ended with exit code 1"]
+    topic, group = audit(shop)["topics"]["Payments"], audit(shop)["consumer_groups"]["billing"]
+    assert topic["messages"] == 80 + topic["duplicates"]
+    assert topic["by_store_twice"] + group["delivered_again"] > 0
+    assert int(done.stdout.split()[-1]) > 800
+    assert "chaos: consumer group billing: 0 left" in done.stderr
+
+
+def test_a_fault_is_the_cause_of_the_longest_gap(shop: Path) -> None:
+    done = run(shop, "ledgermq chaos --only 'kill all' --faults 1 -- python orders.py")
     assert done.returncode == 0, done.stderr
     assert "all orders sent" in done.stdout
-    found = report(shop)
-    assert {fault["kind"] for fault in found["faults"]} == {"kill the leader"}
-    assert found["program"]["printed"][-1]["text"] == "all orders sent"
+    assert report(shop)["program"]["printed"][-1]["text"] == "all orders sent"
+    assert audit(shop)["topics"]["Orders"]["longest_gap"]["faults"] == ["kill all"]
+
+
+def test_a_program_that_stops_halfway_fails_only_with_expect(shop: Path) -> None:
+    (shop / "halfway.py").write_text(HALFWAY)
+    assert run(shop, f"{CALM} -- python halfway.py").returncode == 0
+    done = run(shop, f"{CALM} --expect consumed --expect once -- python halfway.py")
+    assert done.returncode == 1, done.stderr
+    assert report(shop)["violations"] == [
+        "--expect consumed: the consumer group stock left 10 messages"
+    ]
+    assert "WARNING: the fault 'kill the proxy' found no victim" in done.stderr
+
+
+def test_the_audit_finds_what_offsets_do_not_show(shop: Path) -> None:
+    (shop / "careless.py").write_text(CARELESS)
+    done = run(shop, f"{CALM} --expect consumed --expect once -- python careless.py")
+    assert report(shop)["violations"] == [
+        "--expect consumed: the consumer group jobs left 1 message",
+        "--expect consumed: the consumer group mail has 1 dead letter",
+        "--expect consumed: the consumer group pops left 3 messages",
+        "--expect once: the program sent 1 message twice to Orders",
+    ], done.stdout
+    found = audit(shop)
+    assert (found["transactions_without_outcome"], found["delayed_not_due"]) == (1, 1)
+    assert found["consumer_groups"]["jobs"]["retries"] == 1
+
+
+def test_a_run_without_traffic_warns_and_meets_no_expectation(shop: Path) -> None:
+    done = run(shop, "ledgermq chaos -- true")
+    assert done.returncode == 0
+    assert "WARNING: the program sent and received nothing" in done.stderr
+    assert run(shop, "ledgermq chaos --expect once -- true").returncode == 1
+
+
+def test_the_audit_says_when_it_stops_counting() -> None:
+    with testing.cluster() as cluster, sync.Producer("shop", cluster.nameserver) as producer:
+        for _ in range(30):
+            producer.send("Orders", "the same")
+        found = read_audit(cluster.nameserver, Watch(), limit=10)
+    assert [(t.name, t.messages, t.sent_twice) for t in found.topics] == [("Orders", 30, 9)]
+    assert found.incomplete == ["stopped counting duplicates and gaps after 10 messages"]
 
 
 def test_the_page_lists_every_fault() -> None:
@@ -89,8 +167,7 @@ def test_the_page_lists_every_fault() -> None:
 
 
 def test_faults_of_links_and_exit_code(shop: Path) -> None:
-    toxiproxy = go.install(TOXIPROXY, VERSION, "server")
-    only = f'--toxiproxy {toxiproxy} --only "leader cut off from its peers" --faults 1'
+    only = f'--toxiproxy {toxiproxy()} --only "leader cut off from its peers" --faults 1'
     done = run(shop, f"ledgermq chaos {only} sh -c 'python orders.py; exit 3'")
     assert done.returncode == 3, done.stderr
     found = report(shop)

@@ -1,6 +1,5 @@
 """The command `ledgermq chaos`."""
 
-import importlib.util
 import secrets
 import shlex
 import shutil
@@ -9,26 +8,20 @@ from pathlib import Path
 
 import click
 
-from ledgermq.local.errors import WrongArgumentError
+from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.typed import program as typed
 
 from . import faults_network
 from .faults import KINDS
 from .findings import CONSUMED, ONCE, summary
 from .record import FOR_PROGRAMS
+from .toxiproxy_program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
 # The group has three brokers.
 _OF_CLUSTER = tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
 _POSSIBLE = [*FOR_PROGRAMS, *_OF_CLUSTER]
-_SERVER = "toxiproxy-server"
-_GET_IT = (
-    "Network faults need toxiproxy-server on the PATH, or in --toxiproxy; docs/chaos.md says how to"
-    " install it."
-)
-_GET_PACKAGE = "Network faults need the extra chaos: install ledgermq again, as '.[chaos]'."
-_NOT_HERE = "Network faults need Linux, for its loopback addresses."
 
 
 def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
@@ -69,7 +62,7 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 )  # fmt: skip
 @click.option(
     "--toxiproxy", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
-    help=f"The program {_SERVER}, for network faults; by default the one on the PATH.",
+    help=f"The program {SERVER}, for network faults; by default the one on the PATH.",
 )  # fmt: skip
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def chaos(
@@ -97,12 +90,7 @@ def chaos(
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
     if no_program_faults and kinds:
         raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
-    server, reason = _find_toxiproxy(toxiproxy)
-    if reason:
-        if on_links := [name for name in kinds if name in KINDS and KINDS[name].on_links]:
-            raise WrongArgumentError(f"'{on_links[0]}' is not possible here. {reason}")
-        if not kinds:
-            _tell(f"{reason} This run has all other faults.")
+    server = _toxiproxy_for(kinds, toxiproxy)
     options = [word for kind in kinds for word in ("--only", kind)]
     options += ["--no-program-faults"] if no_program_faults else []
     options += [word for name in expected for word in ("--expect", name)]
@@ -125,16 +113,17 @@ def chaos(
     sys.exit(code)
 
 
-def _find_toxiproxy(named: Path | None) -> tuple[Path | None, str]:
-    """Return the server's program, or None and what is missing."""
-    found = named or shutil.which(_SERVER)
-    if sys.platform != "linux":
-        return None, _NOT_HERE
-    if not found:
-        return None, _GET_IT
-    if not importlib.util.find_spec("toxiproxy"):
-        return None, _GET_PACKAGE
-    return Path(found).absolute(), ""
+def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:
+    """Return the server's program; None if it is missing, and no named fault needs it."""
+    on_links = [name for name in kinds if name in KINDS and KINDS[name].on_links]
+    try:
+        return find_toxiproxy(named, _tell, may_build=bool(on_links) or not kinds)
+    except TrialError as e:
+        if on_links:
+            raise WrongArgumentError(f"'{on_links[0]}' is not possible here. {e}") from e
+        if not kinds:
+            _tell(f"{e} This run has all other faults.")
+        return None
 
 
 def _tell(text: str) -> None:

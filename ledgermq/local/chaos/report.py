@@ -230,7 +230,7 @@ def _program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
             "Topic",
             "Messages",
             "Stored twice by the fault",
-            "by a client's retry",
+            "Stored twice by a client's retry",
             "Sent twice by the program",
             "Longest gap",
         ),

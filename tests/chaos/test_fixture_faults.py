@@ -1,0 +1,74 @@
+"""The faults for programs as methods of the pytest fixture."""
+
+import asyncio
+import os
+from contextlib import closing
+
+import pytest
+
+from ledgermq import Admin, Consumer, Producer, sync
+from ledgermq.local.name_server import Server
+from ledgermq.testing import Cluster, SyncCluster, TrialError
+from tests.support import until
+
+pytestmark = pytest.mark.chaos
+
+
+def test_duplicates(ledgermq_cluster: SyncCluster) -> None:
+    with sync.Admin() as admin, sync.Producer("shop") as producer:
+        admin.create_topic("Payments", queues=2)
+        producer.send("Payments", "payment 1", tag="card", keys=["p1"], properties={"shop": "7"})
+    with sync.Consumer("billing", "Payments", start="earliest") as consumer:
+        messages = iter(consumer)
+        first = next(messages)
+        first.ack()
+        assert ledgermq_cluster.deliver_again("billing") == 1
+        again = next(messages)
+        again.ack()
+        assert ledgermq_cluster.store_twice("Payments") == 1
+        copy = next(messages)
+    assert (again.msg_id, again.queue_offset) == (first.msg_id, 0)
+    assert (copy.msg_id, copy.queue_id, copy.queue_offset) == (first.msg_id, first.queue_id, 1)
+    assert (copy.body, copy.tag, copy.keys) == (b"payment 1", "card", ["p1"])
+    assert copy.properties["shop"] == "7"
+
+
+def test_what_production_never_does_is_refused(ledgermq_cluster: SyncCluster) -> None:
+    with sync.Admin() as admin, sync.Producer("shop") as producer:
+        admin.create_topic("Steps", attributes={"message.type": "FIFO"})
+        admin.create_topic("Orders")
+        producer.send("Orders", "order 1")
+        producer.send("Keyed", "step 1", key="customer 7")
+    with pytest.raises(TrialError, match="reorder the topic Keyed: it is sent by key"):
+        ledgermq_cluster.store_twice("Keyed")
+    with pytest.raises(TrialError, match="reorder the topic Steps: its type is FIFO"):
+        ledgermq_cluster.store_twice("Steps")
+    with (
+        sync.Consumer("stock", "Orders", ordered=True),
+        pytest.raises(TrialError, match="stock consumes in order"),
+    ):
+        ledgermq_cluster.store_twice("Orders")
+    with pytest.raises(TrialError, match="ledgermq_grpc_cluster"):
+        ledgermq_cluster.kill_proxy()
+
+
+async def test_rebalance_takes_the_queue_and_gives_it_back(ledgermq_cluster: Cluster) -> None:
+    async with Admin() as admin, Producer("shop") as producer:
+        await admin.create_topic("Orders", queues=1)
+        async with Consumer("stock", "Orders", start="earliest") as consumer:
+            await until(lambda: consumer._member.assignments)
+            rebalance = asyncio.create_task(ledgermq_cluster.rebalance("stock", seconds=3))
+            await until(lambda: not consumer._member.assignments)
+            await rebalance
+            await producer.send("Orders", "order 1")
+            assert (await anext(aiter(consumer))).body == b"order 1"
+            assert len(await admin.members("stock")) == 1
+
+
+def test_kill_proxy(ledgermq_grpc_cluster: SyncCluster) -> None:
+    pid_file = ledgermq_grpc_cluster.logs.parent / "run" / "proxy.pid"
+    before = pid_file.read_text()
+    ledgermq_grpc_cluster.kill_proxy()
+    assert pid_file.read_text() != before
+    with closing(Server(os.environ["ROCKETMQ_ENDPOINT"])) as endpoint:
+        assert endpoint.speaks_http2()
