@@ -36,6 +36,21 @@ with sync.Producer("orders") as producer:
         time.sleep(0.01)
 print("all orders sent")
 """
+UNTIL_AN_OUTAGE = """
+import time
+from contextlib import suppress
+
+from ledgermq import ClientError, sync
+
+with sync.Producer("orders") as producer:
+    troubles = []
+    while len(set(troubles)) < 2:
+        with suppress(ClientError):
+            producer.send("Orders", f"order {len(troubles)}")
+            troubles.append(producer.stats.retries + producer.stats.failed)
+        time.sleep(0.01)
+print("all orders sent")
+"""
 # It repeats a send as a new message, leaves a transaction open, and its handler fails.
 CARELESS = """
 import threading
@@ -110,7 +125,8 @@ def test_a_duplicate_shows_the_naive_handler(shop: Path) -> None:
 
 
 def test_a_fault_is_the_cause_of_the_longest_gap(shop: Path) -> None:
-    done = run(shop, "ledgermq chaos --only 'kill all' --faults 1 -- python orders.py")
+    (shop / "orders.py").write_text(UNTIL_AN_OUTAGE)
+    done = run(shop, "ledgermq chaos --only 'kill all' -- python orders.py")
     assert done.returncode == 0, done.stderr
     assert "all orders sent" in done.stdout
     assert report(shop)["program"]["printed"][-1]["text"] == "all orders sent"

@@ -1,0 +1,166 @@
+"""The parts of chaos for a user's program that need no cluster."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from random import Random
+from types import SimpleNamespace
+from xml.etree import ElementTree
+
+import pytest
+
+from ledgermq import MessageQueue, QueueLag
+from ledgermq.local.chaos import findings, redelivery, watch
+from ledgermq.local.chaos.faults import Kind
+from ledgermq.local.chaos.figures import MS, S
+from ledgermq.local.chaos.nemesis import Nemesis
+from ledgermq.local.chaos.record import (
+    Audit,
+    Fault,
+    GroupAudit,
+    ProgramRecord,
+    RunRecord,
+    Span,
+    TopicAudit,
+)
+from ledgermq.local.chaos.report import as_html
+from ledgermq.local.chaos.timeline import timeline_svg
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+FAULTS = [
+    Fault("store twice", ("Orders",), 1 * S, 2 * S),
+    Fault("kill the leader", ("n0",), 10 * S, 12 * S),
+    Fault("bridge", ("n1",), 10 * S, 12 * S),
+    Fault("rebalance", ("stock",), 13 * S, 16 * S),
+]
+
+
+def lag(committed: int, end: int, queue: int = 0) -> QueueLag:
+    until = NOON if committed else None
+    return QueueLag(MessageQueue("Orders", "RaftNode00", queue), committed, end, 0, until)
+
+
+def run_with(audit: Audit, ended_s: int = 20) -> RunRecord:
+    program = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
+    return RunRecord(
+        1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=program
+    )
+
+
+def unmet(audit: Audit, *expected: str, ended_s: int = 20) -> list[str]:
+    record = run_with(audit, ended_s)
+    return list(findings.unmet(record, record.program, expected))
+
+
+@pytest.mark.parametrize(
+    ("begun_ms", "ended_ms", "usual_ms", "expected"),
+    [
+        (9_950, 15_000, 50, ["kill the leader", "bridge"]),
+        (2_500, 4_000, 50, ["store twice"]),
+        (6_000, 11_000, 50, []),  # it began long before
+        (10_000, 10_100, 10, []),  # too short to notice
+        (10_000, 11_000, 900, []),  # the program's own pace
+    ],
+)
+def test_cause_of_a_pause(begun_ms: int, ended_ms: int, usual_ms: int, expected: list[str]) -> None:
+    assert findings.causes(FAULTS, Span(begun_ms * MS, ended_ms * MS), usual_ms * MS) == expected
+
+
+def test_a_stall_needs_a_backlog_and_lasts_through_an_outage() -> None:
+    progress = watch.Progress("stock")
+    for second, offsets in enumerate([(5, 5), (5, 5), (5, 5), (6, 9), (7, 9), (7, 9)]):
+        progress.sample(second * S, [lag(*offsets)])
+    assert progress.audit.stall == Span(4 * S, 5 * S)
+    progress.stand_still(8 * S)
+    progress.sample(9 * S, [lag(2, 9)])
+    assert progress.audit.stall == Span(4 * S, 8 * S)
+    assert progress.highest == {("Orders", 0): 7}
+
+
+def test_the_backlog_is_bounded_and_keeps_its_peak() -> None:
+    progress = watch.Progress("stock")
+    for number in range(5 * watch.MAX_SAMPLES):
+        progress.sample(number, [lag(0, 999 if number == 1234 else 1)])
+    assert watch.MAX_SAMPLES / 2 <= len(progress.audit.backlog) <= watch.MAX_SAMPLES
+    assert max(count for _, count in progress.audit.backlog) == 999
+
+
+def test_no_reset_moves_a_queue_without_a_committed_offset_forward() -> None:
+    lags = [lag(8, 9), lag(0, 9, queue=1)]
+    admin = SimpleNamespace(offsets=lambda *_: {each.queue: 4 for each in lags})
+    with pytest.raises(redelivery.NoVictimError, match="not committed all queues"):
+        redelivery.deliver_again(SimpleNamespace(admin=admin), "stock", lags, 3)
+
+
+def test_no_reset_reaches_messages_that_a_consumer_group_has_skipped() -> None:
+    with pytest.raises(redelivery.NoVictimError):
+        redelivery.deliver_again(None, "stock", [lag(8, 9)], 3, floor=NOON)
+
+
+def test_only_the_programs_own_duplicates_violate_once() -> None:
+    assert unmet(Audit([TopicAudit("Orders", 9, injected=2, retried=1)]), "once") == []
+    assert unmet(Audit([TopicAudit("Orders", 9, sent_twice=2)]), "once") == [
+        "--expect once: the program sent 2 messages twice to Orders"
+    ]
+
+
+def test_what_was_not_counted_does_not_pass() -> None:
+    topics, groups = [TopicAudit("Orders", 9)], [GroupAudit("stock", finished=9)]
+    assert unmet(Audit(topics, groups), "consumed", "once") == []
+    assert len(unmet(Audit(topics, groups, incomplete=["stopped"]), "consumed", "once")) == 2
+    assert unmet(Audit(topics, [GroupAudit("all", broadcasts=True)]), "consumed") == [
+        "--expect consumed: no consumer group has committed a message"
+    ]
+
+
+def test_an_end_during_a_fault_is_named() -> None:
+    audit = Audit([TopicAudit("Orders", 9)], [GroupAudit("stock", left=2)])
+    [problem] = unmet(audit, "consumed", ended_s=11)
+    assert "left 2 messages; the program ended during 'kill the leader'" in problem
+
+
+def test_a_consumer_group_has_a_lane_with_its_faults() -> None:
+    stock = GroupAudit(
+        "stock", {"Orders"}, stall=Span(13 * S, 15 * S), backlog=[(S, 3), (2 * S, 7)]
+    )
+    record = run_with(Audit([TopicAudit("Orders", 9)], [stock]))
+    picture = ElementTree.fromstring(timeline_svg(record))
+    heights = {text.text: float(text.get("y")) for text in picture.findall(".//{*}text")}
+    assert heights["n2"] < heights["stock"] < heights["store twice"] < heights["program"]
+    assert heights["rebalance"] == heights["store twice"]
+    assert "other" not in heights
+    assert "<td>2.0 s (rebalance)</td>" in as_html([record])
+
+
+class Planner(Nemesis):
+    """Notes the faults of the cluster instead of injecting them."""
+
+    def bring(self, kinds: Sequence[Kind], tell=None) -> None:
+        self._record.faults += [Fault(kind.name, ("n0",), 0, 0) for kind in kinds]
+
+
+def planned(for_program: Sequence[Kind], count: int) -> list[str]:
+    record = RunRecord(5, (), 0)
+    field = SimpleNamespace(links={}, brokers=[None] * 3)
+    Planner(field, Random(5), record, None, for_program).run(count, 0, lambda _text: None)
+    return [fault.kind for fault in record.faults]
+
+
+def kind_with_victims_after(name: str, tries: int) -> Kind:
+    victims = iter([()] * tries)
+
+    @contextmanager
+    def bring(_field, _rng) -> Iterator[tuple[str, ...]]:
+        yield next(victims, ("stock",))
+
+    return Kind(name, bring, 0, 0)
+
+
+def test_a_fault_without_a_victim_comes_later_and_the_others_keep_their_order() -> None:
+    own = [kind_with_victims_after("late", 2), kind_with_victims_after("early", 0)]
+    mixed = planned(own, 20)
+    assert [kind for kind in mixed if kind in {"late", "early"}][:4] == [
+        *("early", "early", "late", "early")
+    ]
+    others = [kind for kind in mixed if kind not in {"late", "early"}]
+    assert others == planned([], 20)[: len(others)]
