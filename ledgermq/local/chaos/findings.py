@@ -69,9 +69,10 @@ def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
         if group.broadcasts:
             yield f"consumer group {group.name}: no figures, because it broadcasts"
             continue
+        again = f" {group.delivered_again:,} or more delivered again," * bool(group.delivered_again)
         yield (
-            f"consumer group {group.name}: {group.left:,} left, {group.delivered_again:,} delivered"
-            f" again, {group.retries:,} {'retry' if group.retries == 1 else 'retries'},"
+            f"consumer group {group.name}: {group.left:,} left,{again}"
+            f" {group.retries:,} {'retry' if group.retries == 1 else 'retries'},"
             f" {many(group.dead_letters, 'dead letter')};"
             f" longest stall {pause_text(group.stall, stall_causes(record, group))}"
         )

@@ -115,7 +115,8 @@ class GroupAudit:
         broadcasts: its members keep their offsets themselves, so it has no figures.
         finished: messages before its highest offsets.
         left: messages that it never finished: unread, unacknowledged, or waiting for a retry.
-        delivered_again: messages by which the fault "deliver again" moved it back.
+        delivered_again: messages by which the fault "deliver again" moved its committed offsets
+            back; it also repeats those that it had handled and not committed.
         stall: the longest time in which it had a backlog and its offsets did not move.
         backlog: times and numbers of unfinished messages.
     """

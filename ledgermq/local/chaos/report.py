@@ -36,7 +36,8 @@ white-space:nowrap}
 th{font-size:.85rem;font-weight:500}tbody th{font-size:1rem;color:var(--ink)}
 th:first-child,.left{text-align:left}
 .audit{margin-top:2rem;table-layout:fixed;min-width:56rem}.audit th,.audit td{white-space:normal;
-overflow-wrap:anywhere;vertical-align:bottom}.audit thead th:first-child{width:18%}
+overflow-wrap:anywhere;vertical-align:baseline}
+.audit thead th{vertical-align:bottom}.audit thead th:first-child{width:18%}
 .audit tr>:last-child{width:30%;padding-left:1.5rem;text-align:left}
 td svg{display:block;fill:var(--right)}
 code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace;padding:.15em .45em;
@@ -243,7 +244,14 @@ def _program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
         },
     )
     yield from _audit_table(
-        ("Consumer group", "Left", "Delivered again", "Retries", "Dead letters", "Longest stall"),
+        (
+            "Consumer group",
+            "Left",
+            "Delivered again, at least",
+            "Retries",
+            "Dead letters",
+            "Longest stall",
+        ),
         {
             g.name: ((None,) * 4, "no figures, because it broadcasts")
             if g.broadcasts
