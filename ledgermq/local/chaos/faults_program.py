@@ -77,12 +77,25 @@ def _store_twice(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> 
     """Store the newest messages of each topic again that a consumer group subscribes."""
     count = rng.randint(1, _MOST_COPIES)
     victims = set()
-    for topic in {topic for group in _groups(watch, rng) for topic in group.audit.topics.copy()}:
+    unordered: set[str] = set()
+    ordered: set[str] = set()
+    for progress in _groups(watch, rng):
+        (ordered if _may_be_ordered(traffic, progress) else unordered).update(progress.audit.topics)
+    for topic in unordered - ordered:
         with suppress(*Unanswered):
             for place in redelivery.store_twice(traffic, topic, count):
                 watch.copies.add(place)
                 victims.add(topic)
     yield tuple(sorted(victims))
+
+
+def _may_be_ordered(traffic: Traffic, progress: Progress) -> bool:
+    """Remember what a member says: after a failover, the leader may know none for a while."""
+    group = progress.audit.name
+    with suppress(*Unanswered):
+        if progress.is_ordered is None and (members := traffic.admin.members(group)):
+            progress.is_ordered = traffic.is_orderly(group, members[0].client_id)
+    return progress.is_ordered is not False
 
 
 def _rebalance(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:

@@ -56,7 +56,7 @@ def _build(program: Path, tell: Callable[[str], None]) -> None:
     if not go and not conda:
         raise TrialError(f"Network faults need {SERVER} on the PATH, or Go or conda to build it.")
     tell(
-        f"Building {SERVER} {VERSION} with {go or 'Go from conda-forge'}, once (about a minute) ..."
+        f"Building {SERVER} {VERSION} with {go or 'Go from conda-forge'}, once (1 to 3 minutes) ..."
     )
     program.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=program.parent) as part:

@@ -25,12 +25,14 @@ class Progress:
         highest: the highest committed offset, by topic and queue id. Faults move offsets back.
         floors: by topic, the store time of the newest message before the first offsets that were
             seen. A consumer group that does not start at the first offset may have skipped those.
+        is_ordered: whether it consumes in order; None until a member has said so.
     """
 
     def __init__(self, group: str) -> None:
         self.audit = GroupAudit(group)
         self.highest: dict[tuple[str, int], int] = {}
         self.floors: dict[str, datetime] = {}
+        self.is_ordered: bool | None = None
         self._offsets: dict[tuple[str, int], int] = {}
         self._stalled_ns: int | None = None
         # Number of samples that one entry of the backlog stands for, and that the last one has.
