@@ -71,7 +71,7 @@ async def run(handler: str, count: int) -> int:
 
 def main() -> int:
     """Run; returns the exit code."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(description="Add payments to a balance.")
     parser.add_argument("handler", choices=["naive", "idempotent"])
     parser.add_argument("--count", type=int, default=200, help="number of payments")
     arguments = parser.parse_args()

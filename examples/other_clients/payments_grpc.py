@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -67,14 +68,16 @@ def book(count: int, is_idempotent: bool) -> int:
             if not (is_idempotent and payment in booked):
                 balance += int(message.body)
                 booked.add(payment)
-            persist(partial(consumer.ack, message))
+            # Not repeated, because its handle expires; the message is then delivered again.
+            with suppress(Exception):
+                consumer.ack(message)
     consumer.shutdown()
     return balance
 
 
 def main() -> int:
     """Run; returns the exit code."""
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(description="Add payments to a balance.")
     parser.add_argument("handler", choices=["naive", "idempotent"])
     parser.add_argument("--count", type=int, default=200, help="number of payments")
     arguments = parser.parse_args()

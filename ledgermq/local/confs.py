@@ -20,10 +20,10 @@ def conf_text(settings: Settings, node: Node) -> str:
     if node.name == PROXY:
         return (
             "# Written at each start.\n"
-            f"grpcServerPort={node.port}\nnamesrvAddr={settings.name_server}\n"
+            f"grpcServerPort={node.port}\n"
+            f"namesrvAddr={node.name_servers or settings.name_server}\n"
             f"rocketMQClusterName={_cluster_name(settings)}\n"
             f"metricsPromExporterPort={node.metrics_port}\nbindAddress={settings.bind_address}\n"
-            f"{node.extra_conf}"
         )
     if not node.group:
         return (

@@ -26,6 +26,7 @@ class Node:
         raft_port: of a group's member, else None.
         extra_conf: lines added to its configuration; they win.
         group_port: the port of the group address, which the group's members share; else None.
+        name_servers: the addresses that the endpoint dials, unless they are those of the settings.
     """
 
     name: str
@@ -40,6 +41,7 @@ class Node:
     raft_port: int | None = None
     extra_conf: str = ""
     group_port: int | None = None
+    name_servers: str = ""
 
     @property
     def metrics_port(self) -> int:

@@ -29,7 +29,7 @@ def environment(shop: Path) -> dict[str, str]:
 
 def run(shop: Path, command: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        ["/bin/sh", "-c", command], cwd=shop, env=environment(shop), capture_output=True,
+        ["/bin/sh", "-c", f"exec {command}"], cwd=shop, env=environment(shop), capture_output=True,
         text=True, timeout=600, check=False,
     )  # fmt: skip
 

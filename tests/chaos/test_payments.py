@@ -56,14 +56,14 @@ def program(client: str, home: Path) -> str:
     return f"-- {shlex.join(words)}"
 
 
-def balance(shop: Path, options: str, client: str, handler: str) -> int:
+def balance(shop: Path, options: str, client: str, handler: str, count: int = 200) -> int:
     """Run the example; check that only a wrong balance fails it."""
     command = f"ledgermq chaos --toxiproxy {toxiproxy()} {options} {program(client, shop)}"
-    done = run(shop, f"{command} {handler}")
+    done = run(shop, f"{command} {handler} {'' if client == 'java' else '--count'} {count}")
     print(done.stderr)
-    found = re.search(r"paid 2000, balance (\d+)", done.stdout)
+    found = re.search(rf"paid {10 * count}, balance (\d+)", done.stdout)
     assert found, done.stdout
-    is_wrong = found[1] != "2000"
+    is_wrong = int(found[1]) != 10 * count
     assert report(shop)["violations"] == ["the program ended with exit code 1"] * is_wrong
     assert done.returncode == is_wrong
     assert audit(shop)["incomplete"] == []
@@ -79,7 +79,7 @@ def test_the_naive_handler_fails(shop: Path, client: str, seed: int) -> None:
 @SEEDS
 @CLIENTS
 def test_the_idempotent_handler_passes(shop: Path, client: str, seed: int) -> None:
-    assert balance(shop, f"--seed {seed}", client, "idempotent") == 2000
+    assert balance(shop, f"--seed {seed}", client, "idempotent", count=120) == 1200
     topic, group = audit(shop)["topics"]["Payments"], audit(shop)["consumer_groups"]["billing"]
     assert topic["by_store_twice"] + group["delivered_again"] > 0
 

@@ -70,8 +70,8 @@ class Field(Cluster):
         self.nodes = [*self.name_servers, *self.brokers]
         self.mqproxy: Node | None = None
         if grpc:
-            conf = f"namesrvAddr={self.name_servers_for(CLIENTS)}\n"
-            self.mqproxy = replace(proxy(self.settings), extra_conf=conf)
+            dialled = self.name_servers_for(CLIENTS)
+            self.mqproxy = replace(proxy(self.settings), name_servers=dialled)
             self.nodes.append(self.mqproxy)
         self._servers = {node.name: Server(f"{HOST}:{node.port}") for node in self.brokers}
         self._lists = [NameServer(f"{HOST}:{node.port}") for node in self.name_servers]
