@@ -12,7 +12,7 @@ from ledgermq.local.layout import Node
 
 from .faults import KINDS, Kind
 from .field import Field
-from .record import CatchUp, Fault, RunRecord
+from .record import DELIVER_AGAIN, STORE_TWICE, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
 # Number of answers after which the group counts as recovered.
@@ -21,6 +21,7 @@ RECOVERY_S = 60
 # Smaller catch-ups are too short to measure a rate.
 WORTH_TELLING_BYTES = 1 << 20
 _NO_VICTIM_PAUSE_S = 0.2
+_DUPLICATES = (DELIVER_AGAIN, STORE_TWICE)
 
 _now = time.monotonic_ns
 
@@ -78,7 +79,11 @@ class Nemesis:
         while goes_on():
             if not self._kinds and not self._for_program:
                 raise TrialError("None of these faults is possible here.")
-            self._bring_for_program(numbered)
+            self._bring_for_program(self._for_program, numbered)
+            # A short program may not outlast the next fault of the cluster.
+            if goes_on() and not any(f.kind in _DUPLICATES for f in self._record.faults):
+                duplicates = [kind for kind in self._for_program if kind.name in _DUPLICATES]
+                self._bring_for_program(duplicates, numbered)
             if not self._kinds:
                 self.halt.wait(_NO_VICTIM_PAUSE_S)
             elif goes_on():
@@ -88,9 +93,9 @@ class Nemesis:
                 # Never two of a kind at once: two killed leaders would be a majority of three.
                 self.bring(list(dict.fromkeys(kinds)), numbered)
 
-    def _bring_for_program(self, tell: Callable[[int, str], None]) -> None:
-        """Inject the first of the program's faults that has a victim; it then comes last."""
-        for kind in self._for_program:
+    def _bring_for_program(self, kinds: Sequence[Kind], tell: Callable[[int, str], None]) -> None:
+        """Inject the first of these faults that has a victim; it then comes last."""
+        for kind in kinds:
             # Not `_rng`: a seed brings the same other faults with and without these.
             turn = sum(fault.kind == kind.name for fault in self._record.faults)
             rng = Random(f"{self._record.seed} {kind.name} {turn}")

@@ -164,3 +164,8 @@ def test_a_fault_without_a_victim_comes_later_and_the_others_keep_their_order() 
     ]
     others = [kind for kind in mixed if kind not in {"late", "early"}]
     assert others == planned([], 20)[: len(others)]
+
+
+def test_the_first_duplicate_does_not_wait_for_a_fault_of_the_cluster() -> None:
+    own = [kind_with_victims_after("store twice", 1), kind_with_victims_after("rebalance", 0)]
+    assert planned(own, 3)[:2] == ["rebalance", "store twice"]
