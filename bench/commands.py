@@ -79,9 +79,10 @@ class Commands:
         entry = flags(address=peer.follower_address()) if load.at_follower else []
         return [str(self.lean), "flow", *_system(side, peer, topic), *shape, *how, *timing, *entry]
 
-    def backlog(self, side: Side, peer: Any, topic: str, count: int) -> list[str]:
+    def backlog(self, side: Side, peer: Any, topic: str, count: int, variant: str = "") -> list[str]:
         """Read the `count` messages that a flow has sent."""
-        return [str(self.lean), "backlog", *_system(side, peer, topic), *flags(count=count)]
+        what = flags(count=count, variant=variant)
+        return [str(self.lean), "backlog", *_system(side, peer, topic), *what]
 
     def python_client(self, verb: str, side: Side, peer: Any, load: Load, topic: str) -> list[str]:
         """Return the start of a command of `python_clients.py`, with the side's own library."""

@@ -33,7 +33,8 @@ def backlog(bench: Bench, load: Load) -> Found:
         bench.made[topic] = run_program(argv + flags(warm_up=0), _TIMEOUT_S)["all_messages"]
     count = bench.made[topic]
     if load.client == "lean":
-        return _servers(bench, bench.commands.backlog(bench.side, bench.peer, topic, count))
+        argv = bench.commands.backlog(bench.side, bench.peer, topic, count, load.variant)
+        return _servers(bench, argv)
     argv = bench.commands.python_client("consume", bench.side, bench.peer, load, topic)
     return _client(run_program(argv + flags(count=count), _TIMEOUT_S))
 

@@ -18,6 +18,8 @@ OURS, OURS_SYNC, OURS_ALONE, OURS_ONE = "ours", "ours-sync", "ours-alone", "ours
 # TLS between nodes, and with clients that want it.
 OURS_TLS = "ours-tls"
 OURS_ACL = "ours-acl"
+# With users; with users and TLS on all links.
+OURS_USERS, OURS_SECURED = "ours-users", "ours-secured"
 # OURS_SYNC with a group address, as `ledgermq start` runs it.
 OURS_ADDRESS = "ours-address"
 # Several groups like that of OURS, by their number.
@@ -30,7 +32,7 @@ JAVA_5_ALONE = "java5-alone"
 KAFKA = "kafka"
 # Endpoints for gRPC clients, in front of the same brokers.
 PROXY, JAVA_PROXY, PROXY_FLOOR = "mqproxy", "java-proxy", "proxy-floor"
-NATS, NATS_SYNC = "nats", "nats-sync"
+NATS, NATS_SYNC, NATS_SECURED = "nats", "nats-sync", "nats-secured"
 ECHO = "echo"
 RAFT_OURS, RAFT_PYSYNCOBJ = "raft-ours", "raft-pysyncobj"
 
@@ -158,6 +160,35 @@ def _path_group() -> Group:
     )
     sides = (KAFKA, OURS, NATS, OURS_ALONE, JAVA_5_ALONE, PROXY, PROXY_FLOOR)
     return Group("path", sides, _path_loads(), rows)
+
+
+def _secured_group() -> Group:
+    """CPU time per message of 1 KiB with users, and with users and TLS beside NATS with both."""
+    name = "secured"
+    flat = Load("flat", kind="flow", in_flight=FLOW_IN_FLIGHT, size=1024)
+    loads = (
+        replace(flat, name="10k", rate=10_000),
+        replace(flat, name="sends", groups=0),
+        flat,
+        replace(flat, name="follower", groups=0, at_follower=True),
+        Load("backlog", kind="backlog", size=1024, count=BACKLOG),
+    )
+    # NATS acknowledges many messages at once, like a commit of offsets.
+    of_nats = {
+        load.name: replace(load, name=f"{load.name}-nats", variant="ack-all" if load.groups else "")
+        for load in loads
+        if not load.at_follower
+    }
+    rows = []
+    for load in loads:
+        row = Row(f"{name}-{load.name}", name, load.name, "all_cpu_us", OURS_USERS, OURS,
+                  bar=1.25, at_most=True, detailed=True)  # fmt: skip
+        rows.append(replace(row, name=f"{row.name}-users"))
+        if theirs := of_nats.get(load.name):
+            rows.append(replace(row, name=f"{row.name}-tls", ours=OURS_SECURED, bar=0.667,
+                                theirs=NATS_SECURED, their_load=theirs.name))  # fmt: skip
+    sides = (OURS, OURS_USERS, OURS_SECURED, NATS_SECURED)
+    return Group(name, sides, (*loads, *of_nats.values()), tuple(rows))
 
 
 def _lean_group(size: int) -> Group:
@@ -480,6 +511,7 @@ def _raft_group() -> Group:
 
 
 GROUPS: tuple[Group, ...] = (
+    _secured_group(),
     _path_group(),
     *map(_lean_group, SIZES),
     _latency_group(),

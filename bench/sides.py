@@ -32,6 +32,8 @@ _KAFKA_FLOWS = (
     *[replace(_SMALL_FLOW, variant="no-linger", groups=3)] * 11,
     replace(_SMALL_FLOW, in_flight=rows.FLOW_IN_FLIGHT, groups=3),
 )
+# Only flows sign their requests and use TLS.
+_FLOWS = (replace(_SMALL_FLOW, in_flight=rows.FLOW_IN_FLIGHT),)
 # Pops are first, because the broker checks their acknowledgements 30 s later.
 _FEATURE_FLOWS = tuple(
     replace(_SMALL_FLOW, variant=variant) for variant in ("pop", "timer", "delay", "transaction")
@@ -80,6 +82,12 @@ def _ours_with_accounts(checkout: Path, folder: Path) -> AbstractContextManager[
     from .peers import ours  # noqa: PLC0415 - as above
 
     return ours.group_with_accounts(folder, ours.InstalledLauncher(checkout, pure=False))
+
+
+def _ours_with_users(checkout: Path, folder: Path, *, tls: bool) -> AbstractContextManager[Any]:
+    from .peers import ours, secured  # noqa: PLC0415 - as above
+
+    return secured.group(folder, ours.InstalledLauncher(checkout, pure=False), tls=tls)
 
 
 def _ours_with_address(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
@@ -161,6 +169,13 @@ def _nats(*, sync_always: bool) -> Callable[[Path], AbstractContextManager[Any]]
     return open_
 
 
+def _nats_secured(folder: Path) -> AbstractContextManager[Any]:
+    from . import tools  # noqa: PLC0415 - as above
+    from .peers import secured  # noqa: PLC0415
+
+    return secured.nats_group(folder, tools.build_nats())
+
+
 def _echo(folder: Path) -> AbstractContextManager[Any]:
     from .peers import echo  # noqa: PLC0415 - as above
 
@@ -189,12 +204,19 @@ def our_sides(checkout: Path) -> dict[str, Side]:
     def side(title: str, open_: Callable[..., AbstractContextManager[Any]], **how: object) -> Side:
         return Side(f"ledgermq {title}", "remoting", partial(open_, checkout, **how))
 
-    # The lean generator has no account.
+    # The lean generator's sends have no account.
     signed = tuple(replace(load, client="python") for load in _SENDS)
     accounts = replace(side("compiled, aclEnable=true", _ours_with_accounts), warm_up=signed)
     return {
         rows.OURS: side("compiled, ASYNC_FLUSH", _ours),
         rows.OURS_ACL: accounts,
+        **{
+            name: replace(side(title, _ours_with_users, tls=tls), warm_up=_FLOWS)
+            for name, title, tls in (
+                (rows.OURS_USERS, "compiled, users", False),
+                (rows.OURS_SECURED, "compiled, users and TLS", True),
+            )
+        },
         rows.OURS_SYNC: side("compiled, SYNC_FLUSH", _ours, flush="SYNC_FLUSH"),
         rows.OURS_ADDRESS: side("compiled, SYNC_FLUSH, group address", _ours_with_address),
         rows.OURS_TLS: side("compiled, TLS", _ours, conf={"tls.server.mode": "permissive"}),
@@ -238,6 +260,7 @@ SIDES = our_sides(ROOT) | {
     ),
     rows.NATS: Side("NATS JetStream R3", "nats", _nats(sync_always=False)),
     rows.NATS_SYNC: Side("NATS JetStream R3, sync always", "nats", _nats(sync_always=True)),
+    rows.NATS_SECURED: Side("NATS R3, user and TLS", "nats", _nats_secured, warm_up=_FLOWS),
     rows.ECHO: Side("bare asyncio echo", "echo", _echo, 0.5, 1.0),
     rows.RAFT_OURS: Side("our Raft core", "none", Nothing, 0.0, 0.0, "bench.raft_ours"),
     rows.RAFT_PYSYNCOBJ: Side("pysyncobj", "none", Nothing, 0.0, 0.0, "bench.raft_pysyncobj"),

@@ -47,7 +47,11 @@ func newJetStream(o *options, t *tally) (system, error) {
 }
 
 func (j *jetStream) connect() (jetstream.JetStream, error) {
-	nc, err := nats.Connect(j.leader, nats.IgnoreDiscoveredServers())
+	options := []nats.Option{nats.IgnoreDiscoveredServers(), nats.UserInfo(accessKey, secretKey)}
+	if authorityFile != "" {
+		options = append(options, nats.RootCAs(authorityFile))
+	}
+	nc, err := nats.Connect(j.leader, options...)
 	if err != nil {
 		return nil, err
 	}

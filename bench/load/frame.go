@@ -50,11 +50,15 @@ type field struct{ name, value string }
 // header is the JSON header of a request, keys in the order in which Java writes them.
 func header(code int, fields []field) []byte {
 	text := fmt.Appendf(nil, `{"code":%d,"extFields":{`, code)
+	fieldsAt := len(text)
 	for i, f := range fields {
 		if i > 0 {
 			text = append(text, ',')
 		}
 		text = append(append(append(text, quoted(f.name)...), ':'), quoted(f.value)...)
+	}
+	if code == codeCreateTopic {
+		text = newSigner(accessKey, secretKey).sign(text, fieldsAt, nil)
 	}
 	return fmt.Appendf(text, `},"flag":0,"language":"GO","opaque":%d,`+
 		`"serializeTypeCurrentRPC":"JSON","version":%d}`, opaqueBase, clientVersion)

@@ -25,6 +25,7 @@ type link struct {
 	wake chan struct{}
 
 	lock     sync.Mutex
+	signer   *signer
 	out      []byte
 	token    uint32
 	handlers map[uint32]func(*answer) error
@@ -32,11 +33,12 @@ type link struct {
 
 // dialLink connects. Errors of the connection and of the handlers go to `fail`.
 func dialLink(address string, fail func(error)) (*link, error) {
-	nc, err := net.DialTimeout("tcp", address, dialTimeout)
+	nc, err := dialProtected(address)
 	if err != nil {
 		return nil, err
 	}
 	l := &link{wake: make(chan struct{}, 1), handlers: map[uint32]func(*answer) error{}}
+	l.signer = newSigner(accessKey, secretKey)
 	go func() { fail(l.write(nc)) }()
 	go func() { fail(l.read(nc)) }()
 	return l, nil
@@ -88,7 +90,8 @@ func (l *link) call(code int, body []byte, handle func(*answer) error, format st
 		flag, l.handlers[l.token] = 0, handle
 	}
 	l.out = fmt.Appendf(append(l.out, make([]byte, lengthBytes)...), `{"code":%d,"extFields":{`, code)
-	l.out = fmt.Appendf(l.out, format, values...)
+	fieldsAt := len(l.out)
+	l.out = l.signer.sign(fmt.Appendf(l.out, format, values...), fieldsAt, body)
 	l.out = fmt.Appendf(l.out, `},"flag":%d,"language":"JAVA","opaque":%d,`+
 		`"serializeTypeCurrentRPC":"JSON","version":%d}`, flag, opaqueBase+l.token, clientVersion)
 	headerBytes := len(l.out) - at - lengthBytes

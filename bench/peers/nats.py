@@ -34,7 +34,10 @@ cluster {{
   name: bench
   listen: "{host}:{cluster_port}"
   routes: [{routes}]
+  {tls}
 }}
+{tls}
+{access}
 """
 
 
@@ -110,6 +113,8 @@ class NatsGroup:
         folder: everything they write goes here.
         binary: nats-server.
         sync_always: fsync before an answer (`sync_interval: always`).
+        tls: the block `tls {…}` for clients and routes.
+        access: further lines, which say who may connect.
 
     Attributes:
         servers: addresses of all three, joined by ",".
@@ -117,11 +122,20 @@ class NatsGroup:
             with three replicas has acknowledged.
     """
 
-    def __init__(self, folder: Path, binary: Path, *, sync_always: bool = False) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        binary: Path,
+        *,
+        sync_always: bool = False,
+        tls: str = "",
+        access: str = "",
+    ) -> None:
         self.name = f"nats group {'sync always' if sync_always else 'async'}"
         self.start_s = 0.0
         self._folder = folder
         self._binary = binary
+        self._tls, self._access = tls, access
         self._sync = "sync_interval: always" if sync_always else ""
         self._addresses = {f"n{i}": f"{HOST}:{reserve_port()}" for i in range(3)}
         self._cluster_ports = {name: reserve_port() for name in self._addresses}
@@ -211,6 +225,8 @@ class NatsGroup:
             sync=self._sync,
             cluster_port=self._cluster_ports[name],
             routes=routes,
+            tls=self._tls,
+            access=self._access,
         )
         conf.write_text(text, "utf-8")
         argv = [str(self._binary), "-c", str(conf)]

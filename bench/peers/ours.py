@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Self
 
 from ledgermq.broker.archive.local_log import PIECE_BYTES
+from ledgermq.remoting.acl.credentials import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE, Credentials
 from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -26,6 +27,7 @@ from tests.support.masters import Masters
 from tests.support.requests import DEFAULT_TOPIC, topic_request
 from tests.support.s3 import Minio
 
+from ..programs import environment
 from . import PeerError
 
 # The defaults of both sides: log files of 1 GiB, queue files of 300,000 entries. Both create them
@@ -296,21 +298,16 @@ def group(
 def group_with_accounts(folder: Path, launcher: Launcher) -> Iterator[RemotingPeer]:
     """A group that checks accounts; until it ends, programs that this one starts have the keys."""
     write_rules(folder / "conf")
-    new = {
-        "ROCKETMQ_HOME": str(folder),
-        "LEDGERMQ_ACCESS_KEY": ADMIN.access_key,
-        "LEDGERMQ_SECRET_KEY": ADMIN.secret_key,
-    }
-    before = {name: os.environ.pop(name, None) for name in new}
-    os.environ.update(new)
-    try:
-        with group(folder, conf={"aclEnable": "true"}, launcher=launcher) as peer:
-            yield peer
-    finally:
-        for name, value in before.items():
-            del os.environ[name]
-            if value is not None:
-                os.environ[name] = value
+    with (
+        environment({"ROCKETMQ_HOME": str(folder)} | variables_of(ADMIN)),
+        group(folder, conf={"aclEnable": "true"}, launcher=launcher) as peer,
+    ):
+        yield peer
+
+
+def variables_of(keys: Credentials) -> dict[str, str]:
+    """Return the environment with which clients and the load generator use an account."""
+    return {ACCESS_KEY_VARIABLE: keys.access_key, SECRET_KEY_VARIABLE: keys.secret_key}
 
 
 @contextmanager
