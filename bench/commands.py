@@ -79,7 +79,9 @@ class Commands:
         entry = flags(address=peer.follower_address()) if load.at_follower else []
         return [str(self.lean), "flow", *_system(side, peer, topic), *shape, *how, *timing, *entry]
 
-    def backlog(self, side: Side, peer: Any, topic: str, count: int, variant: str = "") -> list[str]:
+    def backlog(
+        self, side: Side, peer: Any, topic: str, count: int, variant: str = ""
+    ) -> list[str]:
         """Read the `count` messages that a flow has sent."""
         what = flags(count=count, variant=variant)
         return [str(self.lean), "backlog", *_system(side, peer, topic), *what]

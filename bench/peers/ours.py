@@ -14,6 +14,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Self
 
+from bench.programs import environment
 from ledgermq.broker.archive.local_log import PIECE_BYTES
 from ledgermq.remoting.acl.credentials import ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE, Credentials
 from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
@@ -27,7 +28,6 @@ from tests.support.masters import Masters
 from tests.support.requests import DEFAULT_TOPIC, topic_request
 from tests.support.s3 import Minio
 
-from ..programs import environment
 from . import PeerError
 
 # The defaults of both sides: log files of 1 GiB, queue files of 300,000 entries. Both create them

@@ -1,19 +1,19 @@
 """ledgermq and NATS as production runs them: the load has a user, and all its links have TLS.
 
-Both accept plain connections too, on which the benchmark prepares the load. The name server is open.
+Both accept plain connections too, on which the load is prepared. The name server is open.
 """
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from bench.programs import environment
 from ledgermq.remoting.acl.rules import Rule
 from tests.support import wait_until
 from tests.support.certificates import Authority
 from tests.support.cluster import Launcher, ask
 from tests.support.users import ROOT, SHOP, USER_KEYS, create_user, put_rules
 
-from ..programs import environment
 from . import nats, ours
 
 # See load/protection.go.

@@ -118,7 +118,7 @@ class Gate:
         self._access = access or Access()
         self.hold_ms = hold_ms
         self.changed = asyncio.Event()
-        self._relay = SendRelay(self._on_relayed, self.changed.set)
+        self._relay = SendRelay(self._access, self._on_relayed, self.changed.set)
         responses = ProcessorRegistry()
         responses.add_batched(ResponseCode.SUCCESS, self._relay.respond)
         self._client = RemotingClient(responses, tls=tls)
@@ -179,9 +179,9 @@ class Gate:
     def forward_sends(self, connection: Connection, frames: list[bytes], at: int) -> int:
         """Forward the sends from `frames[at]` on together; return the position of the first left.
 
-        The handlers of `wrap` get the others, and all sends that need an access check or must wait.
+        The handlers of `wrap` get the others, and all sends that must wait.
         """
-        if self._access.guard is not None or self._held or self._node.service.refuses:
+        if self._held or self._node.service.refuses:
             return at
         link, room = self._link_with_room(), self._room()
         if link is None or room <= 0:

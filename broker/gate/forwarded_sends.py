@@ -5,6 +5,7 @@ Forwarded sends get negative opaques, which no other request of a node has.
 """
 
 import struct
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -12,6 +13,7 @@ import msgspec
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.forwarding import FORWARDING_FIELDS
 from ledgermq.remoting.headers.base import Int32
 
 _CODES = frozenset({RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE})
@@ -64,9 +66,15 @@ class ForwardedSends:
         return len(self._sends)
 
     def add(
-        self, origin: Origin, frames: list[bytes], fields: dict[str, str]
+        self,
+        origin: Origin,
+        frames: list[bytes],
+        fields: dict[str, str],
+        admits: Callable[[str, bytes], bool] | None = None,
     ) -> tuple[bytes, list[int]]:
         """Add frames, up to the first that is not a usual two-way send of a client.
+
+        With access control, `admits` says whether the client at an address may send a frame.
 
         Returns:
             The bytes for the leader, with `fields` added to each send, and the new opaques.
@@ -82,14 +90,15 @@ class ForwardedSends:
                 header = _decode(frame[4:body_at])
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 break
-            merged = fields | header.extFields
-            was_forwarded = len(merged) < len(fields) + len(header.extFields)
+            was_forwarded = not FORWARDING_FIELDS.isdisjoint(header.extFields)
             if header.code not in _CODES or header.flag or was_forwarded:
+                break
+            if admits is not None and not admits(origin.client.remote, frame):
                 break
             self._number = self._number % _MAX_OPAQUE + 1
             self._sends[-self._number] = origin, header.opaque, frame
             self.size += len(frame)
-            header.opaque, header.extFields = -self._number, merged
+            header.opaque, header.extFields = -self._number, fields | header.extFields
             head, body = _encode(header), frame[body_at:]
             parts += _lengths(4 + len(head) + len(body), len(head)), head, body
             opaques.append(header.opaque)

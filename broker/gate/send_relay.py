@@ -1,13 +1,14 @@
 """Forwards the sends of one read to the leader in one write, and their responses back.
 
-A frame only gets another opaque and the fields of a forwarded request, so no command object, task
-or callback exists for a send that succeeds. Every other outcome goes to the `Gate`, which treats it
-like that of any forwarded request.
+A frame only gets another opaque, the fields of a forwarded request and, with access control, this
+node's signature. So no command object, task or callback exists for a send that succeeds. Every
+other outcome goes to the `Gate`, which treats it like that of any forwarded request.
 """
 
 from collections.abc import Callable
 from functools import partial
 
+from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.pending_calls import Outcome
@@ -24,15 +25,18 @@ class SendRelay:
 
     def __init__(
         self,
+        access: Access,
         on_outcome: Callable[[Origin, bytes, Outcome], None],
         on_responses: Callable[[], None],
     ) -> None:
         """Start empty.
 
         Args:
+            access: checks the sends, and has the keys with which they are forwarded.
             on_outcome: gets the client's frame of each send that `respond` does not complete.
             on_responses: is called after `respond` has completed sends.
         """
+        self._access = access
         self._on_outcome = on_outcome
         self._on_responses = on_responses
         self.sends = ForwardedSends()
@@ -50,8 +54,13 @@ class SendRelay:
         Returns:
             The number of forwarded frames.
         """
-        data, opaques = self.sends.add(origin, frames, fields)
+        guard, keys = self._access.guard, self._access.own_keys
+        if guard and not keys:
+            return 0
+        data, opaques = self.sends.add(origin, frames, fields, self._access.admits)
         if opaques:
+            if guard and keys:
+                data = guard.fast.vouch(keys, data)
             settle = partial(self._settle, opaques)
             link.call_all(data, opaques, RequestCode.SEND_MESSAGE_V2, timeout_ms, settle)
         return len(opaques)

@@ -40,16 +40,14 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     batched_sends = _batched_sends(broker, gate)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
     registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
-    if access.guard is None:
-        batched_pulls = PullBatcher(broker).serve
-        registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
-        registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
+    batched_pulls = PullBatcher(broker).serve
+    registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
+    registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
     return access.guarded(registry)
 
 
 def _batched_sends(broker: RequestContext, gate: Gate) -> FastPath:
-    node, config, guard = broker.node, broker.config, broker.access.guard
-    admits = guard.admits if guard else None
+    node, config, admits = broker.node, broker.config, broker.access.admits
     rules = BatchRules(node, config, broker.answers, broker.delivery.hold, admits)
     return SendBatcher(node, config, rules, broker.recent, gate).serve
 

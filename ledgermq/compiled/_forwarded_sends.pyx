@@ -37,7 +37,7 @@ cdef class ForwardedSends:
     def __len__(self):
         return len(self._sends)
 
-    def add(self, origin, list frames not None, fields):
+    def add(self, origin, list frames not None, fields, admits=None):
         cdef bytes frame, added = encode_json(fields).removeprefix(b"{").removesuffix(b"}") + b","
         cdef Py_ssize_t room = sum(map(len, frames)) + len(frames) * (len(added) + EXTRA_BYTES)
         cdef bytes data = PyBytes_FromStringAndSize(NULL, room)
@@ -46,6 +46,8 @@ cdef class ForwardedSends:
         cdef list opaques = []
         for frame in frames:
             if not self._read(frame):
+                break
+            if admits is not None and not admits(origin.client.remote, frame):
                 break
             self._number = self._number % MAX_OPAQUE + 1
             q = self._write(q, frame, added)

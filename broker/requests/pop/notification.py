@@ -68,7 +68,7 @@ async def _run(
 
     again = partial(_run, broker, connection, command, header, deadline_ms)
     held = HeldPull(
-        deadline_ms, None, wake, lambda: connection.closed, request=(connection, command)
+        deadline_ms, None, wake, lambda: connection.closed, request=lambda: (connection, command)
     )
     if broker.waiting_notifications.hold(group, topic, max(queue_id, ANY_QUEUE), held):
         return None

@@ -161,7 +161,7 @@ def _hold(
     again = partial(_run, broker, connection, command, header, deadline_ms)
     timeout = _reply(p, ResponseCode.POLLING_TIMEOUT)
     held = HeldPull(
-        deadline_ms, p.codes, wake, lambda: connection.closed, request=(connection, command)
+        deadline_ms, p.codes, wake, lambda: connection.closed, request=lambda: (connection, command)
     )
     if not waiting.hold(header.consumer_group, header.topic, header.queue_id, held):
         return _reply(p, ResponseCode.POLLING_FULL)

@@ -14,6 +14,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.topics import find_group
+from ledgermq.remoting.acl.credentials import decode_head
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
@@ -51,17 +52,20 @@ _decode = msgspec.json.Decoder(_Request, strict=False).decode
 
 
 class PullBatcher:
-    """The batched path of pulls. It does not check accounts."""
+    """The batched path of pulls."""
 
     def __init__(self, broker: RequestContext) -> None:
         self._broker = broker
+        self._admits = broker.access.admits
 
     def serve(self, connection: Connection, frames: list[bytes], at: int) -> int:
         """Serve pulls from frame `at` on; return the position of the first unserved frame."""
         subscription = checked = None
         end = min(len(frames), at + _MAX_PULLS)
         while at < end and (request := _read_request(frames[at])) is not None:
-            h = request.extFields
+            h, frame = request.extFields, frames[at]
+            if self._admits is not None and not self._admits(connection.remote, frame):
+                break
             its_subscription = (
                 request.code, h.consumer_group, h.topic, h.sys_flag, h.subscription,
                 h.expression_type, h.sub_version,
@@ -72,8 +76,8 @@ class PullBatcher:
                 break
             commit_offset(self._broker, h)
             at += 1
-            if not self._respond_or_hold(connection, request, checked):
-                command = _command_of(request)
+            if not self._respond_or_hold(connection, request, frame, checked):
+                command = self._command_of(request, frame)
                 connection.serve(command, Pull(self._broker, connection, command, h, checked).run)
                 break  # that may have taken long
         return at
@@ -89,7 +93,7 @@ class PullBatcher:
             return None
 
     def _respond_or_hold(
-        self, connection: Connection, request: _Request, checked: CheckedPull
+        self, connection: Connection, request: _Request, frame: bytes, checked: CheckedPull
     ) -> bool:
         broker, h = self._broker, request.extFields
         if checked.codes is not None or checked.sql is not None or broker.node.service.refuses:
@@ -101,12 +105,24 @@ class PullBatcher:
             return self._respond(connection, request, checked, queue)
         broker.clients.pulled(h.consumer_group, h.topic, h.queue_id, h.queue_offset)
         deadline_ms = mono_ms() + hold_ms(broker.config, h)
-        wake = partial(self._wake, connection, request, checked)
-        held = HeldPull(deadline_ms, None, wake, connection.lost.is_set, h.consumer_group)
+        wake = partial(self._wake, connection, request, frame, checked)
+        held = HeldPull(
+            deadline_ms,
+            None,
+            wake,
+            connection.lost.is_set,
+            h.consumer_group,
+            lambda: (connection, self._command_of(request, frame)),
+        )
         return broker.polling.hold(h.topic, h.queue_id, held)
 
     def _wake(
-        self, connection: Connection, request: _Request, checked: CheckedPull, time_is_over: bool
+        self,
+        connection: Connection,
+        request: _Request,
+        frame: bytes,
+        checked: CheckedPull,
+        time_is_over: bool,
     ) -> None:
         broker, h = self._broker, request.extFields
         queue = broker.reader.queue(h.topic, h.queue_id)
@@ -116,7 +132,15 @@ class PullBatcher:
             or (topic.stored_layout is not msgspec.UNSET and self._has_limit(h))
             or not self._respond(connection, request, checked, queue)
         ):
-            Pull(broker, connection, _command_of(request), h, checked).wake(time_is_over)
+            Pull(broker, connection, self._command_of(request, frame), h, checked).wake(
+                time_is_over
+            )
+
+    def _command_of(self, request: _Request, frame: bytes) -> RemotingCommand:
+        """Return the request; only a new check of its account needs the header fields."""
+        fields = decode_head(frame[4:]).extFields if self._admits else None
+        language = language_name(request.language)
+        return RemotingCommand(request.code, fields, opaque=request.opaque, language=language)
 
     def _has_limit(self, h: PullMessageRequest) -> bool:
         """Whether the pull must stop at a cut."""
@@ -149,9 +173,3 @@ def _read_request(frame: bytes) -> _Request | None:
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     return request if request.code in _CODES and not request.flag else None
-
-
-def _command_of(request: _Request) -> RemotingCommand:
-    """Return the request without its header fields, which `Pull` gets decoded."""
-    language = language_name(request.language)
-    return RemotingCommand(request.code, opaque=request.opaque, language=language)

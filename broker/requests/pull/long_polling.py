@@ -33,7 +33,7 @@ class HeldPull:
         codes: tags codes that its filter accepts; None for all.
         wake: runs it again; its argument: whether the deadline has passed.
         group: its consumer group.
-        request: for `LongPolling.reject`.
+        request: returns its connection and its request, for `LongPolling.reject`.
     """
 
     deadline_ms: int
@@ -41,7 +41,7 @@ class HeldPull:
     wake: Callable[[bool], None]
     is_closed: Callable[[], bool]
     group: str = ""
-    request: tuple[Connection, RemotingCommand] | None = None
+    request: Callable[[], tuple[Connection, RemotingCommand]] | None = None
 
 
 class LongPolling:
@@ -124,9 +124,11 @@ class LongPolling:
     def reject(self, rejection: Rejection) -> None:
         """Respond to the held pulls for which `rejection` returns an error, and remove them."""
         for pull, key in self._all():
-            if pull.request is not None and (error := rejection(*pull.request)) is not None:
+            if pull.request is None:
+                continue
+            connection, command = pull.request()
+            if (error := rejection(connection, command)) is not None:
                 self._remove(pull, key)
-                connection, command = pull.request
                 connection.reply(command, error)
 
     def _remove(self, pull: HeldPull, key: _Queue) -> None:

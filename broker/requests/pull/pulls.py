@@ -236,7 +236,7 @@ class Pull:
             self.wake,
             self._connection.lost.is_set,
             header.consumer_group,
-            (self._connection, command),
+            lambda: (self._connection, command),
         )
         broker.clients.pulled(header.consumer_group, header.topic, header.queue_id, self._offset)
         return broker.polling.hold(header.topic, header.queue_id, held)

@@ -51,6 +51,7 @@ class Access:
         users: the users; they count with `authenticationEnabled`.
         enabled: whether either key is set.
         guard: checks requests; None: nothing is checked.
+        admits: the guard's `FastCheck.admits`, or None.
     """
 
     def __init__(
@@ -69,6 +70,7 @@ class Access:
         if self.enabled:
             rules = (lambda: self.rules) if enabled else (lambda: _NO_RULES)
             self.guard = AccessGuard(rules, self.users if self.users.authenticates else None)
+        self.admits = self.guard.fast.admits if self.guard else None
 
     @classmethod
     def read(cls, conf: Path | None, *, enabled: bool, users: UserTable | None = None) -> "Access":

@@ -42,10 +42,13 @@ class Credentials(Confidential):
 
     def sign(self, command: RemotingCommand) -> None:
         """Add the access key and the signature to the header fields of a request."""
-        ext = command.ext
-        ext[ACCESS_KEY] = self.access_key
-        ext.pop(SIGNATURE, None)
-        ext[SIGNATURE] = signature(self.secret_key, ext, command.body)
+        self.sign_fields(command.ext, command.body)
+
+    def sign_fields(self, fields: dict[str, str], body: bytes) -> None:
+        """`sign` for the header fields and the body of a request."""
+        fields[ACCESS_KEY] = self.access_key
+        fields.pop(SIGNATURE, None)
+        fields[SIGNATURE] = signature(self.secret_key, fields, body)
 
     def sign_frame(self, data: bytes) -> bytes:
         """Return a frame of `frame.encode` with a signature; its request has header fields."""
@@ -74,21 +77,28 @@ def signature(secret_key: str, fields: Mapping[str, str], body: bytes) -> str:
     if SIGNATURE in fields:
         names.remove(SIGNATURE)
     content = "".join(map(fields.__getitem__, names)).encode(errors="replace") + body
-    mac = _keyed(secret_key).copy()
+    mac = bare_mac(secret_key).copy()
     mac.update(content)
     return b64encode(mac.digest()).decode()
 
 
 @lru_cache(maxsize=1024)
-def _keyed(secret_key: str) -> hmac.HMAC:
+def bare_mac(secret_key: str) -> hmac.HMAC:
     """An HMAC without content: copying it is faster than setting the key up again."""
-    return hmac.new(secret_key.encode(), digestmod="sha1")
+    mac = hmac.new(secret_key.encode(), digestmod="sha1")
+    # OpenSSL's object inside it has the same methods, without a Python call around each.
+    return getattr(mac, "_hmac", None) or mac
+
+
+def has_signature(secret_key: str, fields: Mapping[str, str], body: bytes) -> bool:
+    """Whether a request has the signature that this key gives; compared in constant time."""
+    given = fields.get(SIGNATURE, "").encode(errors="replace")
+    return hmac.compare_digest(signature(secret_key, fields, body).encode(), given)
 
 
 def is_signed(secret_key: str, fields: Mapping[str, str], body: bytes) -> bool:
-    """Whether a request has the signature that this key gives; compared in constant time."""
-    given = fields.get(SIGNATURE, "").encode(errors="replace")
-    if hmac.compare_digest(signature(secret_key, fields, body).encode(), given):
+    """`has_signature`, which also accepts the queries of old clients."""
+    if has_signature(secret_key, fields, body):
         return True
     if _ADDED_LATER not in fields:
         return False

@@ -3,8 +3,6 @@
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
-import msgspec
-
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import without_brackets
@@ -15,7 +13,8 @@ from ledgermq.remoting.forwarding import ACCOUNT_FIELD, CLIENT_FIELD, FORWARDING
 from ledgermq.remoting.names import RETRY_PREFIX, TRACE_TOPIC
 from ledgermq.remoting.registry import ProcessorRegistry
 
-from .credentials import ACCESS_KEY, decode_head, is_signed
+from .credentials import ACCESS_KEY, is_signed
+from .fast_check import FastCheck, Grant
 from .needs import CLUSTER, Need, Perm, RetryNeed
 from .permissions import NOTHING, FileAccounts
 from .rules import Account, Rules
@@ -25,6 +24,17 @@ log = logging.getLogger(__name__)
 
 # Rejections of one host and kind of request are logged once in this time.
 _LOG_AGAIN_MS = 60_000
+# The requests that `FastCheck` may admit: none is audited, and their rights depend only on its
+# deciding fields.
+_BATCHED = frozenset(
+    {
+        RequestCode.SEND_MESSAGE_V2,
+        RequestCode.SEND_BATCH_MESSAGE,
+        RequestCode.PULL_MESSAGE,
+        RequestCode.LITE_PULL_MESSAGE,
+        RequestCode.ACK_MESSAGE,
+    }
+)
 
 
 class AccessGuard:
@@ -36,6 +46,7 @@ class AccessGuard:
 
     Attributes:
         retry_owners: returns the existing consumer groups that use a retry topic.
+        fast: checks the frames of the batched paths.
     """
 
     def __init__(self, rules: Callable[[], Rules], users: UserTable | None = None) -> None:
@@ -44,9 +55,10 @@ class AccessGuard:
         self._users = users
         self.retry_owners: Callable[[str], Sequence[str]] = lambda _topic: ()
         self._once = LogOnce(log, _LOG_AGAIN_MS)
+        self.fast = FastCheck(self._grant, rules, users or UserTable())
 
     def guard(self, registry: ProcessorRegistry) -> ProcessorRegistry:
-        """A registry that serves the same after the check; its fast path checks by `admits`."""
+        """A registry that serves the same after the check; its fast path checks by `fast`."""
         guarded = ProcessorRegistry()
         guarded.fast_path = registry.fast_path
         for code, handler in registry.items():
@@ -67,20 +79,23 @@ class AccessGuard:
 
         return checked
 
-    def admits(self, remote: str, data: bytes) -> bool:
-        """Whether the request in a frame with a JSON header may be served as it is.
-
-        False: decode it in full and let `check` decide.
-        """
-        body_at = 4 + int.from_bytes(data[1:4])
+    def _grant(self, remote: str, code: int, fields: dict[str, str]) -> Grant | None:
+        """Decide like `check`, for requests with these fields and the right signature."""
+        if code not in _BATCHED:
+            return None
+        # First, because a thread may replace them; the grant is then outdated from the start.
+        rules, stored = self._rules(), self._users.stored if self._users else {}
+        names = [fields[field] for field in (ACCESS_KEY, ACCOUNT_FIELD) if field in fields]
+        users = tuple((name, stored.get(name)) for name in names)
         try:
-            head = decode_head(data[4:body_at])
-            command = RemotingCommand(head.code, head.extFields, data[body_at:])
-            client = command.ext.get(CLIENT_FIELD)
-            self.check(remote, command)
-        except (PeerError, msgspec.DecodeError, UnicodeDecodeError):
-            return False
-        return command.ext.get(CLIENT_FIELD) == client
+            account = self._identify(fields.get(ACCESS_KEY), remote.rpartition(":")[0])
+            if account is not None:
+                self._check_signed(account, RemotingCommand(code, fields), remote)
+        except PeerError:
+            return None
+        # The owners of a retry topic change with the consumer groups and topics.
+        may_cache = not any(value.startswith(RETRY_PREFIX) for value in fields.values())
+        return Grant(account.credentials.secret_key if account else None, rules, users, may_cache)
 
     def check(self, remote: str, command: RemotingCommand) -> None:
         """Check a request from the address `remote`.
@@ -92,11 +107,19 @@ class AccessGuard:
         account = self._identify(ext.get(ACCESS_KEY), host)
         if account is None:
             return
-        if not is_signed(account.credentials.secret_key, ext, command.body):
+        if is_signed(account.credentials.secret_key, ext, command.body):
+            self._check_signed(account, command, remote)
+        else:
             _check_forwarded(account, command)
-        elif not FORWARDING_FIELDS.isdisjoint(ext):
-            if not account.may_everything:
-                name = account.credentials.access_key
+            self._authorize(account, command, remote, host)
+
+    def _check_signed(self, signer: Account, command: RemotingCommand, remote: str) -> None:
+        """Check the rights for a request whose fields `signer` has all signed."""
+        ext, host = command.ext, remote.rpartition(":")[0]
+        account: Account | None = signer
+        if not FORWARDING_FIELDS.isdisjoint(ext):
+            if not signer.may_everything:
+                name = signer.credentials.access_key
                 raise _rejection(
                     f"{name} sends fields of forwarded requests, which only brokers may"
                 )
@@ -104,9 +127,8 @@ class AccessGuard:
                 remote = ext.get(CLIENT_FIELD, remote)
                 host = remote.rpartition(":")[0]
                 account = self._identify(ext[ACCOUNT_FIELD], host)
-                if account is None:
-                    return
-        self._authorize(account, command, remote, host)
+        if account is not None:
+            self._authorize(account, command, remote, host)
 
     def allows(self, name: str, remote: str, need: Need | None) -> bool:
         """Whether the account `name` at `remote` has a permission; None: is a Super user."""

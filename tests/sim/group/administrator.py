@@ -14,6 +14,7 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import parse_offset_msg_id
 from tests.support.requests import send_request, topic_request
+from tests.support.users import INNER
 
 from .client import Client
 
@@ -34,7 +35,7 @@ class Administrator:
     def __init__(self, group: "Group", rng: Random) -> None:
         self._group = group
         self._rng = rng
-        self._client = Client(group, rng)
+        self._client = Client(group, rng, INNER)
         self._metadata = group.truth.metadata
 
     async def run(self) -> None:

@@ -58,6 +58,7 @@ class SimBroker(app.BrokerApp):
         def counted_forward(connection, frames, at):
             end = forward_sends(connection, frames, at)
             marks[Mark.RELAYED_SEND] += end - at
+            marks[Mark.SIGNED_SEND] += (end - at) * self.access.enabled
             return end
 
         pending.place_encoded, self.gate.forward_sends = counted_place, counted_forward

@@ -5,10 +5,12 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.registry import ProcessorRegistry
+from tests.support.users import SHOP
 
 from .marks import Mark
 
@@ -32,11 +34,14 @@ class Client:
         registry: handlers for the requests of brokers.
     """
 
-    def __init__(self, group: "Group", rng: Random) -> None:
+    def __init__(self, group: "Group", rng: Random, keys: Credentials = SHOP) -> None:
+        """Sign with `keys` in the runs that check users."""
         self.registry = ProcessorRegistry()
         self._group = group
         self._rng = rng
-        self._remoting = RemotingClient(self.registry)
+        self._remoting = RemotingClient(
+            self.registry, sign=keys.sign if group.settings.signed else None
+        )
 
     def choose_node(self) -> str:
         """Return the address of the leader, of a deposed one, or sometimes of any node."""

@@ -27,6 +27,7 @@ from .broker import simulated_globals
 from .confirmations import Confirmations
 from .deliveries import Deliveries
 from .expiry import REAL_FILE_TIME, Expiry
+from .intruder import CHECKS_USERS
 from .knowledge import Written
 from .marks import Mark, Marks
 from .member import Member, make_config
@@ -90,6 +91,7 @@ class Group:
             "preferred_leader_id": ("n0",) if c.preferred else (),
             "max_pending_send_bytes": 8 << 20,
             "clean_file_forcibly_enable": c.clean_forcibly,
+            **(CHECKS_USERS if c.signed else {}),
             **(archive.CONFIG if c.archive else {}),
             **(REAL_FILE_TIME if c.expiry and not c.clients else {}),
         }

@@ -19,6 +19,8 @@ class Mark(Enum):
     BATCHED_SEND = "a send on the batched path"
     RELAYED_SEND = "a send that a follower forwards in a batch"
     HELD_SEND = "a delayed or half message on the batched path"
+    SIGNED_SEND = "a signed send that a follower forwards in a batch"
+    INTRUDER_REFUSED = "a send with a wrong password or without the right"
     PULLED = "a pull that returns messages"
     FILES_EXPIRE = "log files removed under clients"
     POPPED_AGAIN = "a message popped from a retry topic"

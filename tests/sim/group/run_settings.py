@@ -41,6 +41,7 @@ class RunSettings:
         archive: the group has an archive.
         expiry: topics get retention times, and an hour of them lasts 100 ms.
         grows: the group starts with one node, and an operator adds the others.
+        signed: the brokers check users, and the clients sign their requests.
     """
 
     nodes: int
@@ -66,6 +67,7 @@ class RunSettings:
     archive: bool = False
     expiry: bool = False
     grows: bool = False
+    signed: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -98,6 +100,7 @@ def settings_of(seed: int) -> RunSettings:
     return replace(
         settings,
         clients=True,
+        signed=seed // 16 % 4 == 2 and all(seed != found.seed for found in FOUND),
         may_void=False,
         early=False,
         segment_bytes=32 * KIB,

@@ -9,10 +9,12 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.topic import CreateTopicRequest, TopicRequest
 from tests.sim.invariants import require
 from tests.sim.world import MS, S
+from tests.support.users import INNER
 
 from .administrator import Administrator
 from .client import Client
 from .consumer import Consumer
+from .intruder import create_users, intrude
 from .marks import EXPECTED_SENDS
 from .producer import QUEUES, Producer
 from .puller import Puller
@@ -43,7 +45,7 @@ class Traffic:
         self._group = group
         self._rng = Random(group.seed ^ 0x74726166)
         self._process = group.world.machine("clients").boot()
-        self._admin = Client(group, self._rng)
+        self._admin = Client(group, self._rng, INNER)
         self._producer = Producer(group, group.deliveries, self._rng)
         self._subscriptions: list[Subscription] = []
         self._consumers: list[Consumer] = []
@@ -64,6 +66,8 @@ class Traffic:
         self._spawn(self._produce())
         self._spawn(Administrator(self._group, self._rng).run())
         self._spawn(self._send_heartbeats())
+        if self._group.settings.signed:
+            self._spawn(intrude(self._group, self._rng, pulled))
         # With a backlog, the broker would spend a forced removal on copies of the oldest files.
         if self._group.settings.clean_forcibly and not self._group.settings.backlog_ratio:
             self._spawn(self._crowd_disks())
@@ -95,6 +99,8 @@ class Traffic:
         return task
 
     async def _set_up(self) -> None:
+        if self._group.settings.signed:
+            await create_users(self._admin)
         for subscription in SUBSCRIPTIONS:
             if await self._create(subscription):
                 self._subscriptions.append(subscription)

@@ -73,7 +73,7 @@ def same(chosen: object, *args: Any, **kwargs: Any) -> Any:
 def test_every_twin_is_built() -> None:
     names = {getattr(pair.twin, "__name__", "") for pair in PAIRS}
     assert names == {
-        "EntrySorter", "ForwardedSends", "SendEncoder",
+        "EntrySorter", "FastCheck", "ForwardedSends", "SendEncoder",
         "EntryBatch", "chain_entries", "count_usual_entries", "count_usual_records", "crc32",
         "encode", "encode_record", "encode_records", "encode_entries", "gather_cached", "lease_ms",
         "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
