@@ -15,6 +15,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
+from .pop.acknowledgements import acknowledge_frames
 from .pull.batcher import PullBatcher
 from .send.batch_rules import BatchRules
 from .send.batcher import SendBatcher
@@ -43,6 +44,7 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     batched_pulls = PullBatcher(broker).serve
     registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
+    registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))
     return access.guarded(registry)
 
 

@@ -1,6 +1,7 @@
 """Applies the acks of one loop iteration together, and responds to them after their commit."""
 
 import asyncio
+import struct
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial
@@ -9,9 +10,9 @@ from typing import Final
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import Handle
 from ledgermq.broker.delivery.popped import PoppedMessages, too_many_requests
-from ledgermq.remoting import frame, header_json
-from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, response
+from ledgermq.remoting import header_json
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 
 # Maximum number of requests in one batch, and in all batches that wait for their commit.
@@ -21,8 +22,11 @@ _MAX_PENDING: Final = 10_000
 _SUCCESS: Final = header_json.encode(response(ResponseCode.SUCCESS)).replace(
     b'"opaque":0', b'"opaque":%d'
 )
+# Length of the rest of the frame, length of the header.
+_lengths: Final = struct.Struct(">II").pack
 
 _Requests = dict[Connection, list[RemotingCommand]]
+_Opaques = dict[Connection, list[int]]
 
 
 class AckBatcher:
@@ -38,8 +42,21 @@ class AckBatcher:
         self.checked: dict[tuple[object, ...], tuple[Handle, range]] = {}
         self._offsets: dict[Handle, set[int]] = defaultdict(set)
         self._requests: _Requests = defaultdict(list)
+        # Of the two-way requests that were never decoded as commands.
+        self._opaques: _Opaques = defaultdict(list)
         self._count = 0
         self._pending = 0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether too many requests wait for their commit."""
+        return self._pending >= _MAX_PENDING
+
+    def add_one(self, connection: Connection, opaque: int, handle: Handle, offset: int) -> None:
+        """Add a two-way request with one ack; the batcher must not be full."""
+        self._offsets[handle].add(offset)
+        self._opaques[connection].append(opaque)
+        self._count_request()
 
     def add(
         self,
@@ -52,12 +69,15 @@ class AckBatcher:
         Raises:
             PeerError: 2, too many requests wait.
         """
-        if self._pending >= _MAX_PENDING:
+        if self.is_full:
             self.checked.clear()
             raise too_many_requests()
         for handle, offsets in acks:
             self._offsets[handle].update(offsets)
         self._requests[connection].append(command)
+        self._count_request()
+
+    def _count_request(self) -> None:
         self._count += 1
         if self._count == 1:
             asyncio.get_running_loop().call_soon(self._flush)
@@ -69,17 +89,26 @@ class AckBatcher:
             return
         acks, self._offsets = self._offsets, defaultdict(set)
         requests, self._requests = self._requests, defaultdict(list)
+        opaques, self._opaques = self._opaques, defaultdict(list)
         count, self._count = self._count, 0
         self.checked.clear()
         self._pending += count
-        self._popped.acknowledge(acks.items(), partial(self._respond, requests, count))
+        self._popped.acknowledge(acks.items(), partial(self._respond, requests, opaques, count))
 
-    def _respond(self, requests: _Requests, count: int, error: PeerError | None) -> None:
+    def _respond(
+        self, requests: _Requests, opaques: _Opaques, count: int, error: PeerError | None
+    ) -> None:
         self._pending -= count
-        for connection, commands in requests.items():
-            if error is not None:
+        if error is not None:
+            for connection, numbers in opaques.items():
+                code = RequestCode.ACK_MESSAGE
+                requests[connection] += [RemotingCommand(code, opaque=n) for n in numbers]
+            for connection, commands in requests.items():
                 for command in commands:
                     connection.reply(command, response(error.code, error.remark))
-            elif opaques := [c.opaque for c in commands if not c.flag & ONEWAY_FLAG]:
-                frames = [frame.json_frame(_SUCCESS % opaque, b"") for opaque in opaques]
-                connection.send_bytes(b"".join(frames))
+            return
+        for connection, commands in requests.items():
+            opaques[connection] += [c.opaque for c in commands if not c.is_oneway]
+        for connection, numbers in opaques.items():
+            if headers := [_SUCCESS % opaque for opaque in numbers]:
+                connection.send_bytes(b"".join([_lengths(4 + len(h), len(h)) + h for h in headers]))

@@ -12,6 +12,7 @@ from typing import Final
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, check_invisible_time
+from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
@@ -19,6 +20,7 @@ from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.headers.bodiless import decoder_of, read_bodiless
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
     ChangeInvisibleTimeRequest,
@@ -27,6 +29,10 @@ from ledgermq.remoting.headers.pop import (
 
 # Maximum length of the base64 text of a batch acknowledgement, which has a bit for each offset.
 _MAX_BITS_CHARS: Final = 1 << 16
+# After so many acks the connection checks whether its share of the loop iteration is used up.
+_MAX_FRAMES: Final = 256
+_ACK: Final = int(RequestCode.ACK_MESSAGE)
+_decode_ack: Final = decoder_of(AckMessageRequest)
 
 
 @serves(RequestCode.ACK_MESSAGE)
@@ -42,13 +48,40 @@ def acknowledge(
 
 def _add_ack(broker: RequestContext, connection: Connection, command: RemotingCommand) -> None:
     header = AckMessageRequest.of(command)
+    broker.acks.add(connection, command, ((_checked_handle(broker, header), (header.offset,)),))
+
+
+def acknowledge_frames(
+    broker: RequestContext, gate: Gate, connection: Connection, frames: list[bytes], at: int
+) -> int:
+    """The batched path of acks; returns the position of the first frame left to `acknowledge`."""
+    if broker.config.is_slave or not gate.is_open():
+        return at
+    acks, admits = broker.acks, broker.access.admits
+    for frame in frames[at : at + _MAX_FRAMES]:
+        request = read_bodiless(_decode_ack, frame)
+        if request is None or request.code != _ACK or acks.is_full or not broker.popped.is_ready:
+            break
+        if admits is not None and not admits(connection.remote, frame):
+            break
+        try:
+            handle = _checked_handle(broker, request.extFields)
+        except PeerError:
+            break
+        acks.add_one(connection, request.opaque, handle, request.extFields.offset)
+        at += 1
+    return at
+
+
+def _checked_handle(broker: RequestContext, header: AckMessageRequest) -> Handle:
+    """Return the handle of a valid ack; those of one pop and batch are parsed once."""
     key = header.consumer_group, header.topic, header.queue_id, *header.extra_info.split(" ", 2)[:2]
     handle, offsets = broker.acks.checked.get(key) or (None, ())
     if handle is None or header.offset not in offsets:
         offsets = _check_offset(broker, header)
         handle = _handle(header)
         broker.acks.checked[key] = handle, offsets
-    broker.acks.add(connection, command, ((handle, (header.offset,)),))
+    return handle
 
 
 @serves(RequestCode.BATCH_ACK_MESSAGE)

@@ -19,7 +19,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.header_json import language_name
-from ledgermq.remoting.headers.base import Int32
+from ledgermq.remoting.headers.bodiless import Bodiless, decoder_of, read_bodiless
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
@@ -29,7 +29,6 @@ from .response import send_response
 from .rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
 
 _CODES = frozenset({RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE})
-_MAX_FRAME_BYTES = 4096
 # After so many pulls the connection checks whether its share of the loop iteration is used up.
 _MAX_PULLS = 64
 # Larger responses are left to `Pull`, because they may have to wait for memory.
@@ -37,18 +36,8 @@ _MAX_MESSAGES = 64
 _SUCCESS = int(ResponseCode.SUCCESS)
 
 
-class _Request(msgspec.Struct):
-    """The JSON header of a pull."""
-
-    code: int
-    extFields: PullMessageRequest
-    language: str | int | None = None
-    version: Int32 = 0
-    opaque: Int32 = 0
-    flag: int = 0
-
-
-_decode = msgspec.json.Decoder(_Request, strict=False).decode
+_Request = Bodiless[PullMessageRequest]
+_decode = decoder_of(PullMessageRequest)
 
 
 class PullBatcher:
@@ -62,7 +51,9 @@ class PullBatcher:
         """Serve pulls from frame `at` on; return the position of the first unserved frame."""
         subscription = checked = None
         end = min(len(frames), at + _MAX_PULLS)
-        while at < end and (request := _read_request(frames[at])) is not None:
+        while (
+            at < end and (request := read_bodiless(_decode, frames[at])) and request.code in _CODES
+        ):
             h, frame = request.extFields, frames[at]
             if self._admits is not None and not self._admits(connection.remote, frame):
                 break
@@ -162,14 +153,3 @@ class PullBatcher:
             return False
         send_response(broker, connection, request.opaque, h, checked, _SUCCESS, found, body)
         return True
-
-
-def _read_request(frame: bytes) -> _Request | None:
-    """Decode a pull that has a JSON header and no body, and expects a response; else None."""
-    if len(frame) > _MAX_FRAME_BYTES or int.from_bytes(frame[:4]) != len(frame) - 4:
-        return None
-    try:
-        request = _decode(frame[4:])
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-    return request if request.code in _CODES and not request.flag else None

@@ -1,0 +1,39 @@
+"""Decodes a request without a body in one step, for the batched paths of pulls and acks."""
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+import msgspec
+
+from .base import Header, Int32
+
+_MAX_FRAME_BYTES = 4096
+
+H = TypeVar("H", bound=Header)
+
+
+class Bodiless(msgspec.Struct, Generic[H]):
+    """The JSON header of a request, with its fields decoded."""
+
+    code: int
+    extFields: H
+    language: str | int | None = None
+    version: Int32 = 0
+    opaque: Int32 = 0
+    flag: int = 0
+
+
+def decoder_of(fields: type[H]) -> Callable[[bytes], Bodiless[H]]:
+    """Return the decoder for `read_bodiless` of requests with these header fields."""
+    return msgspec.json.Decoder(Bodiless[fields], strict=False).decode  # type: ignore[valid-type]
+
+
+def read_bodiless(decode: Callable[[bytes], Bodiless[H]], frame: bytes) -> Bodiless[H] | None:
+    """Decode a request that has a JSON header and no body, and expects a response; else None."""
+    if len(frame) > _MAX_FRAME_BYTES or int.from_bytes(frame[:4]) != len(frame) - 4:
+        return None
+    try:
+        request = decode(frame[4:])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    return None if request.flag else request
