@@ -117,7 +117,7 @@ class BrokerApp:
             self.clients,
             self.access,
             self.registrar,
-            commit_offset=self.node.commit_offset if config.is_slave else self.gate.commit_offset,
+            commit_offsets=(self.node if config.is_slave else self.gate).commit_offsets,
             other_groups=OtherGroups(config, self._tls, self.access.sign),
         )
         self._listener = self._make_listener()

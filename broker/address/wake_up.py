@@ -109,12 +109,11 @@ class WakeUp:
         """Store a consumer's offsets: the Go client commits only the first queue that it drops."""
         broker = self._broker
         for queue, state in report.mq_table.items():
-            key = group, queue.topic, queue.queue_id
-            stored = broker.node.query_offset(*key)
+            stored = broker.node.query_offset(group, queue.topic, queue.queue_id)
             if queue.broker_name == broker.config.broker_name and state.commit_offset > (
                 stored or 0
             ):
-                broker.commit_offset(*key, state.commit_offset)
+                broker.commit_offsets(group, queue.topic, {queue.queue_id: state.commit_offset})
 
     async def _wake(self, group: str, client_id: str, lost: set[MessageQueue]) -> None:
         log.info("waking consumer %s of %s: %d of its pulls are lost", client_id, group, len(lost))

@@ -10,7 +10,7 @@ to a send, the follower forwards that send to the next leader, which detects dup
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from ledgermq.base.clock import mono_ms
@@ -463,15 +463,16 @@ class Gate:
         command.ext[HOP_FIELD] = "1"
         self._access.sign(command)
 
-    def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """Commit a consumer offset that came with a pull, here or at the leader.
+    def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """Commit consumer offsets that came with pulls, by queue id, here or at the leader.
 
-        While leadership is handed over it waits for the next leader: the client does not repeat it.
+        While leadership is handed over they wait for the next leader: no client repeats them.
         """
         if self._takes_offsets():
-            self._node.commit_offset(group, topic, queue_id, offset)
+            self._node.commit_offsets(group, topic, offsets)
         else:
-            self._offsets.put(group, topic, queue_id, offset)
+            for queue_id, offset in offsets.items():
+                self._offsets.put(group, topic, queue_id, offset)
 
     def _takes_offsets(self) -> bool:
         is_handing_over = self._node.service.now is Service.HANDING_OVER

@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import Counter
+from collections.abc import Mapping
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
@@ -293,6 +294,11 @@ class BrokerNode(ABC):
         """
         if self.query_offset(group, topic, queue_id) != offset:
             self._offsets.put(group, topic, queue_id, offset)
+
+    def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """`commit_offset` for several queues of a topic, by queue id."""
+        for queue_id, offset in offsets.items():
+            self.commit_offset(group, topic, queue_id, offset)
 
     async def put_offsets(self, offsets: FlatOffsets) -> None:
         """Set consumer offsets for an operator; keys are group, topic and queue id."""

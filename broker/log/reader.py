@@ -31,6 +31,14 @@ _LAST_MS: Final = (1 << 63) - 1
 _FOUND = PullStatus.FOUND
 _TOO_SMALL = PullStatus.OFFSET_TOO_SMALL
 
+# Pulls are read together until they have this many bytes.
+_READ_TOGETHER_BYTES = 512 << 10
+
+# Messages of one pull: queue id, queue, their queue offsets, their concatenated records.
+Recent = tuple[int, ConsumeQueue, range, bytes]
+# The same before the read: position of the pull, queue id, queue, offsets, units, their bytes.
+_Selected = tuple[int, int, ConsumeQueue, range, list[Unit], int]
+
 
 def is_recent(behind_bytes: int, max_percent: int, memory_bytes: int) -> bool:
     """Whether a message that begins so far before the log's end is probably in memory.
@@ -230,23 +238,65 @@ class MessageReader:
             return None
         return select_matches(queue, offset, units, max_count, max_bytes, codes)
 
-    def find_recent(
-        self, queue: ConsumeQueue, offset: int, count: int, max_bytes: int
-    ) -> PullResult | None:
-        """Select exactly `count` messages from `offset` on; faster than `find`.
+    def read_recent(
+        self,
+        topic: str,
+        wanted: Sequence[tuple[int, int]],
+        count: int,
+        max_count: int,
+        max_bytes: int,
+    ) -> list[Recent | None]:
+        """Find and read the messages of several pulls together; faster than `find` for each.
 
-        None unless all are recent, their units are in memory, and together they fit `max_bytes`.
+        Args:
+            topic: of the queues.
+            wanted: queue id and queue offset of each pull.
+            count: how many messages a pull gets, unless its queue ends before.
+            max_count: a pull that would get more messages gets None.
+            max_bytes: so does one with more bytes of records.
+
+        Returns:
+            The result of each pull; None also unless its messages are recent and in memory.
         """
-        try:
-            units = queue.read_nowait(offset, count)
-        except StorageError:
-            return None  # `find` reports it
-        if not units or len(units) != count or bytes_of(units) > max_bytes:
-            return None
-        if not self.is_recent(units[0].physical_offset):
-            return None
-        offsets = range(offset, offset + count)
-        return PullResult(_FOUND, units, offsets.stop, queue.min_offset, queue.max_offset, offsets)
+        results: list[Recent | None] = [None] * len(wanted)
+        selected: list[_Selected] = []
+        total = 0
+        for n, (queue_id, offset) in enumerate(wanted):
+            queue = self.queue(topic, queue_id)
+            offsets = range(offset, min(offset + count, queue.max_offset))
+            if not offsets or offsets.stop - offset > max_count:
+                continue
+            try:
+                units = queue.read_nowait(offset, len(offsets))
+            except StorageError:
+                continue  # `find` reports it
+            if units and len(units) == len(offsets) and (size := bytes_of(units)) <= max_bytes:
+                selected.append((n, queue_id, queue, offsets, units, size))
+                total += size
+            if total > _READ_TOGETHER_BYTES:
+                self._read_selected(topic, selected, results)
+                selected, total = [], 0
+        if selected:
+            self._read_selected(topic, selected, results)
+        return results
+
+    def _read_selected(
+        self, topic: str, selected: list[_Selected], results: list[Recent | None]
+    ) -> None:
+        """Read the records, and put those that pass their check into `results`."""
+        source = self._source
+        all_units = [unit for one in selected for unit in one[4]]
+        gathered = source.gather_nowait(all_units) if self.is_recent(min(all_units)[0]) else None
+        if gathered is None:
+            return
+        heads, records = gathered
+        head_bytes, head_at, at = len(heads) // len(all_units), 0, 0
+        for n, queue_id, queue, offsets, units, size in selected:
+            head_end = head_at + head_bytes * len(units)
+            body = records[at : at + size]
+            if source.check(topic, queue_id).passes(heads[head_at:head_end], body, units, offsets):
+                results[n] = queue_id, queue, offsets, body
+            head_at, at = head_end, at + size
 
     async def find_later(
         self,

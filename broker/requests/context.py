@@ -1,7 +1,7 @@
 """The broker's components and shared state, as its request handlers see them."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from ledgermq.base.override import override
@@ -42,7 +42,7 @@ class RequestContext(BrokerService):
     """The components of one broker, and the state that its request handlers share.
 
     Attributes:
-        commit_offset: stores a consumer offset, on any node.
+        commit_offsets: stores a consumer group's offsets in queues of a topic, on any node.
         services: all of this broker.
         replication: returns a master's slaves, or a slave's master; None in a group.
         polling: the held pulls.
@@ -67,7 +67,7 @@ class RequestContext(BrokerService):
         access: Access,
         registrar: Registrar,
         *,
-        commit_offset: Callable[[str, str, int, int], None],
+        commit_offsets: Callable[[str, str, Mapping[int, int]], None],
         other_groups: OtherGroups,
     ) -> None:
         self.config = config
@@ -83,7 +83,7 @@ class RequestContext(BrokerService):
         self.registrar = registrar
         self.services = Services()
         self.replication: Callable[[], ReplicationInfo] | None = None
-        self.commit_offset = commit_offset
+        self.commit_offsets = commit_offsets
         self.polling = LongPolling()
         self.waiting_pops = WaitingPops()
         self.waiting_notifications = WaitingPops()

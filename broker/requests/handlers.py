@@ -16,7 +16,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
 from .pop.acknowledgements import acknowledge_frames
-from .pull.batcher import PullBatcher
+from .pull.batcher import serve_pulls
 from .send.batch_rules import BatchRules
 from .send.batcher import SendBatcher
 from .serving import HANDLERS, FeaturesOf
@@ -41,7 +41,7 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     batched_sends = _batched_sends(broker, gate)
     registry.add_batched(Code.SEND_MESSAGE_V2, batched_sends)
     registry.add_batched(Code.SEND_BATCH_MESSAGE, batched_sends)
-    batched_pulls = PullBatcher(broker).serve
+    batched_pulls = partial(serve_pulls, broker)
     registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))

@@ -189,12 +189,12 @@ class BrokerStats:
         self.topic_puts.add(topic, count)
         self.topic_put_bytes.add(topic, size_bytes)
 
-    def on_get(self, topic: str, group: str, count: int, size_bytes: int) -> None:
-        """Count the answer to a pull with `count` messages; what tools look at does not count."""
+    def on_get(self, topic: str, group: str, count: int, size_bytes: int, pulls: int = 1) -> None:
+        """Count responses to pulls with `count` messages; what tools look at does not count."""
         if group == TOOLS_GROUP:
             return
         self.got.add(count)
-        (self.found if count else self.missed).add(1)
+        (self.found if count else self.missed).add(pulls)
         if count:
             self.group_gets.add(f"{topic}@{group}", count)
             self.group_get_bytes.add(f"{topic}@{group}", size_bytes)

@@ -13,7 +13,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.memoryview cimport PyMemoryView_FromMemory
 from libc.string cimport memcmp, memcpy
 
-from ._bytes cimport int64_t, load32, store32, uint8_t, uint32_t
+from ._bytes cimport int64_t, load32, store32, uint8_t, uint32_t, uint64_t
 from ._json cimport has_control, read_digits, read_name, read_string, read_text, skip_space, trim
 from ._record cimport Value
 
@@ -72,6 +72,8 @@ cdef class FastCheck:
     cdef object _decide, _rules, _users
     cdef dict _grants
     cdef tuple _deciding
+    # Bit n is set if the name of a deciding field starts with a character that is n modulo 64.
+    cdef uint64_t _initials
     # The frame that was read last. `_sorted` has its fields in the order of their names.
     cdef int64_t _code
     cdef int _count
@@ -85,6 +87,7 @@ cdef class FastCheck:
     def __init__(self, decide, rules, users):
         self._decide, self._rules, self._users = decide, rules, users
         self._grants, self._deciding, self._buffer = {}, DECIDING_FIELDS, bytearray()
+        self._initials = sum({<object>1 << name[0] % 64 for name in self._deciding})
 
     def admits(self, str remote not None, bytes frame not None):
         cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(frame)
@@ -120,6 +123,8 @@ cdef class FastCheck:
         return cached.rules is self._rules()
 
     cdef bint _is_deciding(self, const Field *field) except -1:
+        if not self._initials >> field.name.start[0] % 64 & 1:
+            return False
         for name in self._deciding:
             if _is(&field.name, PyBytes_AS_STRING(name), <uint32_t>PyBytes_GET_SIZE(name)):
                 return True

@@ -1,7 +1,9 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
 """Twin of `gather_cached` in `dledger/disk.py`; the kernel copies each range to its place."""
 
+from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdlib cimport qsort
 
 from ._bytes cimport int64_t
 
@@ -29,6 +31,11 @@ cdef enum:
 cdef char discarded[MAX_GAP_BYTES]
 
 
+# Where a header starts in the log, the size of the range behind it, and their places in the result.
+cdef struct Range:
+    int64_t pos, size, head_at, data_at
+
+
 # One system call: it reads from `start` to `end` of the log, in the file that starts at `base`.
 cdef struct Read:
     int fd
@@ -53,27 +60,35 @@ cdef bint _perform(Read *read) noexcept:
     return read_cached(read.fd, read.parts, count, read.start - read.base) == read.end - read.start
 
 
+cdef int _by_position(const void *a, const void *b) noexcept nogil:
+    cdef int64_t first = (<const Range *>a).pos, second = (<const Range *>b).pos
+    return (first > second) - (first < second)
+
+
 def gather_cached(disk, fds, int64_t segment_bytes, ranges, int64_t head_bytes, /):
     cdef int64_t pos, size, total = 0
+    cdef Py_ssize_t n
     cdef Read read
-    # A copy, because both loops must see the same ranges.
     cdef tuple places = tuple(ranges)
+    cdef bytearray memory = bytearray(len(places) * sizeof(Range))
+    cdef Range *ordered = <Range *>PyByteArray_AS_STRING(memory)
     if not disk.can_ask_cache or segment_bytes < 1 or head_bytes < 0:
         return None
-    for place in places:
+    for n, place in enumerate(places):
         pos, size = place[0], place[1]
         if pos < head_bytes or size < 1:
             return None
         if size > segment_bytes - (pos - head_bytes) % segment_bytes - head_bytes:
             return None
+        ordered[n] = Range(pos - head_bytes, size, n * head_bytes, total)
         total += size
     cdef bytes heads = PyBytes_FromStringAndSize(NULL, len(places) * head_bytes)
     cdef bytes data = PyBytes_FromStringAndSize(NULL, total)
-    cdef char *head = PyBytes_AS_STRING(heads)
-    cdef char *into = PyBytes_AS_STRING(data)
+    # The records of different queues alternate in the log, so one call can read many of them.
+    qsort(ordered, len(places), sizeof(Range), _by_position)
     read.count, read.base, read.end = 0, -1, 0
-    for place in places:
-        pos, size = <int64_t>place[0] - head_bytes, place[1]
+    for n in range(len(places)):
+        pos = ordered[n].pos
         if (
             not read.count
             or read.count + 3 > MAX_PARTS
@@ -90,8 +105,6 @@ def gather_cached(disk, fds, int64_t segment_bytes, ranges, int64_t head_bytes, 
                 read.fd = fd
             read.start = read.end = pos
         _add(&read, discarded, pos - read.end)
-        _add(&read, head, head_bytes)
-        _add(&read, into, size)
-        head += head_bytes
-        into += size
+        _add(&read, PyBytes_AS_STRING(heads) + ordered[n].head_at, head_bytes)
+        _add(&read, PyBytes_AS_STRING(data) + ordered[n].data_at, ordered[n].size)
     return (heads, data) if _perform(&read) else None

@@ -63,6 +63,7 @@ class LongPolling:
         self._next_iteration: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sweeps = 0
+        self._after_wakes: list[Callable[[], None]] = []
 
     def __len__(self) -> int:
         return self._count
@@ -91,6 +92,15 @@ class LongPolling:
             if pull.codes is None or any(code in pull.codes for code in codes)
         ]
         self._release(wanted, time_is_over=False)
+
+    def after_wakes(self, finish: Callable[[], None]) -> None:
+        """For a `wake`: call `finish` after all pulls that are woken together."""
+        self._after_wakes.append(finish)
+
+    def _finish_wakes(self) -> None:
+        finishes, self._after_wakes = self._after_wakes, []
+        for finish in finishes:
+            finish()
 
     def wake_topic(self, topic: str) -> None:
         """Run all pulls of a topic, whatever their filter."""
@@ -161,6 +171,7 @@ class LongPolling:
             else:
                 self._released.append((pull, time_is_over))
         self._schedule_released()
+        self._finish_wakes()
 
     def _schedule_released(self) -> None:
         if self._released and self._next_iteration is None:
@@ -171,6 +182,7 @@ class LongPolling:
         for _ in range(min(len(self._released), _MAX_WOKEN)):
             _run(*self._released.popleft())
         self._schedule_released()
+        self._finish_wakes()
 
     def _sweep(self) -> None:
         self._timer = None

@@ -1,6 +1,6 @@
 """Pulls, with filters and long polling. Every node serves committed messages.
 
-Most pulls bypass the handler `pull`; see `pull_batcher`.
+Most pulls bypass the handler `pull`; see `batcher.py`.
 """
 
 from collections.abc import Awaitable
@@ -34,7 +34,7 @@ from ledgermq.remoting.message.record import peek_record
 
 from .long_polling import HeldPull
 from .response import send_response
-from .rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offset, hold_ms
+from .rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offsets, hold_ms
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
@@ -77,7 +77,7 @@ def _start(
 ) -> Rest:
     checked = check_pull(broker, header, command.code)
     # Only now: when a held pull resumes, its offset may be outdated.
-    commit_offset(broker, header)
+    commit_offsets(broker, [header], [broker.reader.max_offset(header.topic, header.queue_id)])
     return Pull(broker, connection, command, header, checked).run(connection, command)
 
 

@@ -1,7 +1,10 @@
 """Encodes the response to a pull from a template, and counts it."""
 
 import struct
+from collections.abc import Sequence
 
+from ledgermq.broker.log.reader import Recent
+from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullResult, PullStatus
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.remoting.command import LANGUAGE, VERSION
@@ -43,7 +46,7 @@ def send_response(
         code,
         opaque,
         _FOUND if body else found.status.value.encode(),
-        _next_broker_id(broker, header, checked, found),
+        _next_broker_id(broker, header, checked, found.units),
         found.next_offset,
         found.min_offset,
         found.max_offset,
@@ -58,8 +61,53 @@ def send_response(
         connection.send_bytes(head + body)
 
 
+def send_found(
+    broker: RequestContext,
+    connection: Connection,
+    header: PullMessageRequest,
+    checked: CheckedPull,
+    opaques: Sequence[int],
+    results: Sequence[Recent | None],
+) -> list[int]:
+    """`send_response` for pulls of one subscription, while the consumer reads its responses.
+
+    Returns:
+        The positions of the pulls that are left without a response.
+    """
+    group, topic, pulled = header.consumer_group, header.topic, broker.clients.pulled
+    next_id, has_archive = _next_broker_id(broker, header, checked, ()), broker.metadata.archive
+    topic_flag, group_flag = checked.topic.topic_sys_flag, checked.group.group_sys_flag
+    left: list[int] = []
+    parts: list[bytes] = []
+    messages = size = sent_size = 0
+    for n, result in enumerate(results):
+        if size - sent_size > SMALL_BYTES:
+            connection.send_bytes(b"".join(parts))
+            parts, sent_size = [], size
+        if result is None or not (parts or connection.serves_now()):
+            left.append(n)
+            continue
+        queue_id, queue, offsets, body = result
+        first = queue.min_offset
+        if has_archive is not None:
+            first = broker.reader.known_first_offset(topic, queue_id)
+        pulled(group, topic, queue_id, offsets.stop)
+        head = _HEADER % (
+            0, opaques[n], _FOUND, next_id, offsets.stop, first, queue.max_offset, topic_flag,
+            group_flag,
+        )  # fmt: skip
+        parts += _pack_lengths(4 + len(head) + len(body), len(head)), head, body
+        messages += len(offsets)
+        size += len(body)
+    if parts:
+        connection.send_bytes(b"".join(parts))
+    if messages:
+        broker.stats.on_get(topic, group, messages, size, pulls=len(results) - len(left))
+    return left
+
+
 def _next_broker_id(
-    broker: RequestContext, header: PullMessageRequest, checked: CheckedPull, found: PullResult
+    broker: RequestContext, header: PullMessageRequest, checked: CheckedPull, units: Sequence[Unit]
 ) -> int:
     """The broker to pull from next: a slave for old messages, if `slaveReadEnable` is set."""
     config = broker.config
@@ -70,6 +118,6 @@ def _next_broker_id(
         return broker.leader_hint.next_id(from_follower=not header.sys_flag & COMMIT_BIT)
     if not config.slave_read_enable:
         return 0
-    if found.units and not broker.reader.is_recent(found.units[-1].physical_offset):
+    if units and not broker.reader.is_recent(units[-1].physical_offset):
         return checked.group.which_broker_when_consume_slowly
     return checked.group.broker_id

@@ -1,6 +1,6 @@
 """Rules of pulls: permissions, filters, and how long a pull is held."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import PeerError
@@ -33,6 +33,11 @@ class CheckedPull(NamedTuple):
     group: SubscriptionGroupConfig
     codes: Codes
     sql: Filter | None
+
+    @property
+    def has_filter(self) -> bool:
+        """Whether the consumer wants only some messages."""
+        return self.codes is not None or self.sql is not None
 
 
 def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) -> CheckedPull:
@@ -84,11 +89,21 @@ def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) ->
     return CheckedPull(topic, group, codes, sql)
 
 
-def commit_offset(broker: RequestContext, header: PullMessageRequest) -> None:
-    """Commit the consumer offset in a pull, if it has one; a follower forwards it to the leader."""
-    topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
-    if header.sys_flag & COMMIT_BIT and may_commit(broker, topic, queue_id, offset):
-        broker.commit_offset(header.consumer_group, topic, queue_id, offset)
+def commit_offsets(
+    broker: RequestContext, headers: Sequence[PullMessageRequest], ends: Sequence[int]
+) -> None:
+    """Commit the consumer offsets in pulls of one subscription; a follower forwards them.
+
+    `ends` has the end of the queue of each pull.
+    """
+    group, topic = headers[0].consumer_group, headers[0].topic
+    if headers[0].sys_flag & COMMIT_BIT:
+        offsets = {
+            h.queue_id: h.commit_offset
+            for h, end in zip(headers, ends, strict=True)
+            if 0 <= h.commit_offset <= end or may_commit(broker, topic, h.queue_id, h.commit_offset)
+        }
+        broker.commit_offsets(group, topic, offsets)
 
 
 def may_commit(broker: RequestContext, topic: str, queue_id: int, offset: int) -> bool:
