@@ -1,24 +1,19 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twin of `remoting/acl/fast_check.py`, which documents the arguments and results.
+"""Twin of `remoting/acl/fast_check.py`, which documents the arguments and results."""
 
-The HMAC, base64 and the comparison are those of Python's standard library.
-"""
+from functools import lru_cache
 
-from binascii import b2a_base64
-from hmac import compare_digest
-
-from cpython.buffer cimport PyBUF_READ
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.memoryview cimport PyMemoryView_FromMemory
 from libc.string cimport memcmp, memcpy
 
 from ._bytes cimport int64_t, load32, store32, uint8_t, uint32_t, uint64_t
 from ._json cimport has_control, read_digits, read_name, read_string, read_text, skip_space, trim
+from ._mac cimport SIGNATURE_BYTES, Mac
 from ._record cimport Value
 
 # Set by `twin_in`.
-DECIDING_FIELDS = bare_mac = encode_json = None
+DECIDING_FIELDS = encode_json = None
 
 cdef enum:
     MAX_HEADER_BYTES = 64 << 10
@@ -27,11 +22,9 @@ cdef enum:
     MAX_FIELDS = 40
     # Fields that a forwarding node adds to those of a client, at most.
     ADDED_FIELDS = 8
-    # A body up to this size is copied behind the fields, which costs less than a second call.
-    COPIED_BYTES = 4096
+    MAX_MACS = 1024
 
-# In the place of a signature, which has 28 characters.
-cdef bytes UNSIGNED = b'"Signature":"' + 28 * b"=" + b'"'
+cdef bytes UNSIGNED = b'"Signature":"' + SIGNATURE_BYTES * b"=" + b'"'
 
 
 # `value` is decoded; `text` is the JSON of name and value, and `value_at` where the value starts.
@@ -62,15 +55,22 @@ cdef inline uint8_t *_put(uint8_t *q, const Value *text) noexcept:
 cdef class Cached:
     """A `Grant`, with the HMAC of its secret key."""
 
-    cdef object mac, rules
+    cdef Mac mac
+    cdef object rules
     cdef tuple users
+    # Its key in the cache.
+    cdef str remote
+    cdef int64_t code
+    cdef bytes deciding
 
 
 cdef class FastCheck:
     """Checks frames, and signs those that are forwarded."""
 
-    cdef object _decide, _rules, _users
+    cdef object _decide, _rules, _users, _mac_of
     cdef dict _grants
+    # The grant of the last frame, which the next one probably has too.
+    cdef Cached _last
     cdef tuple _deciding
     # Bit n is set if the name of a deciding field starts with a character that is n modulo 64.
     cdef uint64_t _initials
@@ -80,24 +80,32 @@ cdef class FastCheck:
     cdef Field _fields[MAX_FIELDS + ADDED_FIELDS]
     cdef Field *_sorted[MAX_FIELDS + ADDED_FIELDS]
     cdef Value _all_fields, _body
-    # Has the decoded values, and from `_free` on room for the whole header and a copied body.
+    # Has the decoded values, and from `_free` on room for the whole header.
     cdef bytearray _buffer
     cdef uint8_t *_free
 
     def __init__(self, decide, rules, users):
         self._decide, self._rules, self._users = decide, rules, users
+        self._mac_of = lru_cache(MAX_MACS)(Mac)
         self._grants, self._deciding, self._buffer = {}, DECIDING_FIELDS, bytearray()
         self._initials = sum({<object>1 << name[0] % 64 for name in self._deciding})
 
     def admits(self, str remote not None, bytes frame not None):
         cdef const uint8_t *p = <const uint8_t *>PyBytes_AS_STRING(frame)
         cdef Py_ssize_t size = PyBytes_GET_SIZE(frame)
-        cdef Cached cached
+        cdef Cached cached = self._last
+        cdef Value deciding
         if size < 4 or load32(p) > MAX_HEADER_BYTES or not self._read(p, size, MAX_FIELDS):
             return False
         deciding = self._deciding_text()
-        key = remote, self._code, deciding
-        cached = self._grants.get(key)
+        if (
+            cached is None
+            or cached.remote is not remote
+            or cached.code != self._code
+            or not _is(&deciding, cached.deciding, <uint32_t>len(cached.deciding))
+        ):
+            cached = self._grants.get((remote, self._code, deciding.start[:deciding.size]))
+            self._last = cached
         if cached is not None and self._holds(cached):
             return cached.mac is None or self._is_signed(cached.mac)
         grant = self._decide(remote, self._code, self._deciding_fields())
@@ -105,14 +113,16 @@ cdef class FastCheck:
             return False
         cached = Cached.__new__(Cached)
         cached.rules, cached.users = grant.rules, grant.users
+        cached.remote, cached.code = remote, self._code
+        cached.deciding = deciding.start[:deciding.size]
         if grant.secret_key is not None:
-            cached.mac = bare_mac(grant.secret_key)
+            cached.mac = self._mac_of(grant.secret_key)
             if not self._is_signed(cached.mac):
                 return False
-        if grant.may_cache and len(deciding) <= MAX_DECIDING_BYTES:
+        if grant.may_cache and deciding.size <= MAX_DECIDING_BYTES:
             if len(self._grants) >= MAX_GRANTS:
                 self._grants.clear()
-            self._grants[key] = cached
+            self._last = self._grants[remote, cached.code, cached.deciding] = cached
         return True
 
     cdef bint _holds(self, Cached cached) except -1:
@@ -130,13 +140,13 @@ cdef class FastCheck:
                 return True
         return False
 
-    cdef bytes _deciding_text(self):
+    cdef Value _deciding_text(self) except *:
         cdef uint8_t *q = self._free
         cdef int n
         for n in range(self._count):
             if self._is_deciding(self._sorted[n]):
                 q = _put(q, &self._sorted[n].text)
-        return self._free[:q - self._free]
+        return Value(self._free, <uint32_t>(q - self._free))
 
     cdef dict _deciding_fields(self):
         cdef dict fields = {}
@@ -150,26 +160,19 @@ cdef class FastCheck:
 
     # --- signatures -------------------------------------------------------------------------------
 
-    cdef bint _is_signed(self, keyed) except -1:
+    cdef bint _is_signed(self, Mac mac) except -1:
         cdef const Field *field = self._find(b"Signature", 9)
-        if field == NULL:
-            return False
-        return compare_digest(self._signature(keyed), field.value.start[:field.value.size])
+        cdef Value text = self._signed_text()
+        return field != NULL and mac.verify(&text, &self._body, &field.value)
 
-    cdef bytes _signature(self, keyed):
-        """Return the signature of the frame that was read, in base64."""
+    cdef Value _signed_text(self) noexcept:
+        """Join the values of the fields in the order in which they are signed."""
         cdef uint8_t *q = self._free
         cdef int n
         for n in range(self._count):
             if not _is(&self._sorted[n].name, b"Signature", 9):
                 q = _put(q, &self._sorted[n].value)
-        if self._body.size <= COPIED_BYTES:
-            q = _put(q, &self._body)
-        mac = keyed.copy()
-        mac.update(PyMemoryView_FromMemory(<char *>self._free, q - self._free, PyBUF_READ))
-        if self._body.size > COPIED_BYTES:
-            mac.update(PyMemoryView_FromMemory(<char *>self._body.start, self._body.size, PyBUF_READ))
-        return b2a_base64(mac.digest(), newline=False)
+        return Value(self._free, <uint32_t>(q - self._free))
 
     cdef const Field *_find(self, const char *name, uint32_t size) noexcept:
         cdef int n
@@ -183,15 +186,15 @@ cdef class FastCheck:
         cdef const uint8_t *end = p + PyBytes_GET_SIZE(data)
         cdef bytes own = b',"AccessKey":%b,%b' % (encode_json(keys.access_key), UNSIGNED)
         cdef list signed = []
-        keyed = bare_mac(keys.secret_key)
+        cdef Mac mac = self._mac_of(keys.secret_key)
         while p < end:
             if end - p < 4 or load32(p) > end - p - 4:
                 raise ValueError("half a frame")
-            signed.append(self._vouched(p + 4, load32(p), own, keyed))
+            signed.append(self._vouched(p + 4, load32(p), own, mac))
             p += 4 + load32(p)
         return b"".join(signed)
 
-    cdef bytearray _vouched(self, const uint8_t *p, uint32_t size, bytes own, keyed):
+    cdef bytearray _vouched(self, const uint8_t *p, uint32_t size, bytes own, Mac mac):
         """Return a whole frame with the client's name as lmqAccount, and `own` as the last fields."""
         cdef bytearray made = bytearray(4 + size + len(b',"lmqAccount":""') + len(own))
         cdef uint8_t *start = <uint8_t *>PyByteArray_AS_STRING(made)
@@ -224,8 +227,9 @@ cdef class FastCheck:
         store32(store32(start, <uint32_t>(q - start - 4)), <uint32_t>(q - start - 8 - self._body.size))
         if not self._read(start + 4, q - start - 4, MAX_FIELDS + ADDED_FIELDS):
             raise ValueError("a frame that was forwarded before")
-        signature = self._signature(keyed)
-        memcpy(own_end - 1 - len(signature), PyBytes_AS_STRING(signature), len(signature))
+        part = self._signed_text()
+        mac.sign(&part, &self._body, own_end - 1 - SIGNATURE_BYTES)
+        (own_end - 1)[0] = c'"'
         del made[q - start:]
         return made
 
@@ -239,8 +243,8 @@ cdef class FastCheck:
         cdef bint has_code = False
         if size < 4 or load32(p) > size - 4:
             return False
-        if PyByteArray_GET_SIZE(self._buffer) < 2 * <Py_ssize_t>load32(p) + COPIED_BYTES:
-            self._buffer = bytearray(2 * <Py_ssize_t>load32(p) + COPIED_BYTES)
+        if PyByteArray_GET_SIZE(self._buffer) < 2 * <Py_ssize_t>load32(p):
+            self._buffer = bytearray(2 * <Py_ssize_t>load32(p))
         self._free, self._count = <uint8_t *>PyByteArray_AS_STRING(self._buffer), 0
         self._body = Value(p + 4 + load32(p), <uint32_t>(size - 4 - load32(p)))
         p, end = p + 4, trim(p + 4, self._body.start)

@@ -77,17 +77,15 @@ def signature(secret_key: str, fields: Mapping[str, str], body: bytes) -> str:
     if SIGNATURE in fields:
         names.remove(SIGNATURE)
     content = "".join(map(fields.__getitem__, names)).encode(errors="replace") + body
-    mac = bare_mac(secret_key).copy()
+    mac = _keyed(secret_key).copy()
     mac.update(content)
     return b64encode(mac.digest()).decode()
 
 
 @lru_cache(maxsize=1024)
-def bare_mac(secret_key: str) -> hmac.HMAC:
+def _keyed(secret_key: str) -> hmac.HMAC:
     """An HMAC without content: copying it is faster than setting the key up again."""
-    mac = hmac.new(secret_key.encode(), digestmod="sha1")
-    # OpenSSL's object inside it has the same methods, without a Python call around each.
-    return getattr(mac, "_hmac", None) or mac
+    return hmac.new(secret_key.encode(), digestmod="sha1")
 
 
 def has_signature(secret_key: str, fields: Mapping[str, str], body: bytes) -> bool:

@@ -14,7 +14,7 @@ from ledgermq.compiled import twin_in
 from ledgermq.remoting.forwarding import ACCOUNT_FIELD, FORWARDING_FIELDS
 from ledgermq.remoting.frame import json_frame
 
-from .credentials import ACCESS_KEY, Credentials, bare_mac, decode_head, has_signature
+from .credentials import ACCESS_KEY, Credentials, decode_head, has_signature
 from .rules import Rules
 from .user_table import UserTable
 from .users import User
@@ -52,7 +52,6 @@ Decide = Callable[[str, int, dict[str, str]], Grant | None]
 @twin_in(
     "_fast_check",
     DECIDING_FIELDS=tuple(name.encode() for name in DECIDING_FIELDS),
-    bare_mac=bare_mac,
     encode_json=msgspec.json.encode,
 )
 class FastCheck:
