@@ -47,6 +47,8 @@ _MODES = {OURS_SYNC: "-sync", PURE: "-pure", PURE_ALONE: "-pure"}
 _NOTHING: dict[str, tuple[float, float | None]] = {}
 # Messages/s sent for comparing latencies: half of Java's maximum with 64 connections.
 EQUAL_RATE = 5000
+# The same for pops: 80 % of the maximum of Java's master.
+POP_RATE = 8400
 CONSUMED = 400_000
 # Unacknowledged sends of a flow, and messages of 1 KiB in a backlog.
 FLOW_IN_FLIGHT, BACKLOG = 512, 200_000
@@ -120,6 +122,7 @@ def _path_loads() -> tuple[Load, ...]:
         replace(feature, name="timers", variant="timer"),
         replace(feature, name="delay-levels", variant="delay"),
         replace(feature, name="pops", variant="pop"),
+        replace(flow, name="pops-at-rate", variant="pop", rate=POP_RATE),
         Load("grpc", connections=64, size=1024),
         backlog,
         replace(backlog, name="sync-backlog", client="blocking"),
@@ -144,6 +147,7 @@ def _path_group() -> Group:
         row("timers", OURS_ALONE, JAVA_5_ALONE, 0.8),
         row("delay-levels", OURS_ALONE, JAVA_5_ALONE, 1.0),
         row("pops", OURS_ALONE, JAVA_5_ALONE, 0.7),
+        row("pops-at-rate", OURS_ALONE, JAVA_5_ALONE, 1.0, "p99_us"),
         at_rate,
         replace(at_rate, name="path-10k-p99", metric="p99_us", bar=1.0, detailed=False),
         replace(at_rate, name="path-10k-ack-each", their_load=""),

@@ -163,6 +163,8 @@ def _hold(
     held = HeldPull(
         deadline_ms, p.codes, wake, lambda: connection.closed, request=lambda: (connection, command)
     )
+    if p.codes is None and p.sql is None and not header.order:
+        held.takes = header.max_msg_nums
     if not waiting.hold(header.consumer_group, header.topic, header.queue_id, held):
         return _reply(p, ResponseCode.POLLING_FULL)
     has_arrived = any(broker.reader.max_offset(*q[1:]) > end for q, end in p.read_to.items())

@@ -1,6 +1,7 @@
 """Holds pops and notification requests that found no message, until one arrives for their group.
 
 If several requests of a group wait for the same queue, each new message wakes only one of them.
+Messages that arrive together wake no more pops than they fill: the others would find nothing.
 """
 
 from typing import Final
@@ -42,23 +43,31 @@ class WaitingPops:
         if arrivals is None:
             self._polling.arrived(None)
             return
+        # How many further messages the pop that was woken last under a key takes.
+        room: dict[tuple[str, int], int] = {}
         for (topic, queue_id), codes in arrivals.items() if self.names else ():
             names = self.names.get(topic)
             if names is None:
                 continue
             # Pops take all messages of the retry topic, whatever their filter.
             accepts_all = is_retry(topic)
-            for name, wanted_id in list(names):
-                if accepts_all or wanted_id in (ANY_QUEUE, queue_id):
-                    self._wake(topic, name, wanted_id, [] if accepts_all else codes)
+            for key in list(names):
+                if not accepts_all and key[1] not in (ANY_QUEUE, queue_id):
+                    continue
+                if 0 < len(codes) <= room.get(key, 0):
+                    room[key] -= len(codes)
+                else:
+                    room[key] = self._wake(topic, *key, [] if accepts_all else codes) - len(codes)
 
-    def _wake(self, topic: str, name: str, queue_id: int, codes: list[int]) -> None:
-        self._polling.wake_one(name, queue_id, codes)
+    def _wake(self, topic: str, name: str, queue_id: int, codes: list[int]) -> int:
+        """Wake a pop; return how many messages it takes."""
+        woken = self._polling.wake_one(name, queue_id, codes)
         if not self._polling.count(name, queue_id):
             names = self.names[topic]
             del names[name, queue_id]
             if not names:
                 del self.names[topic]
+        return woken.takes if woken else 0
 
     def wake_next(self, group: str, topic: str, queue_id: int) -> None:
         """Wake the next held pop of a group, because an earlier pop has left messages behind."""

@@ -34,6 +34,7 @@ class HeldPull:
         wake: runs it again; its argument: whether the deadline has passed.
         group: its consumer group.
         request: returns its connection and its request, for `LongPolling.reject`.
+        takes: of a pop, how many new messages it takes at once; 0: not known.
     """
 
     deadline_ms: int
@@ -42,6 +43,7 @@ class HeldPull:
     is_closed: Callable[[], bool]
     group: str = ""
     request: Callable[[], tuple[Connection, RemotingCommand]] | None = None
+    takes: int = 0
 
 
 class LongPolling:
@@ -115,8 +117,8 @@ class LongPolling:
         """Return consumer group, topic and queue id of each held pull of an open connection."""
         return [(pull.group, *queue) for pull, queue in self._all() if not pull.is_closed()]
 
-    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> bool:
-        """Run the pull that waits longest and accepts a message; False: there is none.
+    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> HeldPull | None:
+        """Run and return the pull that waits longest and accepts a message, if there is one.
 
         Args:
             topic: as in `hold`.
@@ -128,8 +130,8 @@ class LongPolling:
             if pull.codes is None or not codes or any(code in pull.codes for code in codes):
                 self._release([(pull, key)], time_is_over=False)
                 if not pull.is_closed():
-                    return True
-        return False
+                    return pull
+        return None
 
     def reject(self, rejection: Rejection) -> None:
         """Respond to the held pulls for which `rejection` returns an error, and remove them."""

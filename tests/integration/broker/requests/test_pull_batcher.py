@@ -9,11 +9,15 @@ import pytest
 
 from ledgermq.broker.requests.pull import batcher as pull_batcher
 from ledgermq.dledger.disk import OsDisk, gather_cached
+from ledgermq.remoting import frame
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.requests import pull_request, send_request
+
+from .batched.clients import Served
+from .batched.frames import plain
 
 WAIT = 2 | 4
 
@@ -57,6 +61,30 @@ async def test_responses_are_those_of_the_handler(group: Brokers) -> None:
         outcomes.append([(r.code, r.remark, r.ext, r.body) for r in replies])
     assert outcomes[0] == outcomes[1]
     assert {code for code, *_ in outcomes[0]} == {0, 17, 19, 20, 21, 24, 29}
+
+
+async def test_pulls_of_one_read_are_woken_together_and_each_gets_its_own_messages(
+    group: Brokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = await group.leader()
+    await group.create_topic("T", 4)
+    monkeypatch.delattr(pull_batcher, "Pull")
+    consumer, producer = Served(app).client(), Served(app).client()
+    requests = [
+        pull_request("T", offset, queue_id=queue_id, sys_flag=WAIT | 1, commit_offset=offset)
+        for queue_id, offset in ((3, 0), (0, 68), (1, 0), (2, 0))
+    ]
+    assert consumer.offer(*(frame.encode(command)[4:] for command in requests)) == 4
+    assert app.node.query_offset("CG", "T", 0) == 68
+    found = app.stats.found.total
+    producer.offer(*(plain(b"%d" % n, e=str(queue), i="") for n, queue in enumerate((1, 3, 1))))
+    replies = {reply.opaque: reply for reply in await consumer.responses(3)}
+    assert [
+        ([m.body for m in decode_records(reply.body)], reply.ext["nextBeginOffset"])
+        for reply in (replies[command.opaque] for command in requests[:3])
+    ] == [([b"1"], "1"), ([b"m68", b"m69"], "70"), ([b"0", b"2"], "2")]
+    assert (app.requests.polling.count("T", 2), app.stats.found.total) == (1, found + 2)
+    consumer.connection_lost(None)
 
 
 async def test_usual_pulls_are_served_held_and_counted_without_the_handler(

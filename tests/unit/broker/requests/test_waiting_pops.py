@@ -1,0 +1,17 @@
+"""New messages wake as many held pops as they need."""
+
+import pytest
+
+from ledgermq.broker.requests.pop.waiting_pops import ANY_QUEUE, WaitingPops
+from ledgermq.broker.requests.pull.long_polling import HeldPull
+
+
+@pytest.mark.parametrize(("takes", "woken"), [(32, 1), (6, 1), (4, 2), (2, 3), (0, 3)])
+async def test_messages_of_three_queues(takes: int, woken: int) -> None:
+    waiting, runs = WaitingPops(), list[bool]()
+    for group in "GGGGH":
+        pop = HeldPull(1 << 60, None, runs.append, lambda: False, takes=takes)
+        waiting.hold(group, "T", ANY_QUEUE, pop)
+    waiting.arrived({("T", queue_id): [0, 0] for queue_id in range(3)})
+    assert (waiting.count("G", "T", ANY_QUEUE), len(runs)) == (4 - woken, woken + 1)
+    waiting.close()
