@@ -4,7 +4,7 @@ Values by name: `per_s`, `p50_us` ... of the load program; `leader_cpu_us`, `fol
 `proxy_cpu_us` and `all_cpu_us` per message; `proxy_mb`, a proxy's memory after the load;
 `load_cpu_us` of the load program; `jit_cpu` and `others_cpu`, the cores that JIT compilers and
 other programs used; `pull_per_s` of a reader during the load; `gap_ms`, `start_s`, `recovery_s`,
-`pss_mb`, `leader_peak_mb`; those of `outages.py`.
+`pss_mb`, `largest_mb` of one process, `leader_peak_mb`; those of `outages.py`.
 """
 
 import os
@@ -232,7 +232,7 @@ def _pss(bench: Bench) -> Found:
     by_process = {name: proc.memory(pid) for name, pid in bench.peer.processes.items()}
     bytes_ = sum(m.without_files for m in by_process.values())
     mb = {name: round(m.without_files / 1e6, 1) for name, m in by_process.items()}
-    return Found({"pss_mb": bytes_ / 1e6}, {}, {"pss_mb": mb})
+    return Found({"pss_mb": bytes_ / 1e6, "largest_mb": max(mb.values())}, {}, {"pss_mb": mb})
 
 
 # --- a long log -------------------------------------------------------------------------------

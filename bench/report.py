@@ -18,6 +18,7 @@ _UNITS = {
     "start_s": " s",
     "recovery_s": " s",
     "pss_mb": " MB",
+    "largest_mb": " MB",
     "leader_peak_mb": " MB",
     "leader_cpu_us": " us",
     "follower_cpu_us": " us",

@@ -469,7 +469,9 @@ def _footprint_group() -> Group:
         for load in loads[1:]
     )
     start = Row("start", name, "start", "start_s", OURS, JAVA, bar=0.25, at_most=True)
-    return Group(name, (OURS, JAVA), loads, (start, *memory))
+    node = Row("memory-secured", name, "idle", "largest_mb", OURS_SECURED, None, bar=35.0,
+               at_most=True)  # fmt: skip
+    return Group(name, (OURS, JAVA, OURS_SECURED), loads, (start, *memory, node))
 
 
 def _long_log_group() -> Group:

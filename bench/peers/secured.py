@@ -5,10 +5,12 @@ Both accept plain connections too, on which the load is prepared. The name serve
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from bench.programs import environment
 from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.command import RemotingCommand
 from tests.support import wait_until
 from tests.support.certificates import Authority
 from tests.support.cluster import Launcher, ask
@@ -35,13 +37,14 @@ def group(folder: Path, launcher: Launcher, *, tls: bool) -> Iterator[ours.Remot
         ours.group(folder, conf=conf, launcher=launcher) as peer,
     ):
         for command in (create_user(SHOP), put_rules(SHOP.access_key, *_RULES)):
-            wait_until(
-                lambda command=command: ask(peer.leader_address(), command).code == 0,
-                ours.TOPIC_TIMEOUT_S,
-                "the user of the load",
-            )
+            # The leader creates the Super user a moment after its election.
+            wait_until(partial(_succeeds, peer, command), ours.TOPIC_TIMEOUT_S, "the load's user")
         with environment(variables):
             yield peer
+
+
+def _succeeds(peer: ours.RemotingPeer, command: RemotingCommand) -> bool:
+    return ask(peer.leader_address(), command).code == 0
 
 
 @contextmanager
