@@ -55,7 +55,7 @@ def acknowledge_frames(
     broker: RequestContext, gate: Gate, connection: Connection, frames: list[bytes], at: int
 ) -> int:
     """The batched path of acks; returns the position of the first frame left to `acknowledge`."""
-    if broker.config.is_slave or not gate.is_open():
+    if not gate.is_open():
         return at
     acks, admits = broker.acks, broker.access.admits
     for frame in frames[at : at + _MAX_FRAMES]:
