@@ -186,8 +186,9 @@ def _secured_group() -> Group:
     rows = []
     for load in loads:
         row = Row(f"{name}-{load.name}", name, load.name, "all_cpu_us", OURS_USERS, OURS,
-                  bar=1.25, at_most=True, detailed=True)  # fmt: skip
-        rows.append(replace(row, name=f"{row.name}-users"))
+                  at_most=True, detailed=True)  # fmt: skip
+        # A forwarded send is verified twice and signed once, so it has no bar.
+        rows.append(replace(row, name=f"{row.name}-users", bar=None if load.at_follower else 1.25))
         if theirs := of_nats.get(load.name):
             rows.append(replace(row, name=f"{row.name}-tls", ours=OURS_SECURED, bar=0.667,
                                 theirs=NATS_SECURED, their_load=theirs.name))  # fmt: skip
