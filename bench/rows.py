@@ -18,6 +18,8 @@ OURS, OURS_SYNC, OURS_ALONE, OURS_ONE = "ours", "ours-sync", "ours-alone", "ours
 # TLS between nodes, and with clients that want it.
 OURS_TLS = "ours-tls"
 OURS_ACL = "ours-acl"
+# With users; with users and TLS on all links.
+OURS_USERS, OURS_SECURED = "ours-users", "ours-secured"
 # OURS_SYNC with a group address, as `ledgermq start` runs it.
 OURS_ADDRESS = "ours-address"
 # Several groups like that of OURS, by their number.
@@ -30,7 +32,7 @@ JAVA_5_ALONE = "java5-alone"
 KAFKA = "kafka"
 # Endpoints for gRPC clients, in front of the same brokers.
 PROXY, JAVA_PROXY, PROXY_FLOOR = "mqproxy", "java-proxy", "proxy-floor"
-NATS, NATS_SYNC = "nats", "nats-sync"
+NATS, NATS_SYNC, NATS_SECURED = "nats", "nats-sync", "nats-secured"
 ECHO = "echo"
 RAFT_OURS, RAFT_PYSYNCOBJ = "raft-ours", "raft-pysyncobj"
 
@@ -45,6 +47,8 @@ _MODES = {OURS_SYNC: "-sync", PURE: "-pure", PURE_ALONE: "-pure"}
 _NOTHING: dict[str, tuple[float, float | None]] = {}
 # Messages/s sent for comparing latencies: half of Java's maximum with 64 connections.
 EQUAL_RATE = 5000
+# The same for pops: 80 % of the maximum of Java's master.
+POP_RATE = 8400
 CONSUMED = 400_000
 # Unacknowledged sends of a flow, and messages of 1 KiB in a backlog.
 FLOW_IN_FLIGHT, BACKLOG = 512, 200_000
@@ -118,6 +122,7 @@ def _path_loads() -> tuple[Load, ...]:
         replace(feature, name="timers", variant="timer"),
         replace(feature, name="delay-levels", variant="delay"),
         replace(feature, name="pops", variant="pop"),
+        replace(flow, name="pops-at-rate", variant="pop", rate=POP_RATE),
         Load("grpc", connections=64, size=1024),
         backlog,
         replace(backlog, name="sync-backlog", client="blocking"),
@@ -142,6 +147,7 @@ def _path_group() -> Group:
         row("timers", OURS_ALONE, JAVA_5_ALONE, 0.8),
         row("delay-levels", OURS_ALONE, JAVA_5_ALONE, 1.0),
         row("pops", OURS_ALONE, JAVA_5_ALONE, 0.7),
+        row("pops-at-rate", OURS_ALONE, JAVA_5_ALONE, 1.0, "p99_us"),
         at_rate,
         replace(at_rate, name="path-10k-p99", metric="p99_us", bar=1.0, detailed=False),
         replace(at_rate, name="path-10k-ack-each", their_load=""),
@@ -158,6 +164,36 @@ def _path_group() -> Group:
     )
     sides = (KAFKA, OURS, NATS, OURS_ALONE, JAVA_5_ALONE, PROXY, PROXY_FLOOR)
     return Group("path", sides, _path_loads(), rows)
+
+
+def _secured_group() -> Group:
+    """CPU time per message of 1 KiB with users, and with users and TLS beside NATS with both."""
+    name = "secured"
+    flat = Load("flat", kind="flow", in_flight=FLOW_IN_FLIGHT, size=1024)
+    loads = (
+        replace(flat, name="10k", rate=10_000),
+        replace(flat, name="sends", groups=0),
+        flat,
+        replace(flat, name="follower", groups=0, at_follower=True),
+        Load("backlog", kind="backlog", size=1024, count=BACKLOG),
+    )
+    # NATS acknowledges many messages at once, like a commit of offsets.
+    of_nats = {
+        load.name: replace(load, name=f"{load.name}-nats", variant="ack-all" if load.groups else "")
+        for load in loads
+        if not load.at_follower
+    }
+    rows = []
+    for load in loads:
+        row = Row(f"{name}-{load.name}", name, load.name, "all_cpu_us", OURS_USERS, OURS,
+                  at_most=True, detailed=True)  # fmt: skip
+        # A forwarded send is verified twice and signed once, so it has no bar.
+        rows.append(replace(row, name=f"{row.name}-users", bar=None if load.at_follower else 1.25))
+        if theirs := of_nats.get(load.name):
+            rows.append(replace(row, name=f"{row.name}-tls", ours=OURS_SECURED, bar=0.667,
+                                theirs=NATS_SECURED, their_load=theirs.name))  # fmt: skip
+    sides = (OURS, OURS_USERS, OURS_SECURED, NATS_SECURED)
+    return Group(name, sides, (*loads, *of_nats.values()), tuple(rows))
 
 
 def _lean_group(size: int) -> Group:
@@ -434,7 +470,9 @@ def _footprint_group() -> Group:
         for load in loads[1:]
     )
     start = Row("start", name, "start", "start_s", OURS, JAVA, bar=0.25, at_most=True)
-    return Group(name, (OURS, JAVA), loads, (start, *memory))
+    node = Row("memory-secured", name, "idle", "largest_mb", OURS_SECURED, None, bar=35.0,
+               at_most=True)  # fmt: skip
+    return Group(name, (OURS, JAVA, OURS_SECURED), loads, (start, *memory, node))
 
 
 def _long_log_group() -> Group:
@@ -480,6 +518,7 @@ def _raft_group() -> Group:
 
 
 GROUPS: tuple[Group, ...] = (
+    _secured_group(),
     _path_group(),
     *map(_lean_group, SIZES),
     _latency_group(),

@@ -10,7 +10,7 @@ to a send, the follower forwards that send to the next leader, which detects dup
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from ledgermq.base.clock import mono_ms
@@ -118,7 +118,7 @@ class Gate:
         self._access = access or Access()
         self.hold_ms = hold_ms
         self.changed = asyncio.Event()
-        self._relay = SendRelay(self._on_relayed, self.changed.set)
+        self._relay = SendRelay(self._access, self._on_relayed, self.changed.set)
         responses = ProcessorRegistry()
         responses.add_batched(ResponseCode.SUCCESS, self._relay.respond)
         self._client = RemotingClient(responses, tls=tls)
@@ -179,9 +179,9 @@ class Gate:
     def forward_sends(self, connection: Connection, frames: list[bytes], at: int) -> int:
         """Forward the sends from `frames[at]` on together; return the position of the first left.
 
-        The handlers of `wrap` get the others, and all sends that need an access check or must wait.
+        The handlers of `wrap` get the others, and all sends that must wait.
         """
-        if self._access.guard is not None or self._held or self._node.service.refuses:
+        if self._held or self._node.service.refuses:
             return at
         link, room = self._link_with_room(), self._room()
         if link is None or room <= 0:
@@ -463,15 +463,16 @@ class Gate:
         command.ext[HOP_FIELD] = "1"
         self._access.sign(command)
 
-    def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """Commit a consumer offset that came with a pull, here or at the leader.
+    def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """Commit consumer offsets that came with pulls, by queue id, here or at the leader.
 
-        While leadership is handed over it waits for the next leader: the client does not repeat it.
+        While leadership is handed over they wait for the next leader: no client repeats them.
         """
         if self._takes_offsets():
-            self._node.commit_offset(group, topic, queue_id, offset)
+            self._node.commit_offsets(group, topic, offsets)
         else:
-            self._offsets.put(group, topic, queue_id, offset)
+            for queue_id, offset in offsets.items():
+                self._offsets.put(group, topic, queue_id, offset)
 
     def _takes_offsets(self) -> bool:
         is_handing_over = self._node.service.now is Service.HANDING_OVER

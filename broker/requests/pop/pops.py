@@ -161,8 +161,10 @@ def _hold(
     again = partial(_run, broker, connection, command, header, deadline_ms)
     timeout = _reply(p, ResponseCode.POLLING_TIMEOUT)
     held = HeldPull(
-        deadline_ms, p.codes, wake, lambda: connection.closed, request=(connection, command)
+        deadline_ms, p.codes, wake, lambda: connection.closed, request=lambda: (connection, command)
     )
+    if p.codes is None and p.sql is None and not header.order:
+        held.takes = header.max_msg_nums
     if not waiting.hold(header.consumer_group, header.topic, header.queue_id, held):
         return _reply(p, ResponseCode.POLLING_FULL)
     has_arrived = any(broker.reader.max_offset(*q[1:]) > end for q, end in p.read_to.items())

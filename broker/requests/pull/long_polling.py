@@ -33,7 +33,8 @@ class HeldPull:
         codes: tags codes that its filter accepts; None for all.
         wake: runs it again; its argument: whether the deadline has passed.
         group: its consumer group.
-        request: for `LongPolling.reject`.
+        request: returns its connection and its request, for `LongPolling.reject`.
+        takes: of a pop, how many new messages it takes at once; 0: not known.
     """
 
     deadline_ms: int
@@ -41,7 +42,8 @@ class HeldPull:
     wake: Callable[[bool], None]
     is_closed: Callable[[], bool]
     group: str = ""
-    request: tuple[Connection, RemotingCommand] | None = None
+    request: Callable[[], tuple[Connection, RemotingCommand]] | None = None
+    takes: int = 0
 
 
 class LongPolling:
@@ -63,6 +65,7 @@ class LongPolling:
         self._next_iteration: asyncio.Handle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sweeps = 0
+        self._after_wakes: list[Callable[[], None]] = []
 
     def __len__(self) -> int:
         return self._count
@@ -92,6 +95,15 @@ class LongPolling:
         ]
         self._release(wanted, time_is_over=False)
 
+    def after_wakes(self, finish: Callable[[], None]) -> None:
+        """For a `wake`: call `finish` after all pulls that are woken together."""
+        self._after_wakes.append(finish)
+
+    def _finish_wakes(self) -> None:
+        finishes, self._after_wakes = self._after_wakes, []
+        for finish in finishes:
+            finish()
+
     def wake_topic(self, topic: str) -> None:
         """Run all pulls of a topic, whatever their filter."""
         pulls = [(pull, key) for key in self.held if key[0] == topic for pull in self.held[key]]
@@ -105,8 +117,8 @@ class LongPolling:
         """Return consumer group, topic and queue id of each held pull of an open connection."""
         return [(pull.group, *queue) for pull, queue in self._all() if not pull.is_closed()]
 
-    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> bool:
-        """Run the pull that waits longest and accepts a message; False: there is none.
+    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> HeldPull | None:
+        """Run and return the pull that waits longest and accepts a message, if there is one.
 
         Args:
             topic: as in `hold`.
@@ -118,15 +130,17 @@ class LongPolling:
             if pull.codes is None or not codes or any(code in pull.codes for code in codes):
                 self._release([(pull, key)], time_is_over=False)
                 if not pull.is_closed():
-                    return True
-        return False
+                    return pull
+        return None
 
     def reject(self, rejection: Rejection) -> None:
         """Respond to the held pulls for which `rejection` returns an error, and remove them."""
         for pull, key in self._all():
-            if pull.request is not None and (error := rejection(*pull.request)) is not None:
+            if pull.request is None:
+                continue
+            connection, command = pull.request()
+            if (error := rejection(connection, command)) is not None:
                 self._remove(pull, key)
-                connection, command = pull.request
                 connection.reply(command, error)
 
     def _remove(self, pull: HeldPull, key: _Queue) -> None:
@@ -159,6 +173,7 @@ class LongPolling:
             else:
                 self._released.append((pull, time_is_over))
         self._schedule_released()
+        self._finish_wakes()
 
     def _schedule_released(self) -> None:
         if self._released and self._next_iteration is None:
@@ -169,6 +184,7 @@ class LongPolling:
         for _ in range(min(len(self._released), _MAX_WOKEN)):
             _run(*self._released.popleft())
         self._schedule_released()
+        self._finish_wakes()
 
     def _sweep(self) -> None:
         self._timer = None
