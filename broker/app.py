@@ -75,7 +75,6 @@ class BrokerApp:
         """Open the store.
 
         Args:
-            config: the configuration.
             bootstrap: let the group continue with this node's log.
             force: with `bootstrap`, even if another node has a longer log.
             on_waiting: gets a sentence that names the nodes for which a new group waits.

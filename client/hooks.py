@@ -41,7 +41,7 @@ class Hooks:
 
         Args:
             topic: the topic.
-            properties: of the messages; what is added here reaches the consumers.
+            properties: the properties of the messages; what is added here reaches the consumers.
             count: the number of messages; 0 if they come from an iterator.
         """
         del topic, properties, count

@@ -127,7 +127,6 @@ class SteadyReplication:
         """Nothing is replicated yet.
 
         Args:
-            core: of this member.
             peers: its connections.
             timers: its timers.
             counts_written: written entries count before their fsync.
@@ -149,7 +148,7 @@ class SteadyReplication:
         self._on_commit = on_commit
         self._on_error = on_error
         self._closed = False
-        # The one that was started last, the other is None. It ends when the core drops it.
+        # At most one of `_leading` and `_following` is set. It ends when the core drops it.
         self._leading: SteadyLeader | None = None
         self._following: SteadyFollower | None = None
         # The leader that holds entries, and since when.

@@ -40,9 +40,8 @@ class GroupAddress(BrokerService):
 
         Args:
             broker: the state of the request handlers.
-            node: this node.
             server: serves the connections of clients.
-            tls: of the connections to the other nodes.
+            tls: the TLS settings of the connections to the other nodes.
         """
         self._broker = broker
         self._node = node

@@ -46,7 +46,6 @@ class SharedSocket(Holder):
         """Prepare the holder.
 
         Args:
-            config: of this node.
             folder: where the nodes have their Unix sockets.
             serve: returns a stopped acceptor that hands a socket's connections to the broker.
         """

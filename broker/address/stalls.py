@@ -56,7 +56,7 @@ def judge(
     Args:
         before: its report.
         after: its next report, at least `REPORT_INTERVAL_S` later.
-        broker_name: of this broker group.
+        broker_name: the name of this broker group.
         held: topics and queue ids for which a node held a pull of its group between the reports.
     """
     lost = {

@@ -37,7 +37,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """Describes a generation.
 
     Attributes:
-        version: of the format.
+        version: the version of the format.
         generation: its prefix.
         file_bytes: size of the group's log files.
         first_index: its first entry.
@@ -93,7 +93,7 @@ class Block(_Row, frozen=True, gc=False):
 
     Attributes:
         topic: "" for entries that belong to no queue; `queue_id` and `first_offset` are then 0.
-        queue_id: of the queue.
+        queue_id: the id of the queue.
         first_offset: queue offset of the first entry.
         count: number of entries.
         first_index: index of the first entry. The block belongs to the present topic of its name
@@ -102,7 +102,7 @@ class Block(_Row, frozen=True, gc=False):
         last_ms: store time of the last entry.
         at: first byte in the data object.
         size: bytes.
-        crc: of these bytes.
+        crc: the CRC of these bytes.
     """
 
     topic: str
@@ -130,7 +130,7 @@ class DataObject(_Row, frozen=True):
     """The entries of a piece whose topics have one retention class.
 
     Attributes:
-        name: of the object.
+        name: the name of the object.
         hours: the class; 0 is the default, and has the entries of no topic too.
         size: bytes.
         blocks: in the order of the object. A queue's blocks are adjacent and in log order.

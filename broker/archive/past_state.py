@@ -26,7 +26,7 @@ class PastState:
 
     Attributes:
         log: it comes from there.
-        index: of that entry.
+        index: the index of that entry.
         metadata: topics, consumer groups and offsets.
         snapshot_index: last entry of the snapshot that it starts from; -1 without one.
         rows: the queues in that snapshot.

@@ -38,9 +38,9 @@ def explain(text: str, right: str, url: str) -> tuple[type[StoreError], str]:
     """Return the class and the cause of an error.
 
     Args:
-        text: of obstore's exception.
+        text: the text of obstore's exception.
         right: the permission that the request needs, such as s3:PutObject.
-        url: of the server.
+        url: the URL of the server.
     """
     status, code = _find(_STATUS, text), _find(_CODE, text)
     if code == "NoSuchKey":  # not any 404: a wrong server must not pass for an empty archive

@@ -59,7 +59,6 @@ class DeliveryServices(BrokerService):
         """Create the services.
 
         Args:
-            config: of this broker.
             engine: the log.
             send_check: sends a transaction check to a producer.
             steady_ms: a monotonic clock.

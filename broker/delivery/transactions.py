@@ -67,7 +67,6 @@ class TransactionService(LeaderService):
         """Create the service; `lead` starts it.
 
         Args:
-            config: of this broker.
             node: has the topics; creates the topic for abandoned transactions.
             queues: the internal queues of `TRANSACTION_GROUP`.
             reader: reads half messages.

@@ -122,7 +122,7 @@ class _Node(NamedTuple):
     """A part of a filter.
 
     Attributes:
-        name: of a property.
+        name: the name of a property.
         is_constant: it is a literal with this `value`.
         is_condition: it is true, false or unknown.
     """

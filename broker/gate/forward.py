@@ -107,10 +107,9 @@ class Gate:
         """Create the gate of `node`.
 
         Args:
-            node: this node.
             hold_ms: longest wait of a request for a leader.
             access: signs what is sent to the leader.
-            tls: of the connection to the leader.
+            tls: the TLS settings of the connection to the leader.
             knows_consumers: this node knows all consumers also as a follower.
         """
         self._knows_consumers = knows_consumers

@@ -114,7 +114,6 @@ class GroupEngine(Engine):
         """Open the store.
 
         Args:
-            config: of the broker.
             events: callbacks.
             host: this machine unless given.
             bootstrap: let the group continue with this node's log.

@@ -35,7 +35,6 @@ class NameServerWatch:
         """Nothing is checked before `check`.
 
         Args:
-            node: this node.
             log_server: its log.
             reaches: returns whether this node reaches a name server.
             lets_reach: returns whether the node with this address reaches a name server.

@@ -75,7 +75,6 @@ class Node(BrokerNode):
         """Not ready yet.
 
         Args:
-            config: of this broker.
             metadata: built from the log.
             stats: counters.
             on_ready: is called when this node becomes the ready leader (True), and when it no

@@ -63,7 +63,6 @@ class Retention:
 
         Args:
             log_server: the log.
-            config: of this broker.
             metadata: has the log begin that was decided last.
             applied: returns the highest index dispatched here.
             disk_used_ratio: returns the use of this node's fullest disk, 0 to 1.

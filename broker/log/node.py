@@ -63,7 +63,6 @@ class BrokerNode(ABC):
         """Create a node that is not `ready` yet.
 
         Args:
-            config: the broker's configuration.
             metadata: topics and committed offsets.
             stats: counters.
             records: checks which messages fit the log.

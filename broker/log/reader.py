@@ -92,7 +92,7 @@ class Dispatched(Protocol):
 
     Attributes:
         metadata: topics and their settings.
-        queues: of all topics; whole only while `serving`.
+        queues: the queues of all topics; whole only while `serving`.
         serving: whether reads may be served.
     """
 
@@ -216,7 +216,7 @@ class MessageReader:
         """Select the messages of a pull, up to the limits, but always the first one.
 
         Args:
-            topic: of the queue.
+            topic: the topic of the queue.
             queue_id: 0-based.
             offset: queue offset wanted.
             max_count: maximum number of messages.
@@ -249,7 +249,7 @@ class MessageReader:
         """Find and read the messages of several pulls together; faster than `find` for each.
 
         Args:
-            topic: of the queues.
+            topic: the topic of the queues.
             wanted: queue id and queue offset of each pull.
             count: how many messages a pull gets, unless its queue ends before.
             max_count: a pull that would get more messages gets None.
@@ -455,7 +455,7 @@ class MessageReader:
             topic: topic of the queue.
             queue_id: 0-based.
             timestamp_ms: store time, ms since 1970.
-            upper: of the last message stored then or earlier instead.
+            upper: return the offset of the last message stored then or earlier instead.
         """
         # Store times never decrease along the log.
         wanted_ms = min(timestamp_ms + 1, _LAST_MS) if upper else timestamp_ms

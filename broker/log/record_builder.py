@@ -44,9 +44,9 @@ def encode_records(
     Args:
         messages: the messages.
         topics: topic of each, in UTF-8.
-        queue_offsets: of each.
+        queue_offsets: the queue offset of each.
         offsets: physical offset of each.
-        store_timestamp_ms: of all of them, ms since 1970.
+        store_timestamp_ms: the store time of all of them, ms since 1970.
         store_host: see `encode_record`.
     """
     return [
@@ -197,7 +197,7 @@ class RecordBuilder:
 
         Args:
             messages: at least one.
-            queue_offsets: of each.
+            queue_offsets: the queue offset of each.
             offsets: physical offset of each.
         """
         return encode_records(

@@ -37,7 +37,7 @@ class RetentionRules:
     Attributes:
         reserved_hours: how long messages are kept at least. Source: fileReservedTime.
         delete_when: hours of the day, local, in which files are removed.
-        max_used_ratio: of the disk, 0 to 1; above it, files are removed at any hour.
+        max_used_ratio: the used share of the disk, 0 to 1; above it, files are removed at any hour.
         force_ratio: above it, files are removed however young they are.
         force_enable: whether `force_ratio` applies. Source: cleanFileForciblyEnable.
         full_ratio: above it, writes are refused. Source: diskSpaceWarningLevelRatio.
@@ -82,7 +82,7 @@ class RetentionRules:
         Args:
             last_ms: time of the last write to each file, in ms since 1970, in the log's order.
             now_ms: ms since 1970.
-            hour: of the day, local, 0-23; None: remove files whatever `deleteWhen` says.
+            hour: the hour of the day, local, 0-23; None: remove files whatever `deleteWhen` says.
             used_ratio: use of the fullest disk, 0 to 1.
             vital_ratio: use of the fullest disk that the service needs, 0 to 1.
         """

@@ -73,7 +73,6 @@ async def restore_from_archive(
     """Fill the store of a stopped node. After a failure it cannot be opened, but restored again.
 
     Args:
-        config: of the node.
         archive: has the generation.
         generation: its prefix.
         until_ms: restore the entries that were stored before this time; None: all.

@@ -39,7 +39,6 @@ def back_up(config: BrokerConfig, backup: Path, report: Report) -> None:
     """Copy the store of a broker to `backup`, and check every message of the copy.
 
     Args:
-        config: of the broker.
         backup: a new folder, which appears when it is complete.
         report: gets a line of text for each step.
 
@@ -89,7 +88,6 @@ def restore(config: BrokerConfig, backup: Path, report: Report) -> None:
     The small files come first: a broker that is started before the log is whole finds damage.
 
     Args:
-        config: of the broker.
         backup: a folder that `back_up` has made.
         report: gets a line of text for each step.
 

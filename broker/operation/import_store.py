@@ -42,7 +42,6 @@ async def import_java_store(config: BrokerConfig, folders: Sequence[Path], repor
     """Fill the empty store of a stopped node.
 
     Args:
-        config: the node's configuration.
         folders: storePathRootDir of stopped nodes of one Java group; the most advanced one is used.
         report: gets a line of text for each step.
 

@@ -57,7 +57,6 @@ class StandaloneAppends(Appender, RecordLog):
         """Append to `commit_log`; its records are synced and visible.
 
         Args:
-            config: of this broker.
             commit_log: the log.
             records: builds records.
             queue_end: see `PendingAppends`.

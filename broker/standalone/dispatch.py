@@ -76,7 +76,6 @@ class StandaloneDispatcher(Dispatched):
         Args:
             commit_log: the log.
             queues: as they are at `applied`.
-            metadata: of this broker.
             deleted: returns the position below which records of a topic are not dispatched.
             threads: read records that are not in memory.
             applied: byte of the log.

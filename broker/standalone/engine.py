@@ -71,7 +71,6 @@ class StandaloneEngine(Engine, TopicFiles):
         """Open the store; checks the part of the log that may be damaged.
 
         Args:
-            config: of the broker.
             events: callbacks.
             host: this machine unless given.
             disk_used_ratio: returns the use of the fullest disk, 0 to 1.

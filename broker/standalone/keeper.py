@@ -51,12 +51,10 @@ class StandaloneKeeper(KeeperBase):
         """Nothing happens before `run`.
 
         Args:
-            config: of this broker.
             commit_log: the log.
             appends: its flusher.
             dispatcher: the queues.
             state: stores the bounds of the queues.
-            checkpoint: of the store.
             index: the key index, or None.
             on_failure: the node must stop.
         """

@@ -88,7 +88,6 @@ class StandaloneNode(BrokerNode):
         """Not ready before `open`.
 
         Args:
-            config: of this broker.
             metadata: already loaded.
             tables: the files of the metadata.
             stats: counters.

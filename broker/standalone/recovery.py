@@ -80,7 +80,7 @@ def open_commit_log(
     Args:
         folder: folder of the files; created if missing.
         segment_bytes: size of each file.
-        disk: of this machine unless given.
+        disk: the disk of this machine unless given.
         checkpoint: the checkpoint of the store.
         was_aborted: the previous process did not stop cleanly.
         lost_power: the machine may have lost power since. Only then can bytes be missing before

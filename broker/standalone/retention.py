@@ -94,7 +94,6 @@ class Retention:
 
         Args:
             commit_log: the log.
-            config: of this broker.
             host: clocks.
             disk_used_ratio: returns the use of the fullest disk, 0 to 1.
             dispatched: returns the position up to which records are in the queues; files with later

@@ -28,7 +28,7 @@ class Member:
     Attributes:
         client_id: chosen by the client.
         address: "ip:port" of the client.
-        language: of the client, from its requests.
+        language: the language of the client, from its requests.
         version: ordinal of the client's version, see MQVersion of RocketMQ.
         last_seen_ms: last heartbeat, on the clock of `now_ms`.
     """

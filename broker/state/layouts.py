@@ -140,7 +140,7 @@ def advanced(
 
     Args:
         topic: its present settings.
-        number: of the change.
+        number: the number of the change.
         phase: the phase after FENCED that is wanted.
         me: the name of this broker group.
         ends: are added to the change's cut.

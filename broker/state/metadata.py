@@ -85,8 +85,8 @@ class Metadata(State):
         """Apply one committed record.
 
         Args:
-            index: of its entry; a record that was applied before is skipped.
-            term: of its entry.
+            index: the index of its entry; a record that was applied before is skipped.
+            term: the term of its entry.
             payload: see `encode_op`.
 
         Returns:

@@ -25,7 +25,7 @@ class Change(msgspec.Struct):
     """One change.
 
     Attributes:
-        version: of the table with this change.
+        version: the version of the table with this change.
         row: the settings of a topic or of a group, or some consumer offsets.
     """
 

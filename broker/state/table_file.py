@@ -38,7 +38,7 @@ class TableFile:
         """Nothing is written yet.
 
         Args:
-            path: of the file; a missing folder is created.
+            path: the path of the file; a missing folder is created.
             disk: file system of the path.
             threads: runs the writes; None: the event loop's default executor.
             version: returns another value whenever the table has changed.

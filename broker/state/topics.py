@@ -293,10 +293,9 @@ def auto_create(
 
     Args:
         topics: the existing topics.
-        name: of the unknown topic; it has been checked.
+        name: the name of the unknown topic; it has been checked.
         default_topic: the topic whose settings are inherited, from the request.
         client_queue_nums: number of queues that the client asks for.
-        config: of this broker.
 
     Returns:
         The settings; None: refuse the send with code 17.

@@ -44,7 +44,6 @@ async def change_layout(
     """Give a topic new write queues, and return once they accept sends. It can be repeated.
 
     Args:
-        session: the connections.
         topic: it must exist at each group in `queues`; create it with 0 write queues.
         queues: the write queues by broker name, for every ledgermq group that has the topic; 0 at
             a group that only drains. Read queues are raised if necessary, and never lowered.

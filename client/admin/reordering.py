@@ -42,7 +42,6 @@ async def would_reorder(session: Session, topic: str, queues: Mapping[str, int])
     """Whether a change moves keys of a topic that holds messages; call it before the change.
 
     Args:
-        session: any.
         topic: the topic's name.
         queues: address of a leader -> its number of writable queues after the change.
     """

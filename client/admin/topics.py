@@ -97,10 +97,9 @@ async def put_topic(
     """Create or update a topic at one broker.
 
     Args:
-        session: the connections.
-        address: of a leader.
+        address: the address of a leader.
         settings: their attributes and layout are not sent.
-        changes: of attributes, each "+name=value" or "-name".
+        changes: changes of attributes, each "+name=value" or "-name".
         layout: the `layout_text` of all broker groups that get the topic.
     """
     header = CreateTopicRequest(
@@ -134,7 +133,6 @@ async def delete_topic(
     """Delete a topic at the leaders of a cluster, then at every name server.
 
     Args:
-        session: the connections.
         topic: its name.
         cluster: the cluster's name.
         leaders: see `leaders`.
@@ -186,7 +184,6 @@ async def topic_offsets(
     """Return the first and next offset of each queue of a topic.
 
     Args:
-        session: the connections.
         topic: its name.
         on_silent: called for each broker that does not answer, if another one does.
 

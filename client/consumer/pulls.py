@@ -141,7 +141,7 @@ class Puller:
         group: the consumer group.
         queue: the queue to pull.
         subscription: filters the messages.
-        max_messages: of one pull.
+        max_messages: the limit of one pull.
         suspend_ms: how long the broker may wait for a message; 0 for an immediate response.
         replier, deserializer: see `PullReply`.
 

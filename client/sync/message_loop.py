@@ -105,7 +105,6 @@ class MessageLoop:
     """The iterator of one `for` loop; has at most one unfinished message.
 
     Args:
-        handoff: of the consumer.
         loop_code: see `outcome_of`.
 
     Attributes:

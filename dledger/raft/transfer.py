@@ -77,7 +77,7 @@ def _can_take_over(s: RaftState, p: Progress) -> bool:
 
 
 def proceed(s: RaftState) -> None:
-    """Send the order when the target has all entries."""
+    """Send TimeoutNow once the target has caught up."""
     target = s.transfer_target
     if target is None or s.transfer_sent:
         return

@@ -38,7 +38,7 @@ class Ask:
 
     Attributes:
         t: returns a text in the user's language.
-        values: of the query or the form.
+        values: the values of the query or the form.
         operates: whether the user may change anything.
         drill: only for a cluster that runs on this machine for a trial.
     """

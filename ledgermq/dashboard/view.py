@@ -64,7 +64,7 @@ class Field:
 
     Attributes:
         kind: "text", "password", "number", "datetime-local", "area", "choice" or "hidden".
-        choices: of a "choice": value -> text; of a search, the values that it suggests.
+        choices: the options of a "choice": value -> text; of a search, the values that it suggests.
     """
 
     name: str

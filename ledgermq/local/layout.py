@@ -23,7 +23,7 @@ class Node:
         role: brokerRole of a master or slave, else "".
         store: its data; the endpoint has none.
         peers: dLegerPeers of a group's member, else "".
-        raft_port: of a group's member, else None.
+        raft_port: the Raft port of a group's member, else None.
         extra_conf: lines added to its configuration; they win.
         group_port: the port of the group address, which the group's members share; else None.
         name_servers: the addresses that the endpoint dials, unless they are those of the settings.

@@ -30,7 +30,7 @@ class Settings:
         deployment: one of `DEPLOYMENTS`.
         broker_port: the first broker's; None is RocketMQ's port for the deployment.
         dledger_port: the first Raft port.
-        proxy_port: of mqproxy; 0: the cluster has none.
+        proxy_port: the port of mqproxy; 0: the cluster has none.
         host: what brokers tell to clients; an IPv6 address has brackets.
         bind: where servers listen; "": on this machine only, unless `host` is for others.
         extra_conf: lines added to each broker's configuration.

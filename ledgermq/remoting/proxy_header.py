@@ -27,7 +27,7 @@ class ProxyHeader(NamedTuple):
     """The start of a connection.
 
     Attributes:
-        size: of the header in bytes; 0 if the connection has none.
+        size: the size of the header in bytes; 0 if the connection has none.
         source: the client's host and port; None if the header names none, as in a health check.
     """
 

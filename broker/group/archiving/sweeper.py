@@ -46,7 +46,7 @@ from ledgermq.broker.state.metadata import Metadata
 
 log = logging.getLogger(__name__)
 
-# Every point in time of so many hours stays restorable, even if messages of then have expired.
+# The window of point-in-time restores, in hours. Expired messages stay in the archive that long.
 RESTORE_HOURS: Final = 24
 _HOUR_MS = 3_600_000
 _SWEEP_HOURS: Final = 24
@@ -68,7 +68,7 @@ class _Sweep:
         restore_index: the restore points that must stay need the entries from this one on.
         restore_state: the metadata of the oldest of these restore points.
         is_trimmed: whether the committed trim covers the last directory that was read.
-        expired: of the newest piece that has expired together with all older ones read so far.
+        expired: the span of the newest piece up to which all pieces have expired.
         deleted: number of deleted objects.
         lost: a data object that readers need, and that cannot be uploaded again.
     """
@@ -114,7 +114,6 @@ class Sweeper(LeaderTask):
 
         Args:
             node: appends what has expired.
-            config: of this broker.
             store: the bucket or folder.
             clock: for the age of messages.
             needed: see `EngineEvents.needed_offsets`.

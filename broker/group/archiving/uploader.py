@@ -48,7 +48,7 @@ class UploadStatus:
     Attributes:
         problem: why the last round failed; "" after a success, and at a follower.
         failures: failed rounds.
-        uploaded_bytes: of all objects.
+        uploaded_bytes: the size of all objects.
     """
 
     problem: str = ""
@@ -99,7 +99,6 @@ class Uploader(LeaderTask):
 
         Args:
             node: attached to its log.
-            config: of this broker.
             store: the bucket or folder.
             hours_of: topic -> its retention class; it is called in a thread.
             on_damage: the local log cannot be read, so the node must stop.

@@ -53,7 +53,7 @@ class _Pop:
         rest: number of messages that are left in the queues.
         count: number of messages found.
         size: bytes of their records.
-        notes: of the messages, one for each queue.
+        notes: the pop notes of the messages, one for each queue.
         commits: futures that are done when the notes are committed.
         read_to: queue offset up to which each queue was read.
         waiting_for: queues in which the group must acknowledge earlier messages first.

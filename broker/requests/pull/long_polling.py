@@ -123,7 +123,7 @@ class LongPolling:
         Args:
             topic: as in `hold`.
             queue_id: as in `hold`.
-            codes: of new messages; empty: every pull accepts them.
+            codes: the tag codes of new messages; empty: every pull accepts them.
         """
         key = (topic, queue_id)
         for pull in list(self.held.get(key, ())):

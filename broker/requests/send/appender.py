@@ -52,7 +52,7 @@ class SendAppender:
         """Store the messages of one request, and respond.
 
         Args:
-            connection: of the sender.
+            connection: the connection of the sender.
             command: the request.
             header: its header.
             queue_id: the queue that the response names.

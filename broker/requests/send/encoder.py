@@ -129,7 +129,7 @@ class SendEncoder:
         """Start a batch. A send that would exceed a limit is left to the handlers.
 
         Args:
-            term: of the entries.
+            term: the term of the entries.
             tail: the next index and position of the log, its chain value, the room in its file.
             store_ms: store time of all records, ms since 1970.
             max_body: maximum bytes in the body of a request.

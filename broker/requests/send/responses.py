@@ -29,7 +29,6 @@ class SendResponses:
     """Encodes responses from a template, because no other response is sent as often.
 
     Attributes:
-        config: of this broker.
         cluster_property: is added to the properties of each message.
         texts: the constant parts of a response. They precede the code, the message ids, the queue
             id, the queue offset, the unique key (optional), the recall handle (optional) and the
@@ -89,9 +88,8 @@ class SendResponses:
         """Return the response frame for a stored send.
 
         Args:
-            context: of the request.
             code: the `status` of its append.
-            queue_offset: of its first message.
+            queue_offset: the queue offset of its first message.
             ids: the ids of its messages, separated by commas.
             recall_handle: see the method.
         """

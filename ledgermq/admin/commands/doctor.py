@@ -67,11 +67,11 @@ class Facts:
     Attributes:
         infos: the brokers that each name server has.
         silent: name servers that do not answer.
-        figures: of each broker, or its error (28).
+        figures: the statistics of each broker, or its error (28).
         at_group_address: the same for the node that responds at each group address.
         vip: brokers whose port for old clients does not answer.
         archive_access: brokers that cannot use their archive, with the cause.
-        routes: of the topics to check; None for a topic that is not there.
+        routes: the routes of the topics to check; None for a topic that is not there.
         cuts: the layouts and cuts of all topics.
         consumers: by group and client id.
         users: by cluster, broker address and name; of each broker that stores its own.

@@ -24,7 +24,6 @@ class Draining:
 
     Args:
         common: the command's options.
-        session: its connections.
         where: names the old brokers in the output.
         abandon: the consumer groups whose backlog does not count.
     """

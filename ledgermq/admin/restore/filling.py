@@ -29,7 +29,6 @@ class Filling:
     """One run.
 
     Attributes:
-        session: the connections.
         target: the restored topic.
         plan: its queues and cuts.
         sources: the archived topic, by broker name.

@@ -42,8 +42,8 @@ async def dial(
 
     Args:
         make: returns the protocol; it may be called twice.
-        address: of the other side.
-        port: of the other side.
+        address: the address of the other side.
+        port: the port of the other side.
         host: the name that led to the address; its certificate may have to contain it.
         tls: None for a plain connection.
 

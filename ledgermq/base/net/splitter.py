@@ -14,7 +14,7 @@ class FrameSplitter:
 
     Attributes:
         max_frame_bytes: a longer frame is refused; may be changed between two calls.
-        received_bytes: of the partially received frame, including its length field.
+        received_bytes: the size of the partially received frame, including its length field.
 
     Invariant: the buffer holds the start of one frame, never more than `max_frame_bytes`
     plus one received chunk.

@@ -59,7 +59,7 @@ class TopicLayout(Body):
 
     Attributes:
         number: counts the changes; 0 before the first.
-        phase: of the last change.
+        phase: the phase of the last change.
         queues: the write queues of each group that takes part in it; 0 at one that only drains.
         mark: `layout_mark` of the queues; 0 while there are none.
         is_strict: until the change is settled, sends without a mark are rejected.

@@ -80,7 +80,7 @@ class NotificationRequest(PollingInfoRequest):
     Attributes:
         poll_time: how long the broker may hold the request, ms.
         order: the next pop will be in order.
-        attempt_id: of that pop.
+        attempt_id: the id of that pop.
     """
 
     poll_time: Int64

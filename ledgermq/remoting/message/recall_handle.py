@@ -16,7 +16,7 @@ class RecallHandle(NamedTuple):
 
     Attributes:
         topic: the topic of the message.
-        broker_name: of the broker group that stores the message.
+        broker_name: the name of the broker group that stores the message.
         due_ms: when it is due, as text.
         unique_key: the sender's id of the message.
     """
