@@ -30,7 +30,7 @@ from ledgermq.broker.state.parts.archive import ArchiveTrim, TopicExpire
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.groups import GroupCreate, GroupDelete, GroupPut
 from ledgermq.broker.state.parts.log import LogBegin, MembersPut, Noop
-from ledgermq.broker.state.parts.topics import TimedTopicPut, TopicCreate, TopicDelete, TopicPut
+from ledgermq.broker.state.parts.topics import TopicCreate, TopicDelete, TopicPut
 from ledgermq.broker.state.parts.users import UserOp
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.broker.state.stats import BrokerStats
@@ -256,6 +256,7 @@ class Node(BrokerNode):
                 " set tieredStorageLevel=DISABLE"
             )
 
+    @override
     async def change(self, op: Op, on_done: OnDone | None = None) -> None:
         """Append a change and wait; `on_done` is called even if the caller was cancelled."""
         if not self.takes_appends:
@@ -275,10 +276,6 @@ class Node(BrokerNode):
         name = config.topic_name
         if name in self._deleting or self.metadata.topics.get(name) != config:
             await self.change(TopicPut(config=config))
-
-    @override
-    async def put_timed_topic(self, config: TopicConfig) -> None:
-        await self.change(TimedTopicPut(config=config))
 
     async def expire(self, topic: str, settings_index: int, first_offsets: dict[int, int]) -> None:
         """Raise the first offsets of a topic's queues at every replica; see `TopicExpire`."""

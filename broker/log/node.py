@@ -15,6 +15,7 @@ from ledgermq.broker.interfaces import (
 )
 from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.metadata_format import Op
 from ledgermq.broker.state.offset_buffer import OffsetBuffer
 from ledgermq.broker.state.offset_keys import FlatOffsets, to_table
 from ledgermq.broker.state.parts.users import UserOp
@@ -249,11 +250,10 @@ class BrokerNode(ABC):
     async def put_topic(self, config: TopicConfig) -> None:
         """Create the topic or replace its settings."""
 
-    async def put_timed_topic(self, config: TopicConfig) -> None:
-        """Do the same as `put_topic`, and apply `reserve.time` from now on; only in a group."""
+    async def change(self, op: Op) -> None:
+        """Append a metadata record, and wait until it is applied; only a broker group has them."""
         raise PeerError(
-            ResponseCode.INVALID_PARAMETER,
-            f"reserve.time of topic {config.topic_name} needs a broker group",
+            ResponseCode.INVALID_PARAMETER, f"{op.__struct_config__.tag} needs a broker group"
         )
 
     @abstractmethod

@@ -13,6 +13,7 @@ from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
 from ledgermq.broker.state.features import Feature
+from ledgermq.broker.state.parts.topics import TimedTopicPut
 from ledgermq.remoting.bodies.layout import parse_layout
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
@@ -97,7 +98,10 @@ async def put_topics(
 async def _put(
     broker: RequestContext, settings: _Settings, queues: dict[str, int] | None = None
 ) -> None:
-    put = broker.node.put_timed_topic if settings.is_timed else broker.node.put_topic
+    async def put_timed(topic: TopicConfig) -> None:
+        await broker.node.change(TimedTopicPut(config=topic))
+
+    put = put_timed if settings.is_timed else broker.node.put_topic
     await broker.layouts.stored.put_settings(settings.topic, put, queues or {})
 
 

@@ -16,6 +16,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.archive import TopicExpire
+from ledgermq.broker.state.parts.topics import TimedTopicPut
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
 from ledgermq.remoting.message.record import peek_record
 from tests.sim.invariants import require
@@ -75,7 +76,7 @@ class Expiry:
         if known := node.metadata.topics.get(topic):
             attributes = known.attributes | {RESERVE_TIME: str(hours)}
             with suppress(PeerError):
-                await node.put_timed_topic(replace(known, attributes=attributes))
+                await node.change(TimedTopicPut(config=replace(known, attributes=attributes)))
 
     # --- rules --------------------------------------------------------------------------------
 
