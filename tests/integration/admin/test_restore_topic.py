@@ -97,7 +97,7 @@ async def test_a_deleted_topic_comes_back_with_its_offsets(shop):
     before, lag = await stored(shop), await shop.admin.lag("stock")
     await shop.admin.delete_topic("T")
     result = await shop.run("restoreTopic -t T --offsets")
-    assert result.lines[-1] == "T is restored, with 46 messages."
+    assert result.lines[-2] == "T is restored, with 46 messages."
     assert "restoring: 100 %" in result.err
     assert await stored(shop) == before
     assert [q.committed for q in await shop.admin.lag("stock")] == [q.committed for q in lag]
