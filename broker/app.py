@@ -50,7 +50,6 @@ log = logging.getLogger(__name__)
 
 # Intervals of repeated jobs.
 _SAMPLE_STATS_S = 1.0
-_READ_RULES_S = 1.0
 _LOOK_UP_HOST_S = 30.0
 # Longest wait of a stop for clients that still send.
 _LAST_SENDS_S = 0.5
@@ -242,7 +241,7 @@ class BrokerApp:
             host = self.config.metrics_prom_exporter_host or self.config.bind_address
             await self._metrics.start(host, port)
         jobs = [job for service in self.services for job in service.jobs()]
-        jobs += (_SAMPLE_STATS_S, self._sample_stats), (_READ_RULES_S, self.access.reload)
+        jobs.append((_SAMPLE_STATS_S, self._sample_stats))
         self.config.store_host.on_change = self._on_address
         if self.config.store_host.may_change:
             jobs.append((_LOOK_UP_HOST_S, self._look_up_host))

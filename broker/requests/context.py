@@ -35,6 +35,7 @@ from .users.changes import UserChanges
 from .users.sync import UserSync
 
 _CHECK_AGAIN_S = 1.0
+_READ_RULES_S = 1.0
 _EXPIRE_CLIENTS_S = 10.0
 
 
@@ -112,7 +113,7 @@ class RequestContext(BrokerService):
 
     @override
     def jobs(self) -> Iterable[Job]:
-        return [(_EXPIRE_CLIENTS_S, self.manager.expire)]
+        return [(_EXPIRE_CLIENTS_S, self.manager.expire), (_READ_RULES_S, self._reload_rules)]
 
     @override
     def lead(self, ready: bool) -> None:
@@ -144,19 +145,23 @@ class RequestContext(BrokerService):
             self.waiting_pops.wake_topic(name)
             self.waiting_notifications.wake_topic(name)
 
-    def user_changed(self, name: str) -> None:
-        """Apply a change of a user to its held requests and its connected clients."""
-        if self.access.users.authenticates:
+    def _reload_rules(self) -> None:
+        if self.access.reload():
+            self.user_changed(None)
+
+    def user_changed(self, name: str | None) -> None:
+        """Apply a change of a user to its held requests and connected clients; None: of all."""
+        if self.access.enabled:
             self._check_again(name)
             # A request that passed the guard just before the change may be held a moment later.
             asyncio.get_running_loop().call_later(_CHECK_AGAIN_S, self._check_again, name)
 
-    def _check_again(self, name: str) -> None:
+    def _check_again(self, name: str | None) -> None:
         for held in (self.polling, self.waiting_pops, self.waiting_notifications):
             held.reject(partial(self.access.rejection, name))
         # Otherwise consumers keep their queues and producers get checks until they expire.
         for connection in self.clients.connections():
-            if connection.account != name:
+            if name not in (None, connection.account):
                 continue
             if self.access.is_revoked(connection):
                 self.manager.connection_closed(connection)

@@ -63,6 +63,7 @@ class Access:
     ) -> None:
         """Use the accounts of `files` if `enabled`, and `users` if they are authenticated."""
         self.files = files
+        self._reported = self.rules
         self.checks_files = enabled
         self.users = users or UserTable()
         self.enabled = enabled or self.users.authenticates
@@ -147,10 +148,12 @@ class Access:
             )
         return found
 
-    def reload(self) -> None:
-        """Read the rules if their files have changed."""
+    def reload(self) -> bool:
+        """Read changed files; return whether the rules have changed since the last call."""
         if self.files is not None:
             self.files.reload()
+        before, self._reported = self._reported, self.rules
+        return self.checks_files and self.rules is not before
 
     def guarded(self, registry: ProcessorRegistry) -> ProcessorRegistry:
         """The registry, with a check before each handler if that is enabled.
@@ -191,10 +194,10 @@ class Access:
         return self.guard is None or self.guard.allows(_sender(command), remote, need)
 
     def rejection(
-        self, name: str, connection: Connection, command: RemotingCommand
+        self, name: str | None, connection: Connection, command: RemotingCommand
     ) -> RemotingCommand | None:
-        """Check a request again if the account `name` has sent it; return the error, if any."""
-        if self.guard is not None and _sender(command) == name:
+        """Check a request of the account `name` again, None: of any; return the error, if any."""
+        if self.guard is not None and name in (None, _sender(command)):
             try:
                 self.guard.check(connection.remote, command)
             except PeerError as e:

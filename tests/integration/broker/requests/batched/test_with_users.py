@@ -9,7 +9,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_record
 from tests.integration.broker.app.test_users import do, set_up
 from tests.support import until
-from tests.support.access import signed
+from tests.support.access import ADMIN, READER, RULES, signed, write_rules
 from tests.support.brokers import Brokers
 from tests.support.requests import pull_request, send_request
 from tests.support.users import SHOP, WITH_USERS, update_user
@@ -54,3 +54,15 @@ async def test_leader_and_follower_check_each_frame(tmp_path: Path) -> None:
                 ResponseCode.NO_PERMISSION, "User:shop is disabled.",
             )  # fmt: skip
             assert (client.offer(send), client.offer(held)) == (0, 0)
+
+
+async def test_a_change_of_plain_acl_applies_to_a_held_pull(tmp_path: Path) -> None:
+    conf = write_rules(tmp_path / "conf")
+    async with Brokers(tmp_path, acl_enable=True, file=conf) as group:
+        node = await group.leader()
+        await group.ask(node, signed(ADMIN, send_request("Orders")))
+        await group.ask(node, signed(ADMIN, pull_request("Orders", 0)))
+        client = Served(node).client()
+        assert client.offer(by(READER, pull_request("Orders", 1, sys_flag=6))) == 1
+        write_rules(conf.parent, RULES.replace("Secret=DENY", "Orders=DENY"))
+        assert (await client.responses(1))[0].code == ResponseCode.NO_PERMISSION
