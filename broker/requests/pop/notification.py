@@ -57,6 +57,8 @@ async def _run(
     check_reader(broker.config, broker.metadata, group, topic, queue_id)
     await broker.popped.ready()
     if any(_has_message(broker, header, queue) for queue in _queues(broker, header)):
+        if connection.closed:
+            broker.waiting_notifications.wake_next(group, topic, max(queue_id, ANY_QUEUE))
         return _response(has_message=True)
     if mono_ms() >= deadline_ms or refuse_oversized(command) is not None:
         return _response(has_message=False)

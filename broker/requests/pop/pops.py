@@ -133,9 +133,9 @@ async def _run(
             p.rest += max(end - _position(broker, header, queue), 0)
     for commit in p.commits:
         await commit
+    if p.rest and (p.notes or connection.closed):
+        broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
     if p.notes:
-        if p.rest:
-            broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
         broker.stats.on_get(header.topic, header.consumer_group, p.count, p.size)
         # Without a slave the pop succeeds all the same: a failover only repeats its messages, but
         # an error would use up their retries.

@@ -120,6 +120,8 @@ class LongPolling:
     def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> HeldPull | None:
         """Run and return the pull that waits longest and accepts a message, if there is one.
 
+        A pull whose client has gone, or does not read its responses, does not count.
+
         Args:
             topic: as in `hold`.
             queue_id: as in `hold`.
@@ -129,7 +131,7 @@ class LongPolling:
         for pull in list(self.held.get(key, ())):
             if pull.codes is None or not codes or any(code in pull.codes for code in codes):
                 self._release([(pull, key)], time_is_over=False)
-                if not pull.is_closed():
+                if not pull.is_closed() and (not pull.request or pull.request()[0].serves_now()):
                     return pull
         return None
 

@@ -6,9 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.remoting import frame
 from ledgermq.remoting.command import RemotingCommand, request
 from tests.support import until
 from tests.support.standalone import StandaloneBroker
+
+from .batched.clients import Served
 
 WAIT_MS = 20_000
 
@@ -82,3 +85,21 @@ async def test_number_of_waiting_pops(broker: StandaloneBroker) -> None:
 )
 async def test_refusals(broker: StandaloneBroker, changes: dict[str, object], code: int) -> None:
     assert (await broker.ask(ask(200054, **changes))).code == code
+
+
+@pytest.mark.parametrize("code", [200050, 200054])
+async def test_a_client_that_leaves_as_it_is_woken_passes_the_message_on(
+    broker: StandaloneBroker, code: int
+) -> None:
+    requests, served = broker.app.requests, Served(broker.app)
+    held = requests.waiting_pops if code == 200050 else requests.waiting_notifications
+    leaving, staying = served.client(), served.client()
+    for count, client in enumerate([leaving, staying], 1):
+        client.write(frame.encode(ask(code, pollTime=60_000))[4:])
+        await until(lambda count=count: held.count("CG", "T", -1) == count)
+    serve, soon = leaving.serve, asyncio.get_running_loop().call_soon
+    leaving.serve = lambda *woken: (soon(leaving.connection_lost, None), serve(*woken))
+    await broker.send("T")
+    await until(lambda: not held.count("CG", "T", -1))
+    response = (await staying.responses())[0]
+    assert response.body or response.ext["hasMsg"] == "true"

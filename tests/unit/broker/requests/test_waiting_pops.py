@@ -1,5 +1,7 @@
 """New messages wake as many held pops as they need."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from ledgermq.broker.requests.pop.waiting_pops import ANY_QUEUE, WaitingPops
@@ -14,4 +16,15 @@ async def test_messages_of_three_queues(takes: int, woken: int) -> None:
         waiting.hold(group, "T", ANY_QUEUE, pop)
     waiting.arrived({("T", queue_id): [0, 0] for queue_id in range(3)})
     assert (waiting.count("G", "T", ANY_QUEUE), len(runs)) == (4 - woken, woken + 1)
+    waiting.close()
+
+
+async def test_a_client_that_reads_no_responses_does_not_keep_the_others_waiting() -> None:
+    waiting, runs = WaitingPops(), list[bool]()
+    for reads in (False, True, True):
+        request = SimpleNamespace(serves_now=lambda reads=reads: reads), None
+        pop = HeldPull(1 << 60, None, runs.append, lambda: False, "G", lambda r=request: r, 32)
+        waiting.hold("G", "T", ANY_QUEUE, pop)
+    waiting.arrived({("T", 0): [0]})
+    assert (waiting.count("G", "T", ANY_QUEUE), len(runs)) == (1, 2)
     waiting.close()
