@@ -99,8 +99,9 @@ class Consumer:
         drain_timeout: seconds that messages under way get to finish when the consumer stops.
         handler_timeout: seconds that a message may take. Then the handler of `run` is cancelled,
             and the message counts as failed. A loop and a thread go on, so the message may be
-            processed twice; with `ordered` it stays with them. None: any time, but 15 minutes once
-            pulling pauses behind the message. A warning comes after 60 s.
+            processed twice; with `ordered` it stays with them. With None, a message times out only
+            after its queue has been paused for it for 15 minutes; see `max_cached_messages`. A
+            warning is logged after 60 s.
         ordered: deliver messages that were sent with the same `key` one after the other, and repeat
             a failing one before the next; other keys go on. Messages without a key keep the order
             of their queue.
