@@ -31,6 +31,14 @@ def mqadmin() -> str:
     return "\n\n".join(parts)
 
 
+def mqadmin_unsupported() -> str:
+    """Return a table row for each set of RocketMQ's subcommands that mqadmin lacks."""
+    return "\n".join(
+        f"| {', '.join(f'`{name}`' for name in names.split())} | {_escaped(instead)} |"
+        for names, instead in mqadmin_module._ELSEWHERE.items()
+    )
+
+
 def ledgermq() -> str:
     """Return the subcommands of ledgermq."""
     context = click.Context(cli.cli, info_name="ledgermq")
