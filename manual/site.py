@@ -67,6 +67,9 @@ def _place(file: Path) -> Path:
 def _stage(folder: Path, language: str) -> None:
     """Copy the pages of one language; English ones fill in where there is no Chinese twin."""
     shutil.copytree(HERE / "theme", folder / "theme")
+    if language == "en":
+        # Each site searches only its own pages, so Chinese queries find this page of links.
+        shutil.copy(HERE / "chinese.md", folder)
     for file in [*(ROOT / name for name in _TOP), *_DOCS.rglob("*.*")]:
         if ".zh" in file.suffixes:
             continue
