@@ -71,13 +71,7 @@ class GroupCheck(RecordCheck):
     """Checks records against their entries; its limit is the index of the last visible entry."""
 
     head_bytes = entry.HEADER_BYTES
-
-    @override
-    def _count_usual(
-        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
-    ) -> tuple[int, int]:
-        queue = self._topic, self._queue_id
-        return count_usual_entries(heads, records, units, offsets, queue, self._limit)
+    count_usual = staticmethod(count_usual_entries)
 
     @override
     def _is_intact(self, head: bytes, record: bytes, unit: Unit, offset: int) -> bool:
@@ -89,7 +83,7 @@ class GroupCheck(RecordCheck):
             return False
         return (
             header.pos == unit.physical_offset - entry.HEADER_BYTES
-            and header.log_index <= self._limit
+            and header.log_index <= self.limit
             and header.body_crc in (0, crc32(record))
             and header.body_len == unit.size
             and self._matches(peek, unit, offset)

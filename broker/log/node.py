@@ -291,13 +291,12 @@ class BrokerNode(ABC):
             queue_id: 0-based.
             offset: queue offset that the group will read next.
         """
-        if self.query_offset(group, topic, queue_id) != offset:
-            self._offsets.put(group, topic, queue_id, offset)
+        self.commit_offsets(group, topic, {queue_id: offset})
 
     def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
         """`commit_offset` for several queues of a topic, by queue id."""
-        for queue_id, offset in offsets.items():
-            self.commit_offset(group, topic, queue_id, offset)
+        applied = self.metadata.offsets.get(group, {}).get(topic, {})
+        self._offsets.put_changed(group, topic, offsets, applied)
 
     async def put_offsets(self, offsets: FlatOffsets) -> None:
         """Set consumer offsets for an operator; keys are group, topic and queue id."""

@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Final, Protocol
 
 from ledgermq.base.errors import PeerError, StorageError
@@ -23,6 +24,7 @@ from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message.record import peek_record
 
 from .history import History, OldMessages
+from .recent import BatchedPull, Found, select_units, split_records
 from .record_check import RecordCheck
 
 MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -30,14 +32,6 @@ MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 _LAST_MS: Final = (1 << 63) - 1
 _FOUND = PullStatus.FOUND
 _TOO_SMALL = PullStatus.OFFSET_TOO_SMALL
-
-# Pulls are read together until they have this many bytes.
-_READ_TOGETHER_BYTES = 512 << 10
-
-# Messages of one pull: queue id, queue, their queue offsets, their concatenated records.
-Recent = tuple[int, ConsumeQueue, range, bytes]
-# The same before the read: position of the pull, queue id, queue, offsets, units, their bytes.
-_Selected = tuple[int, int, ConsumeQueue, range, list[Unit], int]
 
 
 def is_recent(behind_bytes: int, max_percent: int, memory_bytes: int) -> bool:
@@ -201,6 +195,13 @@ class MessageReader:
         # The topic had more queues; their popped messages must still be redelivered.
         return queues.find(topic, queue_id) or queues.empty_queue
 
+    def queues_of(self, topic: str, pulls: list[BatchedPull]) -> list[ConsumeQueue]:
+        """`queue` for each pull."""
+        dispatched = self._dispatched
+        is_served = dispatched.serving and topic in dispatched.metadata.topics
+        known = dispatched.queues.by_key if is_served else {}
+        return [known.get((topic, pull[0])) or self.queue(topic, pull[0]) for pull in pulls]
+
     # --- pulls --------------------------------------------------------------------------------
 
     def find(
@@ -239,64 +240,23 @@ class MessageReader:
         return select_matches(queue, offset, units, max_count, max_bytes, codes)
 
     def read_recent(
-        self,
-        topic: str,
-        wanted: Sequence[tuple[int, int]],
-        count: int,
-        max_count: int,
-        max_bytes: int,
-    ) -> list[Recent | None]:
-        """Find and read the messages of several pulls together; faster than `find` for each.
-
-        Args:
-            topic: the topic of the queues.
-            wanted: queue id and queue offset of each pull.
-            count: how many messages a pull gets, unless its queue ends before.
-            max_count: a pull that would get more messages gets None.
-            max_bytes: so does one with more bytes of records.
+        self, topic: str, pulls: list[BatchedPull], limits: tuple[int, int, int]
+    ) -> tuple[list[Found], list[BatchedPull]]:
+        """Find and read the messages of several pulls together; see `select_units`.
 
         Returns:
-            The result of each pull; None also unless its messages are recent and in memory.
+            The pulls whose messages are recent, in memory and within `limits`; and the others.
         """
-        results: list[Recent | None] = [None] * len(wanted)
-        selected: list[_Selected] = []
-        total = 0
-        for n, (queue_id, offset) in enumerate(wanted):
-            queue = self.queue(topic, queue_id)
-            offsets = range(offset, min(offset + count, queue.max_offset))
-            if not offsets or offsets.stop - offset > max_count:
-                continue
-            try:
-                units = queue.read_nowait(offset, len(offsets))
-            except StorageError:
-                continue  # `find` reports it
-            if units and len(units) == len(offsets) and (size := bytes_of(units)) <= max_bytes:
-                selected.append((n, queue_id, queue, offsets, units, size))
-                total += size
-            if total > _READ_TOGETHER_BYTES:
-                self._read_selected(topic, selected, results)
-                selected, total = [], 0
-        if selected:
-            self._read_selected(topic, selected, results)
-        return results
-
-    def _read_selected(
-        self, topic: str, selected: list[_Selected], results: list[Recent | None]
-    ) -> None:
-        """Read the records, and put those that pass their check into `results`."""
-        source = self._source
-        all_units = [unit for one in selected for unit in one[4]]
-        gathered = source.gather_nowait(all_units) if self.is_recent(min(all_units)[0]) else None
-        if gathered is None:
-            return
-        heads, records = gathered
-        head_bytes, head_at, at = len(heads) // len(all_units), 0, 0
-        for n, queue_id, queue, offsets, units, size in selected:
-            head_end = head_at + head_bytes * len(units)
-            body = records[at : at + size]
-            if source.check(topic, queue_id).passes(heads[head_at:head_end], body, units, offsets):
-                results[n] = queue_id, queue, offsets, body
-            head_at, at = head_end, at + size
+        found: list[Found] = []
+        left: list[BatchedPull] = []
+        source, queues, at = self._source, self.queues_of(topic, pulls), 0
+        while at < len(pulls):
+            at, selected, units = select_units(pulls, queues, at, limits, left)
+            if units and self.is_recent(min(units)[0]) and (read := source.gather_nowait(units)):
+                found += split_records(selected, *read, partial(source.check, topic), left)
+            else:
+                left += [one[0] for one in selected]
+        return found, left
 
     async def find_later(
         self,

@@ -5,11 +5,16 @@ check reaches a client.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import ClassVar
 
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.remoting.message.record import RecordPeek
+
+# Takes the arguments of `passes`, topic and queue id, and the limit; returns a count and its bytes.
+CountUsual = Callable[
+    [bytes, bytes, Sequence[Unit], Sequence[int], tuple[bytes, int], int], tuple[int, int]
+]
 
 
 class RecordCheck(ABC):
@@ -17,15 +22,18 @@ class RecordCheck(ABC):
 
     Attributes:
         head_bytes: size of the header that the log has before each record.
+        count_usual: checks quickly up to the first damaged or rare record.
+        topic: of the queue, encoded.
+        limit: records after it are not visible yet; each subclass states its unit.
     """
 
     head_bytes: ClassVar[int]
+    count_usual: CountUsual
 
     def __init__(self, topic: str, queue_id: int, limit: int) -> None:
-        """Records after `limit` are not visible yet; each subclass states its unit."""
-        self._topic = topic.encode()
+        self.topic = topic.encode()
         self._queue_id = queue_id
-        self._limit = limit
+        self.limit = limit
 
     def passes(
         self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
@@ -38,7 +46,8 @@ class RecordCheck(ABC):
             units: places of the records.
             offsets: queue offsets of the records.
         """
-        count, at = self._count_usual(heads, records, units, offsets)
+        queue = self.topic, self._queue_id
+        count, at = self.count_usual(heads, records, units, offsets, queue, self.limit)
         while count < len(units):
             unit, head_at = units[count], count * self.head_bytes
             head, record = heads[head_at : head_at + self.head_bytes], records[at : at + unit.size]
@@ -59,12 +68,6 @@ class RecordCheck(ABC):
         return found if self.passes(heads, b"".join(found), units, offsets) else None
 
     @abstractmethod
-    def _count_usual(
-        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
-    ) -> tuple[int, int]:
-        """Check quickly up to the first damaged or rare record; return the count and the bytes."""
-
-    @abstractmethod
     def _is_intact(self, head: bytes, record: bytes, unit: Unit, offset: int) -> bool:
         """Check one record slowly, whatever its kind."""
 
@@ -72,7 +75,7 @@ class RecordCheck(ABC):
         """Whether a record has the place that its unit and its queue give it."""
         return (
             peek.size == unit.size
-            and peek.topic == self._topic
+            and peek.topic == self.topic
             and peek.queue_id == self._queue_id
             and peek.queue_offset == offset
             and peek.physical_offset == unit.physical_offset

@@ -21,6 +21,7 @@ _HOSTS_V6 = SysFlag.BORN_HOST_V6 | SysFlag.STORE_HOST_V6
 
 @twin_in("_pulls")
 def count_usual_records(
+    _heads: bytes,
     records: bytes,
     units: Sequence[Unit],
     offsets: Sequence[int],
@@ -65,13 +66,7 @@ class StandaloneCheck(RecordCheck):
     """
 
     head_bytes = 0
-
-    @override
-    def _count_usual(
-        self, heads: bytes, records: bytes, units: Sequence[Unit], offsets: Sequence[int]
-    ) -> tuple[int, int]:
-        queue = self._topic, self._queue_id
-        return count_usual_records(records, units, offsets, queue, self._limit)
+    count_usual = staticmethod(count_usual_records)
 
     @override
     def _is_intact(self, head: bytes, record: bytes, unit: Unit, offset: int) -> bool:
@@ -79,4 +74,4 @@ class StandaloneCheck(RecordCheck):
             peek = peek_record(record, check_crc=True)
         except RecordError:
             return False
-        return self._matches(peek, unit, offset) and unit.physical_offset + unit.size <= self._limit
+        return self._matches(peek, unit, offset) and unit.physical_offset + unit.size <= self.limit

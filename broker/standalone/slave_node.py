@@ -32,9 +32,10 @@ class SlaveNode(StandaloneNode):
         return self._tables.for_master
 
     @override
-    def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        self.for_master[group, topic, queue_id] = offset
-        self._apply(OffsetsPut(offsets={group: {topic: {queue_id: offset}}}))
+    def commit_offsets(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        for queue_id, offset in offsets.items():
+            self.for_master[group, topic, queue_id] = offset
+            self._apply(OffsetsPut(offsets={group: {topic: {queue_id: offset}}}))
 
     @override
     async def put_offsets(self, offsets: FlatOffsets) -> None:

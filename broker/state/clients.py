@@ -5,7 +5,7 @@ its own table, because clients send heartbeats to every broker that they know. S
 ConsumerManager and ProducerManager of RocketMQ.
 """
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
@@ -60,7 +60,7 @@ class ConsumerGroup(Generic[C]):
     message_model: str = "CLUSTERING"
     consume_from_where: str = "CONSUME_FROM_LAST_OFFSET"
     fingerprint: int | None = None
-    pulled: dict[tuple[str, int], int] = field(default_factory=dict)
+    pulled: dict[str, dict[int, int]] = field(default_factory=dict)
 
     def clients(self) -> dict[C, Member]:
         """Return each client once, see `_one_per_client`."""
@@ -204,7 +204,7 @@ class ClientTable(Generic[C]):
     def pull_offset(self, group: str, topic: str, queue_id: int) -> int:
         """The queue offset up to which the group's members have pulled; 0 when unknown."""
         known = self._consumers.get(group)
-        return known.pulled.get((topic, queue_id), 0) if known else 0
+        return known.pulled.get(topic, {}).get(queue_id, 0) if known else 0
 
     def groups_of_topic(self, topic: str) -> list[str]:
         """Consumer groups with connected members that subscribe the topic, sorted."""
@@ -267,11 +267,11 @@ class ClientTable(Generic[C]):
         if is_changed and data.group_name not in change.changed_groups:
             change.changed_groups.append(data.group_name)
 
-    def pulled(self, group: str, topic: str, queue_id: int, offset: int) -> None:
-        """Store how far a connected group has pulled."""
+    def pulled(self, group: str, topic: str, offsets: Mapping[int, int]) -> None:
+        """Store how far a connected group has pulled, by queue id."""
         known = self._consumers.get(group)
         if known is not None:
-            known.pulled[topic, queue_id] = offset
+            known.pulled.setdefault(topic, {}).update(offsets)
 
     # --- consumers of other nodes -------------------------------------------------------------
 

@@ -5,9 +5,10 @@ arrived, or until this node no longer leads.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult, OnDone
@@ -24,7 +25,7 @@ _OFFSET_BYTES = 32
 _Row = tuple[str, str, int, int]
 
 
-class _Moved(NamedTuple):
+class _Moved(Struct, gc=False):
     """A changed offset, and the number of writes of the buffer before it arrived.
 
     The value alone does not tell which record holds it: an offset can return to an earlier value.
@@ -78,6 +79,19 @@ class OffsetBuffer:
         queues = self._moved.setdefault(group, {}).setdefault(topic, {})
         queues[queue_id] = _Moved(offset, self._writes)
         self._arm()
+
+    def put_changed(
+        self, group: str, topic: str, offsets: Mapping[int, int], applied: Mapping[int, int]
+    ) -> None:
+        """Store those offsets, by queue id, that differ from the buffered or else applied ones."""
+        buffered, changed = self._moved.get(group, {}).get(topic, {}), {}
+        for queue_id, offset in offsets.items():
+            moved = buffered.get(queue_id)
+            if offset != (applied.get(queue_id) if moved is None else moved.offset):
+                changed[queue_id] = _Moved(offset, self._writes)
+        if changed:
+            self._moved.setdefault(group, {}).setdefault(topic, {}).update(changed)
+            self._arm()
 
     def put_now(self, offsets: FlatOffsets, on_done: OnDone) -> None:
         """Store offsets, at least one, and write them at once.

@@ -7,7 +7,8 @@ that its filter accepts, or at its deadline.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.interfaces import Arrivals
@@ -25,8 +26,7 @@ _Queue = tuple[str, int]
 Rejection = Callable[[Connection, RemotingCommand], RemotingCommand | None]
 
 
-@dataclass(slots=True, eq=False)
-class HeldPull:
+class HeldPull(Struct, eq=False):
     """One held pull.
 
     Attributes:
@@ -72,12 +72,16 @@ class LongPolling:
 
     def hold(self, topic: str, queue_id: int, pull: HeldPull) -> bool:
         """Hold a pull; False: too many are held."""
-        if self._count >= MAX_HELD:
+        return self.hold_all([(pull, (topic, queue_id))])
+
+    def hold_all(self, pulls: list[tuple[HeldPull, _Queue]]) -> bool:
+        """Hold pulls that have the same deadline; False: they are too many, and none is held."""
+        if self._count + len(pulls) > MAX_HELD:
             return False
-        key = (topic, queue_id)
-        self.held.setdefault(key, {})[pull] = None
-        self._by_deadline.setdefault(pull.deadline_ms // _SWEEP_MS, {})[pull] = key
-        self._count += 1
+        for pull, key in pulls:
+            self.held.setdefault(key, {})[pull] = None
+        self._by_deadline.setdefault(pulls[0][0].deadline_ms // _SWEEP_MS, {}).update(pulls)
+        self._count += len(pulls)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_SWEEP_MS / 1000, self._sweep)
         return True
@@ -169,11 +173,11 @@ class LongPolling:
             if pull not in self.held.get(key, ()):
                 continue
             self._remove(pull, key)
-            if woken < _MAX_WOKEN:
-                woken += 1
-                _run(pull, time_is_over)
-            else:
+            if woken >= _MAX_WOKEN:
                 self._released.append((pull, time_is_over))
+            elif not pull.is_closed():
+                woken += 1
+                pull.wake(time_is_over)
         self._schedule_released()
         self._finish_wakes()
 
@@ -184,7 +188,9 @@ class LongPolling:
     def _run_released(self) -> None:
         self._next_iteration = None
         for _ in range(min(len(self._released), _MAX_WOKEN)):
-            _run(*self._released.popleft())
+            pull, time_is_over = self._released.popleft()
+            if not pull.is_closed():
+                pull.wake(time_is_over)
         self._schedule_released()
         self._finish_wakes()
 
@@ -211,8 +217,3 @@ class LongPolling:
         self.wake_all()
         if self._timer is not None:
             self._timer.cancel()
-
-
-def _run(pull: HeldPull, time_is_over: bool) -> None:
-    if not pull.is_closed():
-        pull.wake(time_is_over)

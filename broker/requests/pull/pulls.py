@@ -34,7 +34,7 @@ from ledgermq.remoting.message.record import peek_record
 
 from .long_polling import HeldPull
 from .response import send_response
-from .rules import SUSPEND_BIT, CheckedPull, check_pull, commit_offsets, hold_ms
+from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms, may_commit
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
@@ -77,7 +77,9 @@ def _start(
 ) -> Rest:
     checked = check_pull(broker, header, command.code)
     # Only now: when a held pull resumes, its offset may be outdated.
-    commit_offsets(broker, [header], [broker.reader.max_offset(header.topic, header.queue_id)])
+    topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
+    if header.sys_flag & COMMIT_BIT and may_commit(broker, topic, queue_id, offset):
+        broker.commit_offsets(header.consumer_group, topic, {queue_id: offset})
     return Pull(broker, connection, command, header, checked).run(connection, command)
 
 
@@ -238,7 +240,7 @@ class Pull:
             header.consumer_group,
             lambda: (self._connection, command),
         )
-        broker.clients.pulled(header.consumer_group, header.topic, header.queue_id, self._offset)
+        broker.clients.pulled(header.consumer_group, header.topic, {header.queue_id: self._offset})
         return broker.polling.hold(header.topic, header.queue_id, held)
 
     def _is_committed(self) -> bool:

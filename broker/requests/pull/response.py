@@ -2,11 +2,14 @@
 
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 
-from ledgermq.broker.log.reader import Recent
+from ledgermq.broker.log.recent import BatchedPull, Found
 from ledgermq.broker.queues.consume_queue import Unit
 from ledgermq.broker.queues.pulls import PullResult, PullStatus
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.compiled import twin_in
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import LANGUAGE, VERSION
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.pull import PullMessageRequest
@@ -14,16 +17,20 @@ from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .rules import COMMIT_BIT, CheckedPull
 
-# The JSON header of a response, with the fields of `PullMessageResponse`.
-_HEADER = (
-    f'{{"code":%d,"language":"{LANGUAGE}","version":{VERSION},"opaque":%d,"flag":1,'
-    '"serializeTypeCurrentRPC":"JSON","remark":"%b","extFields":{"suggestWhichBrokerId":"%d",'
-    '"nextBeginOffset":"%d","minOffset":"%d","maxOffset":"%d","topicSysFlag":"%d",'
-    '"groupSysFlag":"%d"}}'
-).encode()
 # Length of the rest of the frame, length of the header.
 _pack_lengths = struct.Struct(">II").pack
-_FOUND = PullStatus.FOUND.value.encode()
+_FOUND = PullStatus.FOUND.value
+
+
+@lru_cache(256)
+def _template(code: int, remark: str, next_id: int, topic_flag: int, group_flag: int) -> bytes:
+    """The JSON header of a `PullMessageResponse`, with %d for its opaque and its three offsets."""
+    return (
+        f'{{"code":{code:d},"language":"{LANGUAGE}","version":{VERSION},"opaque":%d,"flag":1,'
+        f'"serializeTypeCurrentRPC":"JSON","remark":"{remark}","extFields":{{'
+        f'"suggestWhichBrokerId":"{next_id}","nextBeginOffset":"%d","minOffset":"%d",'
+        f'"maxOffset":"%d","topicSysFlag":"{topic_flag}","groupSysFlag":"{group_flag}"}}}}'
+    ).encode()
 
 
 def send_response(
@@ -38,21 +45,17 @@ def send_response(
 ) -> None:
     """Respond with `code` to the pull that has this opaque; `body` has the records of `found`."""
     group, topic = header.consumer_group, header.topic
-    broker.clients.pulled(group, topic, header.queue_id, found.next_offset)
+    broker.clients.pulled(group, topic, {header.queue_id: found.next_offset})
     broker.stats.on_get(topic, group, len(found.units) if body else 0, len(body))
     if broker.metadata.archive is not None:
         found.min_offset = broker.reader.known_first_offset(topic, header.queue_id)
-    head = _HEADER % (
+    head = _template(
         code,
-        opaque,
-        _FOUND if body else found.status.value.encode(),
+        _FOUND if body else found.status.value,
         _next_broker_id(broker, header, checked, found.units),
-        found.next_offset,
-        found.min_offset,
-        found.max_offset,
         checked.topic.topic_sys_flag,
         checked.group.group_sys_flag,
-    )
+    ) % (opaque, found.next_offset, found.min_offset, found.max_offset)
     head = _pack_lengths(4 + len(head) + len(body), len(head)) + head
     if len(body) > SMALL_BYTES:  # joining would copy it
         connection.send_bytes(head)
@@ -66,44 +69,54 @@ def send_found(
     connection: Connection,
     header: PullMessageRequest,
     checked: CheckedPull,
-    opaques: Sequence[int],
-    results: Sequence[Recent | None],
-) -> list[int]:
+    found: list[Found],
+) -> list[BatchedPull]:
     """`send_response` for pulls of one subscription, while the consumer reads its responses.
 
     Returns:
-        The positions of the pulls that are left without a response.
+        The pulls that are left without a response.
     """
-    group, topic, pulled = header.consumer_group, header.topic, broker.clients.pulled
-    next_id, has_archive = _next_broker_id(broker, header, checked, ()), broker.metadata.archive
-    topic_flag, group_flag = checked.topic.topic_sys_flag, checked.group.group_sys_flag
-    left: list[int] = []
+    group, topic = header.consumer_group, header.topic
+    if broker.metadata.archive is not None:
+        first_of = broker.reader.known_first_offset
+        found = [(p, to, first_of(topic, p[0]), end, body) for p, to, _, end, body in found]
+    template = _template(
+        ResponseCode.SUCCESS,
+        _FOUND,
+        _next_broker_id(broker, header, checked, ()),
+        checked.topic.topic_sys_flag,
+        checked.group.group_sys_flag,
+    )
+    at = 0
+    while at < len(found) and connection.serves_now():
+        frames, next_offsets, end, messages, size = encode_found(template, found, at, SMALL_BYTES)
+        connection.send_bytes(frames)
+        broker.clients.pulled(group, topic, next_offsets)
+        broker.stats.on_get(topic, group, messages, size, pulls=end - at)
+        at = end
+    return [one[0] for one in found[at:]]
+
+
+@twin_in("_pull_frames")
+def encode_found(
+    template: bytes, found: list[Found], at: int, max_bytes: int
+) -> tuple[bytes, dict[int, int], int, int, int]:
+    """Encode the responses from position `at` on, until their records exceed `max_bytes`.
+
+    Returns:
+        The frames, the next offsets by queue id, the next position, and the number and the size of
+        the records.
+    """
     parts: list[bytes] = []
-    messages = size = sent_size = 0
-    for n, result in enumerate(results):
-        if size - sent_size > SMALL_BYTES:
-            connection.send_bytes(b"".join(parts))
-            parts, sent_size = [], size
-        if result is None or not (parts or connection.serves_now()):
-            left.append(n)
-            continue
-        queue_id, queue, offsets, body = result
-        first = queue.min_offset
-        if has_archive is not None:
-            first = broker.reader.known_first_offset(topic, queue_id)
-        pulled(group, topic, queue_id, offsets.stop)
-        head = _HEADER % (
-            0, opaques[n], _FOUND, next_id, offsets.stop, first, queue.max_offset, topic_flag,
-            group_flag,
-        )  # fmt: skip
+    next_offsets = {}
+    messages = size = 0
+    while at < len(found) and size <= max_bytes:
+        (queue_id, offset, _, opaque, _), next_offset, first, end, body = found[at]
+        head = template % (opaque, next_offset, first, end)
         parts += _pack_lengths(4 + len(head) + len(body), len(head)), head, body
-        messages += len(offsets)
-        size += len(body)
-    if parts:
-        connection.send_bytes(b"".join(parts))
-    if messages:
-        broker.stats.on_get(topic, group, messages, size, pulls=len(results) - len(left))
-    return left
+        next_offsets[queue_id] = next_offset
+        at, messages, size = at + 1, messages + next_offset - offset, size + len(body)
+    return b"".join(parts), next_offsets, at, messages, size
 
 
 def _next_broker_id(

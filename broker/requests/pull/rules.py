@@ -1,6 +1,6 @@
 """Rules of pulls: permissions, filters, and how long a pull is held."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import PeerError
@@ -87,23 +87,6 @@ def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) ->
     if header.topic == topics.retry_topic(header.consumer_group):
         sql = own_copies(header.topic, header.consumer_group, broker.metadata.groups, sql)
     return CheckedPull(topic, group, codes, sql)
-
-
-def commit_offsets(
-    broker: RequestContext, headers: Sequence[PullMessageRequest], ends: Sequence[int]
-) -> None:
-    """Commit the consumer offsets in pulls of one subscription; a follower forwards them.
-
-    `ends` has the end of the queue of each pull.
-    """
-    group, topic = headers[0].consumer_group, headers[0].topic
-    if headers[0].sys_flag & COMMIT_BIT:
-        offsets = {
-            h.queue_id: h.commit_offset
-            for h, end in zip(headers, ends, strict=True)
-            if 0 <= h.commit_offset <= end or may_commit(broker, topic, h.queue_id, h.commit_offset)
-        }
-        broker.commit_offsets(group, topic, offsets)
 
 
 def may_commit(broker: RequestContext, topic: str, queue_id: int, offset: int) -> bool:

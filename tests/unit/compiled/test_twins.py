@@ -26,6 +26,7 @@ from ledgermq.broker.log import record_builder, stored_message
 from ledgermq.broker.queues import queue_batches
 from ledgermq.broker.queues.consume_queue import Unit, pack_unit, unpack_units
 from ledgermq.broker.queues.tags_codes import TagsCodes
+from ledgermq.broker.requests.pull import batcher  # noqa: F401 - selects its twins
 from ledgermq.broker.standalone.record_check import count_usual_records
 from ledgermq.compiled import PAIRS, Pair
 from ledgermq.dledger import steady  # noqa: F401 - selects its twins
@@ -78,7 +79,8 @@ def test_every_twin_is_built() -> None:
         "encode", "encode_record", "encode_records", "encode_entries", "gather_cached", "lease_ms",
         "may_have_internal", "mono_ms", "read_batches", "read_entry_keys", "read_keys",
         "read_record_batches", "read_record_keys", "split_frames", "start_following",
-        "start_leading", "unpack_units",
+        "start_leading", "unpack_units", "encode_found", "read_batch", "select_units",
+        "split_records",
         "decode_properties", "join_properties", "unpack_messages",
         "_decode_v4",
     }  # fmt: skip
@@ -390,7 +392,7 @@ def test_checks_of_pulled_records_return_the_same(many, flips, cut, choices) -> 
     wrong = Unit(choices.draw(I64 | st.integers(start - 9, start + 999)), choices.draw(I32), 0)
     for check, limit, too_low in (
         (partial(same, count_usual_entries, heads), 3, -1),
-        (partial(same, count_usual_records), pos, start),
+        (partial(same, count_usual_records, b""), pos, start),
     ):
         assert check(records, units, offsets, queue, limit) == expected
         check(spoiled(records, flips, cut), units, offsets, queue, limit)

@@ -212,7 +212,7 @@ async def test_consume_stats_show_pulled_messages_as_in_flight(bench: GroupBench
     bench.node.commit_offset("g", "T", 0, 2)
     bench.join("T")
     for pulled, shown in ((5, 5), (1, 2)):
-        bench.clients.pulled("g", "T", 0, pulled)
+        bench.clients.pulled("g", "T", {0: pulled})
         found = await stats(bench, topic="T")
         assert [o.pull_offset for o in found.values()] == [shown, 0]
 
