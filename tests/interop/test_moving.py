@@ -10,12 +10,15 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
 from tests.drill.keyed_load import KeyedLoad
 from tests.interop.conftest import java_client
 from tests.interop.java_client import Session
 from tests.interop.java_peer import java_group
 from tests.support import wait_until
-from tests.support.cluster import ROOT, Cluster
+from tests.support.cluster import ROOT, Cluster, ask
 
 # Eight servers and a client start on what may be a busy machine.
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(1500)]
@@ -132,6 +135,8 @@ def test_topics_move_back(java: Cluster, ours: Cluster) -> None:
     run("mqadmin", "updateTopic", *where, "-t", "Steps", "-o", "true", "-r", "4", "-w", "4")
     run("mqadmin", "updateTopic", *where, "-t", TOPIC, "-r", "4", "-w", "4")
     run("mqadmin", "updateSubGroup", *where, "-g", "stock", "-r", "3")
+    place = {"consumerGroup": "stock", "topic": TOPIC, "queueId": "0", "commitOffset": "0"}
+    assert ask(where[-1], request(RequestCode.UPDATE_CONSUMER_OFFSET, place)).code == 0
     run("ledgermq", "move", "copy", *both, "--back", "--pause", "0")
     run("ledgermq", "move", "switch", *both, "--back", "-t", "Steps")
     leader = java.broker_ids(OLD)[0]
@@ -139,6 +144,10 @@ def test_topics_move_back(java: Cluster, ours: Cluster) -> None:
     topics, groups = (json.loads(found)[f"{t}Table"] for t in ("topicConfig", "subscriptionGroup"))
     assert {name: topics[name]["perm"] for name in ("Steps", TOPIC)} == {"Steps": 6, TOPIC: 6}
     assert groups["stock"]["retryMaxTimes"] == 3
+    offsets = ConsumerOffsetTable.decode(
+        ask(leader, request(RequestCode.GET_ALL_CONSUMER_OFFSET)).body
+    )
+    assert offsets.offset_table[f"{TOPIC}@stock"] == dict.fromkeys(range(4), 0)
     assert "may stop now" in run("ledgermq", "move", "drain", *both, "-b", NEW, "--watch")
 
 

@@ -8,9 +8,9 @@ import click
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.client.admin.groups import put_group
+from ledgermq.client.admin.groups import put_group, put_offset, stored_offsets
 from ledgermq.client.admin.session import Session
-from ledgermq.client.admin.topics import additions, put_topic
+from ledgermq.client.admin.topics import additions, put_topic, queue_ends
 from ledgermq.client.errors import AdminError
 
 from .cluster_state import brokers_of_side, read_cluster
@@ -80,7 +80,13 @@ async def copy(
         if any(found.to_open for found in plans.values()):
             common.progress(f"Waiting {pause_s} s for consumers to find the new queues")
             await asyncio.sleep(pause_s)
+        readers = await _readers(session, old.brokers, topics, groups)
         for target in targets:
+            accepted = {
+                topic: [g for g in its_groups if f"group {g}" not in plans[target.name].rejected]
+                for topic, its_groups in readers.items()
+            }
+            await add_start_offsets(session, target.address, accepted)
             for topic in plans[target.name].to_open:
                 await put_topic(session, target.address, topic)
             opened = len(plans[target.name].to_open)
@@ -118,6 +124,34 @@ async def create_missing(session: Session, target: Broker, found: Plan) -> None:
         with found.recording_rejection(f"topic {topic.topic_name}"):
             await put_topic(session, target.address, topic, additions(topic.attributes))
     found.to_open = [t for t in found.to_open if f"topic {t.topic_name}" not in found.rejected]
+
+
+async def _readers(
+    session: Session, brokers: Iterable[Broker], topics: Container[str], groups: Container[str]
+) -> dict[str, set[str]]:
+    """Return for each of `topics` those of `groups` that have offsets in it at the brokers."""
+    found: dict[str, set[str]] = {}
+    for broker in brokers:
+        for topic, group in await stored_offsets(session, broker.address):
+            if topic in topics and group in groups:
+                found.setdefault(topic, set()).add(group)
+    return found
+
+
+async def add_start_offsets(
+    session: Session, address: str, readers: Mapping[str, Iterable[str]]
+) -> None:
+    """Let the consumer groups of each topic start at offset 0 of its empty queues at a broker.
+
+    Without an offset, a consumer that finds a new queue late may start at the queue's end.
+    """
+    known = await stored_offsets(session, address)
+    for topic, groups in readers.items():
+        ends = await queue_ends(session, address, topic)
+        for group in groups:
+            for queue_id, end in enumerate(ends):
+                if not end and queue_id not in known.get((topic, group), {}):
+                    await put_offset(session, address, group, topic, queue_id, 0)
 
 
 def _warn_of_uncounted(brokers: Iterable[Broker]) -> None:

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from ledgermq.admin import output
 from ledgermq.client.admin.connections import clustering_groups_of, is_broadcasting
-from ledgermq.client.admin.groups import groups_of, put_offset, put_request_mode, stored_offsets
+from ledgermq.client.admin.groups import groups_of, put_request_mode, stored_offsets
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
 from ledgermq.client.admin.session import Session
-from ledgermq.client.admin.topics import additions, put_topic, queue_ends, reserve_hours_in_effect
+from ledgermq.client.admin.topics import additions, put_topic, reserve_hours_in_effect
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import QueueEnds
 from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
@@ -21,7 +21,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.names import PERM_WRITE
 
 from .cluster_state import all_brokers, order_values
-from .copy import FIND_QUEUES_S, create_missing
+from .copy import FIND_QUEUES_S, add_start_offsets, create_missing
 from .copying import plan, without_reserve_time
 from .facts import Broker, is_marked_ordered
 from .order_values import order_value, put_order_value
@@ -169,18 +169,10 @@ async def _switch_priorities(session: Session, brokers: Sequence[Broker], move: 
         topic = staged(move, broker)
         perm = move.settings.perm if move.queues[broker.name] else topic.perm & ~PERM_WRITE
         if perm & ~topic.perm:
-            await _add_start_offsets(session, broker.address, move.topic)
+            readers = {move.topic: await clustering_groups_of(session, move.topic)}
+            await add_start_offsets(session, broker.address, readers)
         if perm != topic.perm:
             await put_topic(session, broker.address, replace(topic, perm=perm))
-
-
-async def _add_start_offsets(session: Session, address: str, topic: str) -> None:
-    """Without an offset, a consumer that finds a new queue late may start at the queue's end."""
-    known, ends = await stored_offsets(session, address), await queue_ends(session, address, topic)
-    for group in await clustering_groups_of(session, topic):
-        for queue_id, end in enumerate(ends):
-            if not end and queue_id not in known.get((topic, group), {}):
-                await put_offset(session, address, group, topic, queue_id, 0)
 
 
 async def release(session: Session, name: str, only: str = "") -> bool:

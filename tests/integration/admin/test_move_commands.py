@@ -8,7 +8,11 @@ from ledgermq.admin.move import draining
 from ledgermq.admin.move.command import move
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import TopicTable
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupTable
+from ledgermq.remoting.bodies.group import (
+    ConsumerOffsetTable,
+    SubscriptionGroupConfig,
+    SubscriptionGroupTable,
+)
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import TopicList
 from ledgermq.remoting.bodies.stats import (
@@ -16,6 +20,8 @@ from ledgermq.remoting.bodies.stats import (
     ConsumeStats,
     MessageQueue,
     OffsetWrapper,
+    TopicOffset,
+    TopicStatsTable,
 )
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import response
@@ -148,6 +154,31 @@ async def test_copy_lets_consumers_find_new_queues_first(name_server, java, ours
     [group] = [c for c in ours.asked if c.code == Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP]
     assert SubscriptionGroupConfig.decode(group.body).group_name == "stock"
     assert "the topic Prices was left out: ledgermq has no static topics" in result.err
+
+
+async def test_copy_starts_stopped_groups_at_the_first_new_message(name_server, java, ours):
+    def offsets(table):
+        return partial(reply, ConsumerOffsetTable(offset_table=table).encode())
+
+    ends = {
+        MessageQueue(topic="Orders", broker_name="b", queue_id=n): TopicOffset(max_offset=end)
+        for n, end in enumerate((0, 0, 7))
+    }
+    java.answers[Code.GET_ALL_CONSUMER_OFFSET] = offsets(
+        {"Orders@stock": {0: 9}, "Orders@deleted": {0: 9}, "Prices@stock": {0: 9}}
+    )
+    ours.answers |= {
+        Code.GET_ALL_CONSUMER_OFFSET: offsets({"Orders@stock": {1: 0}}),
+        Code.GET_TOPIC_STATS_INFO: partial(reply, TopicStatsTable(offset_table=ends).encode()),
+        Code.UPDATE_CONSUMER_OFFSET: partial(reply, b""),
+    }
+    result = await run_command(move, "copy", "-n", name_server, "--pause", "0")
+    assert result.code == 0, result.err
+    [put] = [c for c in ours.asked if c.code == Code.UPDATE_CONSUMER_OFFSET]
+    wanted = {"consumerGroup": "stock", "topic": "Orders", "queueId": "0", "commitOffset": "0"}
+    assert wanted.items() <= put.ext.items()
+    opening = [c for c in ours.asked if c.code == Code.UPDATE_AND_CREATE_TOPIC][-1]
+    assert ours.asked.index(put) < ours.asked.index(opening)
 
 
 async def test_a_refused_topic_stops_no_other(name_server, java, ours):
