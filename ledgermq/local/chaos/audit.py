@@ -3,7 +3,7 @@
 import time
 from array import array
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import pairwise
 
@@ -11,8 +11,10 @@ import msgspec
 
 from ledgermq import MessageExt, MessageQueue, QueueLag
 from ledgermq.broker.delivery.invisible import Ended, GroupQueue, Handle, Note
+from ledgermq.broker.filter.sql import compile_filter
 from ledgermq.local.cluster import wait_for
 from ledgermq.remoting import names
+from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.message import PropertyName
 
 from .figures import MS
@@ -41,6 +43,15 @@ def read_audit(name_servers: str, watch: Watch, limit: int = MAX_MESSAGES) -> Au
 
     found = wait_for(attempt, PATIENCE_S)
     return found or Audit(incomplete=[f"could not read the brokers for {PATIENCE_S} s: {problem}"])
+
+
+def _filter_of(subscription: SubscriptionData) -> Callable[[MessageExt], bool] | None:
+    """Return the predicate of a subscription; None if it takes all messages."""
+    if subscription.expression_type == "SQL92":
+        sql = compile_filter(subscription.sub_string)
+        return lambda message: sql.matches(message.properties)
+    tags = {tag.strip() for tag in subscription.sub_string.split("||")} - {""}
+    return None if not tags or "*" in tags else lambda message: message.tag in tags
 
 
 class _Reading:
@@ -137,7 +148,7 @@ class _Reading:
             progress.note_highest(lags)
             for lag in lags:
                 highest = progress.highest[topic, lag.queue.queue_id]
-                found.left += max(0, lag.end - highest) - self._copies_from(lag.queue, highest)
+                found.left += self._left(lag, highest, progress.subscriptions.get(topic))
                 if topic in retries:
                     found.retries += lag.end
                 else:
@@ -151,10 +162,15 @@ class _Reading:
     def _lags(self, group: str, topic: str) -> list[QueueLag]:
         return self._traffic.admin.lag(group, topic) if topic in self._topics else []
 
-    def _copies_from(self, queue: MessageQueue, offset: int) -> int:
-        """Count the injected copies from an offset on; a program may end without them."""
-        key = queue.topic, queue.queue_id
-        return sum(place[:2] == key and place.offset >= offset for place in self._watch.copies)
+    def _left(self, lag: QueueLag, start: int, subscription: SubscriptionData | None) -> int:
+        """Count the subscribed messages from an offset on, without the injected copies."""
+        queue, copies = lag.queue, self._watch.copies
+        offsets: Iterable[int] = range(start, lag.end)
+        if subscription and (wants := _filter_of(subscription)):
+            offsets = (
+                m.queue_offset for m in self._traffic.read(queue, start, lag.end) if wants(m)
+            )
+        return sum((queue.topic, queue.queue_id, offset) not in copies for offset in offsets)
 
     def _open_transactions(self) -> int:
         """A half message that is stored again for a check keeps the offset of its first copy."""

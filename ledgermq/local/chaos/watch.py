@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from datetime import datetime
 
 from ledgermq import QueueLag
+from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 
 from .record import GroupAudit, Place, Span
 from .traffic import Traffic, Unanswered, is_own_topic
@@ -26,6 +27,7 @@ class Progress:
         floors: by topic, the store time of the newest message before the first offsets that were
             seen. A consumer group that does not start at the first offset may have skipped those.
         is_ordered: whether it consumes in order; None until a member has said so.
+        subscriptions: by topic, the last one that a member had.
     """
 
     def __init__(self, group: str) -> None:
@@ -33,6 +35,7 @@ class Progress:
         self.highest: dict[tuple[str, int], int] = {}
         self.floors: dict[str, datetime] = {}
         self.is_ordered: bool | None = None
+        self.subscriptions: dict[str, SubscriptionData] = {}
         self._offsets: dict[tuple[str, int], int] = {}
         self._stalled_ns: int | None = None
         # Number of samples that one entry of the backlog stands for, and that the last one has.
@@ -115,6 +118,7 @@ class Watch:
                 if connected := traffic.connected(audit.name):
                     audit.broadcasts = connected.message_model == "BROADCASTING"
                     audit.topics |= set(filter(is_own_topic, connected.subscription_table))
+                    progress.subscriptions |= connected.subscription_table
                 if not audit.broadcasts:
                     lags = traffic.admin.lag(audit.name)
                     with self.lock:

@@ -1,0 +1,58 @@
+"""The audit and the faults on a real cluster; the tests take the watch's samples themselves."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from ledgermq import sync
+from ledgermq.local.chaos.audit import read_audit
+from ledgermq.local.chaos.record import Audit
+from ledgermq.local.chaos.traffic import Traffic
+from ledgermq.local.chaos.watch import Watch
+from ledgermq.local.cluster import wait_for
+from ledgermq.testing import SyncCluster
+
+pytestmark = pytest.mark.chaos
+
+
+class Shop:
+    """A program's clients, and the observers of its run."""
+
+    def __init__(self, nameserver: str, traffic: Traffic, producer: sync.Producer) -> None:
+        self.nameserver, self.traffic, self.watch = nameserver, traffic, Watch()
+        self.admin, self.send = traffic.admin, producer.send
+
+    def look(self, group: str) -> None:
+        """Sample until the watch has seen a member of the consumer group."""
+
+        def has_seen() -> bool | None:
+            self.watch.look(self.traffic)
+            return (
+                group in self.watch.groups and bool(self.watch.groups[group].audit.topics)
+            ) or None
+
+        assert wait_for(lambda: self.traffic.connected(group), 60)
+        assert wait_for(has_seen, 60)
+
+    def audit(self) -> Audit:
+        return read_audit(self.nameserver, self.watch)
+
+
+@pytest.fixture
+def shop(ledgermq_cluster: SyncCluster) -> Iterator[Shop]:
+    with Traffic(ledgermq_cluster.nameserver, 30) as traffic, sync.Producer("shop") as producer:
+        traffic.admin.create_topic("Orders", queues=1)
+        yield Shop(ledgermq_cluster.nameserver, traffic, producer)
+
+
+@pytest.mark.parametrize(
+    "subscription", [{"topics": {"Orders": "paid || sent"}}, {"topics": "Orders", "sql": "n = 1"}]
+)
+def test_filtered_messages_are_not_left(shop: Shop, subscription: dict[str, Any]) -> None:
+    with sync.PullConsumer("stock", **subscription):
+        shop.look("stock")
+    shop.send("Orders", "wanted", tag="paid", properties={"n": "1"})
+    shop.send("Orders", "other", tag="new", properties={"n": "2"})
+    shop.send("Orders", "plain")
+    assert [group.left for group in shop.audit().groups] == [1]
