@@ -56,3 +56,9 @@ def test_filtered_messages_are_not_left(shop: Shop, subscription: dict[str, Any]
     shop.send("Orders", "other", tag="new", properties={"n": "2"})
     shop.send("Orders", "plain")
     assert [group.left for group in shop.audit().groups] == [1]
+
+
+def test_the_same_body_for_another_ordering_key_is_not_a_duplicate(shop: Shop) -> None:
+    for customer in ("Ann", "Bob", "Cleo", "Ann"):
+        shop.send("Orders", "open", key=customer)
+    assert [topic.sent_twice for topic in shop.audit().topics] == [1]

@@ -117,7 +117,8 @@ class _Reading:
                 continue
             times_ms.append(message.store_timestamp_ms)
             # Hashes of 64 bits: a false duplicate among MAX_MESSAGES has a chance of 10^-8.
-            own_id, content = hash(message.msg_id), hash((*message.keys, message.tag, message.body))
+            own_id = hash(message.msg_id)
+            content = hash((message.key, *message.keys, message.tag, message.body))
             if own_id in ids:
                 # A program may change one message object and send it again, with the same id.
                 found.retried += content in contents
