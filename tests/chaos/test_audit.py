@@ -62,3 +62,17 @@ def test_the_same_body_for_another_ordering_key_is_not_a_duplicate(shop: Shop) -
     for customer in ("Ann", "Bob", "Cleo", "Ann"):
         shop.send("Orders", "open", key=customer)
     assert [topic.sent_twice for topic in shop.audit().topics] == [1]
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_deleted_topic_makes_the_audit_incomplete(shop: Shop, is_created_again: bool) -> None:
+    shop.send("Orders", "order 1")
+    shop.send("Orders", "order 2")
+    with sync.PullConsumer("stock", "Orders", start="earliest"):
+        shop.look("stock")
+    shop.admin.delete_topic("Orders")
+    if is_created_again:
+        shop.admin.create_topic("Orders", queues=1)
+    assert shop.audit().incomplete == [
+        "cannot count the deleted messages of Orders; do not delete the topic during the run"
+    ]

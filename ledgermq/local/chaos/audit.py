@@ -81,9 +81,17 @@ class _Reading:
         found.groups.sort(key=lambda group: group.name)
         if not self._watch.has_all_groups:
             found.incomplete.append(f"stopped counting after {MAX_GROUPS} consumer groups")
-        for topic in filter(is_own_topic, self._topics):
+        seen = Counter[str]()
+        for queue, end in self._watch.ends.items():
+            seen[queue.topic] += end
+        for topic in sorted(filter(is_own_topic, {*self._topics, *seen})):
             if any((ends := self._ends(topic)).values()):
                 found.topics.append(self._topic(topic, ends))
+            if sum(ends.values()) < seen[topic]:
+                found.incomplete.append(
+                    f"cannot count the deleted messages of {topic}; do not delete the topic during"
+                    " the run"
+                )
         return found
 
     def _ends(self, topic: str) -> dict[MessageQueue, int]:

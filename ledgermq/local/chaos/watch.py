@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime
 
-from ledgermq import QueueLag
+from ledgermq import MessageQueue, QueueLag
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 
 from .record import GroupAudit, Place, Span
@@ -93,6 +93,7 @@ class Watch:
         groups: by name, the first MAX_GROUPS.
         has_all_groups: there were no more.
         copies: the messages that the fault "store twice" has stored.
+        ends: the highest end offset that was seen in each queue with a consumer group.
         lock: held to change the `Progress` of a consumer group.
     """
 
@@ -100,6 +101,7 @@ class Watch:
         self.groups: dict[str, Progress] = {}
         self.has_all_groups = True
         self.copies: set[Place] = set()
+        self.ends: dict[MessageQueue, int] = {}
         self.lock = threading.Lock()
 
     def find_groups(self, traffic: Traffic) -> list[Progress]:
@@ -121,6 +123,7 @@ class Watch:
                     progress.subscriptions |= connected.subscription_table
                 if not audit.broadcasts:
                     lags = traffic.admin.lag(audit.name)
+                    self.ends |= {q.queue: max(q.end, self.ends.get(q.queue, 0)) for q in lags}
                     with self.lock:
                         progress.sample(time.monotonic_ns(), lags)
         except Unanswered:
