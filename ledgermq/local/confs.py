@@ -8,6 +8,7 @@ from .errors import TrialError
 from .layout import PROXY, Node
 from .settings import Settings
 
+GROUP_CLUSTER = "RaftCluster"
 _PLAIN = """\
 flushDiskType=ASYNC_FLUSH
 deleteWhen=04
@@ -49,7 +50,7 @@ def conf_text(settings: Settings, node: Node) -> str:
 
 
 def _cluster_name(settings: Settings) -> str:
-    return "RaftCluster" if settings.has_group else "DefaultCluster"
+    return GROUP_CLUSTER if settings.has_group else "DefaultCluster"
 
 
 def _plain(node: Node) -> str:

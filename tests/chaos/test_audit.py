@@ -1,6 +1,7 @@
 """The audit and the faults on a real cluster; the tests take the watch's samples themselves."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -76,3 +77,13 @@ def test_a_deleted_topic_makes_the_audit_incomplete(shop: Shop, is_created_again
     assert shop.audit().incomplete == [
         "cannot count the deleted messages of Orders; do not delete the topic during the run"
     ]
+
+
+def test_replies_are_not_messages_of_a_topic(shop: Shop) -> None:
+    with sync.PullConsumer("echo", "Orders") as consumer, sync.Producer("asks") as producer:
+        with ThreadPoolExecutor(1) as thread:
+            reply = thread.submit(producer.request, "Orders", "in stock?", timeout=60)
+            [question] = consumer.poll(timeout=60)
+            question.reply("yes")
+        assert reply.result().body == b"yes"
+    assert [topic.name for topic in shop.audit().topics] == ["Orders"]

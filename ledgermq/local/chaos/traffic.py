@@ -7,6 +7,7 @@ from typing import Self
 from ledgermq import MessageExt, MessageQueue, sync
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.local.cluster import FIRST_GROUP
+from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
 from ledgermq.remoting import names
 from ledgermq.remoting.bodies.consumer import ConsumerConnection, ConsumerRunningInfo
@@ -21,8 +22,16 @@ PROBE_TOPIC = "ledgermq-chaos"
 Unanswered = (OSError, LedgerMQError)
 
 _OTHERS_PREFIXES = (names.RETRY_PREFIX, names.DLQ_PREFIX, names.SYSTEM_PREFIX, "RMQ_SYS_")
+# Brokers store a copy of each reply to a request there; no consumer group reads it.
+_REPLY_TOPIC = GROUP_CLUSTER + names.REPLY_TOPIC_SUFFIX
 _OTHERS_TOPICS = frozenset(
-    {PROBE_TOPIC, names.SCHEDULE_TOPIC, names.CHECK_MAX_TIME_TOPIC, names.OFFSET_MOVED_TOPIC}
+    {
+        PROBE_TOPIC,
+        _REPLY_TOPIC,
+        names.SCHEDULE_TOPIC,
+        names.CHECK_MAX_TIME_TOPIC,
+        names.OFFSET_MOVED_TOPIC,
+    }
 )
 _READ_AT_ONCE = 256
 
