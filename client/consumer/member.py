@@ -58,7 +58,7 @@ from .ready_queue import ReadyQueue
 from .rebalance import owners_of
 from .running_info import queue_table, thread_stacks
 from .same_topics import SameTopics
-from .start_offset import Start, StartOffsets, since_ms
+from .start_offset import Start, StartOffsets, consume_from_where, since_ms
 
 log = get_logger(__name__)
 
@@ -581,12 +581,11 @@ class Member:
         return response(ResponseCode.SUCCESS, body=info.encode(standard=False))
 
     def _consumer_data(self) -> ConsumerData:
-        starts = {"latest": "CONSUME_FROM_LAST_OFFSET", "earliest": "CONSUME_FROM_FIRST_OFFSET"}
         return ConsumerData(
             group_name=self.group,
             consume_type=self._consume_type,
             message_model="CLUSTERING",
-            consume_from_where=starts.get(str(self._options.start), "CONSUME_FROM_TIMESTAMP"),
+            consume_from_where=consume_from_where(self._options.start),
             subscription_data_set=[s.to_data() for s in self.subscriptions.values()],
         )
 

@@ -32,7 +32,7 @@ from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .pop_handle import PopHandle, decode_popped
 from .queue_calls import QueueCalls
-from .start_offset import Start, StartOffsets
+from .start_offset import Start, StartOffsets, consume_from_where
 
 log = get_logger(__name__)
 
@@ -103,7 +103,7 @@ class SimpleConsumer:
             group_name=self.group,
             consume_type="CONSUME_POP",
             message_model="CLUSTERING",
-            consume_from_where="CONSUME_FROM_FIRST_OFFSET",
+            consume_from_where=consume_from_where(self._start),
             subscription_data_set=[s.to_data() for s in self._subscriptions.values()],
         )
 

@@ -39,6 +39,12 @@ def since_ms(start: Start) -> int:
     return 0
 
 
+def consume_from_where(start: Start) -> str:
+    """Return the name of a start position in heartbeats."""
+    names = {"latest": "CONSUME_FROM_LAST_OFFSET", "earliest": "CONSUME_FROM_FIRST_OFFSET"}
+    return names.get(str(start), "CONSUME_FROM_TIMESTAMP")
+
+
 class StartOffsets:
     """Finds the first offset of each queue that is assigned to a consumer.
 

@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 from typing import Any
 
 import pytest
 
 from ledgermq import sync
 from ledgermq.local.chaos.audit import read_audit
+from ledgermq.local.chaos.faults_program import program_faults
 from ledgermq.local.chaos.record import Audit
 from ledgermq.local.chaos.traffic import Traffic
 from ledgermq.local.chaos.watch import Watch
@@ -87,3 +89,13 @@ def test_replies_are_not_messages_of_a_topic(shop: Shop) -> None:
             question.reply("yes")
         assert reply.result().body == b"yes"
     assert [topic.name for topic in shop.audit().topics] == ["Orders"]
+
+
+def test_deliver_again_spares_what_a_simple_consumer_skipped_at_its_start(shop: Shop) -> None:
+    shop.send("Orders", "skipped")
+    with sync.SimpleConsumer("stock", "Orders", start="latest") as consumer:
+        assert consumer.receive(timeout=0) == []
+        shop.look("stock")
+        [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
+        with kind.bring(None, Random(1)) as victims:
+            assert victims == ()
