@@ -99,3 +99,18 @@ def test_deliver_again_spares_what_a_simple_consumer_skipped_at_its_start(shop: 
         [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
         with kind.bring(None, Random(1)) as victims:
             assert victims == ()
+
+
+def test_deliver_again_passes_over_a_topic_without_a_victim(shop: Shop) -> None:
+    shop.admin.create_topic("Idle", queues=1)
+    for topic in ("Idle", "Orders"):
+        shop.send(topic, "skipped")
+    with sync.SimpleConsumer("stock", {"Idle": "*", "Orders": "*"}) as consumer:
+        consumer.receive(timeout=0)
+        shop.look("stock")
+        shop.send("Orders", "order 1")
+        [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
+        for seed in range(8):
+            consumer.ack(*consumer.receive(timeout=60))
+            with kind.bring(None, Random(seed)) as victims:
+                assert victims == ("stock",)

@@ -59,17 +59,19 @@ def _deliver_again(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -
             connected = traffic.connected(group)
             with watch.lock:
                 floors = progress.floors.copy()
-            if not connected or progress.audit.broadcasts or not floors:
+            if not connected or progress.audit.broadcasts:
                 continue
-            topic = rng.choice(sorted(floors))
-            lags = traffic.admin.lag(group, topic)
-            with watch.lock:
-                progress.note_highest(lags)
             has_read_all = connected.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
-            floor = None if has_read_all else floors[topic]
-            if count := redelivery.deliver_again(traffic, group, lags, seconds, floor):
-                progress.audit.delivered_again += count
-                victims.append(group)
+            for topic in rng.sample(sorted(floors), len(floors)):
+                lags = traffic.admin.lag(group, topic)
+                with watch.lock:
+                    progress.note_highest(lags)
+                floor = None if has_read_all else floors[topic]
+                with suppress(redelivery.NoVictimError):
+                    if count := redelivery.deliver_again(traffic, group, lags, seconds, floor):
+                        progress.audit.delivered_again += count
+                        victims.append(group)
+                        break
     yield tuple(sorted(victims))
 
 
