@@ -3,7 +3,17 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from .figures import MS, RECOVERY_NS, S, many
-from .record import Audit, Fault, GroupAudit, ProgramRecord, RunRecord, Span, TopicAudit
+from .record import (
+    DUPLICATES,
+    FOR_PROGRAMS,
+    Audit,
+    Fault,
+    GroupAudit,
+    ProgramRecord,
+    RunRecord,
+    Span,
+    TopicAudit,
+)
 
 CONSUMED, ONCE = "consumed", "once"
 NO_TRAFFIC = (
@@ -82,15 +92,21 @@ def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
         yield f"{many(audit.delayed, 'delayed message')} not due yet"
 
 
-def warnings(record: RunRecord, audit: Audit, wanted: Collection[str]) -> list[str]:
-    """Return why a run proves little; `wanted` are the program's faults that the user named."""
+def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> list[str]:
+    """Return why a run proves little; `kinds` are the faults that the user chose, None for all."""
     found = [f"the audit {text}" for text in audit.incomplete]
     if not found and not has_traffic(audit):
         return [NO_TRAFFIC]
-    missed = sorted(set(wanted) - {fault.kind for fault in record.faults})
-    return found + [
-        f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
-    ]
+    injected = {fault.kind for fault in record.faults}
+    if missed := sorted(set(kinds or ()).intersection(FOR_PROGRAMS) - injected):
+        found += [
+            f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
+        ]
+    elif not injected:
+        found.append("no fault was injected; let the program run longer")
+    elif kinds is None and audit.groups and injected.isdisjoint(DUPLICATES):
+        found.append("no duplicate was injected; let the program send and consume for longer")
+    return found
 
 
 def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from ledgermq.local.layout import Node
 
 from .faults import KINDS, Kind
 from .field import Field
-from .record import DELIVER_AGAIN, STORE_TWICE, CatchUp, Fault, RunRecord
+from .record import DUPLICATES, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
 # Number of answers after which the group counts as recovered.
@@ -21,7 +21,6 @@ RECOVERY_S = 60
 # Smaller catch-ups are too short to measure a rate.
 WORTH_TELLING_BYTES = 1 << 20
 _NO_VICTIM_PAUSE_S = 0.2
-_DUPLICATES = (DELIVER_AGAIN, STORE_TWICE)
 
 _now = time.monotonic_ns
 
@@ -81,8 +80,8 @@ class Nemesis:
                 raise TrialError("None of these faults is possible here.")
             self._bring_for_program(self._for_program, numbered)
             # A short program may not outlast the next fault of the cluster.
-            if goes_on() and not any(f.kind in _DUPLICATES for f in self._record.faults):
-                duplicates = [kind for kind in self._for_program if kind.name in _DUPLICATES]
+            if goes_on() and not any(f.kind in DUPLICATES for f in self._record.faults):
+                duplicates = [kind for kind in self._for_program if kind.name in DUPLICATES]
                 self._bring_for_program(duplicates, numbered)
             if not self._kinds:
                 self.halt.wait(_NO_VICTIM_PAUSE_S)

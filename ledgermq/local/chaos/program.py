@@ -27,7 +27,7 @@ from .audit import read_audit
 from .faults_program import program_faults
 from .field import CLIENTS, Field
 from .nemesis import RECOVERY_S, Nemesis
-from .record import FOR_PROGRAMS, Audit, Printed, ProgramRecord, RunRecord
+from .record import Audit, Printed, ProgramRecord, RunRecord
 from .toxiproxy import ToxiproxyServer
 from .traffic import PROBE_TOPIC, Traffic
 from .watch import Watch, watching
@@ -104,8 +104,7 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record.ended_ns = _now()
         record.violations += _violations(program, faults)
         program.audit = Audit(incomplete=[problem]) if problem else _audit(name_servers, watch)
-    named = [kind for kind in plan.kinds or () if kind in FOR_PROGRAMS]
-    program.warnings = findings.warnings(record, program.audit, named)
+    program.warnings = findings.warnings(record, program.audit, plan.kinds)
     record.violations += findings.unmet(record, program, plan.expected)
     return record
 

@@ -11,7 +11,8 @@ LINES_KEPT = 2000
 # The faults of `faults_program`. They need a user's program, so the catalogue does not have them.
 DELIVER_AGAIN, STORE_TWICE = "deliver again", "store twice"
 REBALANCE, KILL_PROXY = "rebalance", "kill the proxy"
-FOR_PROGRAMS = (DELIVER_AGAIN, STORE_TWICE, REBALANCE, KILL_PROXY)
+DUPLICATES = (DELIVER_AGAIN, STORE_TWICE)
+FOR_PROGRAMS = (*DUPLICATES, REBALANCE, KILL_PROXY)
 
 
 class Fault(NamedTuple):

@@ -169,3 +169,17 @@ def test_a_fault_without_a_victim_comes_later_and_the_others_keep_their_order() 
 def test_the_first_duplicate_does_not_wait_for_a_fault_of_the_cluster() -> None:
     own = [kind_with_victims_after("store twice", 1), kind_with_victims_after("rebalance", 0)]
     assert planned(own, 3)[:2] == ["rebalance", "store twice"]
+
+
+def test_a_run_without_a_duplicate_warns() -> None:
+    audit = Audit([TopicAudit("Orders", 9)], [GroupAudit("stock", {"Orders"})])
+    record = run_with(audit)
+    assert findings.warnings(record, audit, None) == []
+    record.faults = FAULTS[1:]
+    [warning] = findings.warnings(record, audit, None)
+    assert warning.startswith("no duplicate was injected")
+    assert findings.warnings(record, audit, ["bridge"]) == []
+    record.faults = []
+    assert findings.warnings(record, audit, ["bridge"]) == [
+        "no fault was injected; let the program run longer"
+    ]
