@@ -109,6 +109,17 @@ def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> 
     return found
 
 
+def unchecked(audit: Audit, expected: Collection[str]) -> list[str]:
+    """Return a warning for each unread topic; it is an output, or its consumer never started."""
+    read = {topic for group in audit.groups for topic in group.topics}
+    return [
+        f"--expect {CONSUMED} does not cover the topic {topic.name}, because no consumer group has"
+        " read it"
+        for topic in audit.topics
+        if CONSUMED in expected and topic.name not in read
+    ]
+
+
 def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) -> Iterator[str]:
     """Yield what violates the values of `--expect`; what was not counted does not pass."""
     audit = program.audit

@@ -105,6 +105,7 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record.violations += _violations(program, faults)
         program.audit = Audit(incomplete=[problem]) if problem else _audit(name_servers, watch)
     program.warnings = findings.warnings(record, program.audit, plan.kinds)
+    program.warnings += findings.unchecked(program.audit, plan.expected)
     record.violations += findings.unmet(record, program, plan.expected)
     return record
 

@@ -183,3 +183,12 @@ def test_a_run_without_a_duplicate_warns() -> None:
     assert findings.warnings(record, audit, ["bridge"]) == [
         "no fault was injected; let the program run longer"
     ]
+
+
+def test_a_topic_without_a_consumer_group_is_named() -> None:
+    topics = [TopicAudit("Mail", 3), TopicAudit("Orders", 9)]
+    audit = Audit(topics, [GroupAudit("stock", {"Orders"}, finished=9)])
+    assert findings.unchecked(audit, ["once"]) == []
+    assert findings.unchecked(audit, ["consumed"]) == [
+        "--expect consumed does not cover the topic Mail, because no consumer group has read it"
+    ]
