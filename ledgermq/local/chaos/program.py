@@ -115,10 +115,12 @@ def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
     # The send in flight may have been stored before the end of the last fault.
     enough = len(record.answers_ns) + 2
     try:
-        if not faults.exception() and wait_for(
-            lambda: len(record.answers_ns) >= enough or None, RECOVERY_S
-        ):
-            return ""
+        if not faults.exception():
+            if wait_for(lambda: len(record.answers_ns) >= enough or None, RECOVERY_S):
+                return ""
+            record.violations.append(
+                f"the group: No sends after the last fault within {RECOVERY_S} s"
+            )
     except KeyboardInterrupt:
         return _AUDIT_INTERRUPTED
     return "was not possible, because the broker group did not recover"

@@ -1,6 +1,7 @@
 """The parts of chaos for a user's program that need no cluster."""
 
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from random import Random
@@ -10,7 +11,7 @@ from xml.etree import ElementTree
 import pytest
 
 from ledgermq import MessageQueue, QueueLag
-from ledgermq.local.chaos import findings, redelivery, watch
+from ledgermq.local.chaos import findings, program, redelivery, watch
 from ledgermq.local.chaos.faults import Kind
 from ledgermq.local.chaos.figures import MS, S
 from ledgermq.local.chaos.nemesis import Nemesis
@@ -41,10 +42,8 @@ def lag(committed: int, end: int, queue: int = 0) -> QueueLag:
 
 
 def run_with(audit: Audit, ended_s: int = 20) -> RunRecord:
-    program = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
-    return RunRecord(
-        1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=program
-    )
+    shop = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
+    return RunRecord(1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=shop)
 
 
 def unmet(audit: Audit, *expected: str, ended_s: int = 20) -> list[str]:
@@ -192,3 +191,11 @@ def test_a_topic_without_a_consumer_group_is_named() -> None:
     assert findings.unchecked(audit, ["consumed"]) == [
         "--expect consumed does not cover the topic Mail, because no consumer group has read it"
     ]
+
+
+def test_no_recovery_after_the_last_fault_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(program, "RECOVERY_S", 0)
+    record, faults = RunRecord(1, (), 0), Future[None]()
+    faults.set_result(None)
+    assert "did not recover" in program._await_recovery(record, faults)
+    assert record.violations == ["the group: No sends after the last fault within 0 s"]
