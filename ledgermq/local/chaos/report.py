@@ -172,7 +172,8 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
     elif idle or not records:
         verdict = f"Nothing was acknowledged in {many(idle, 'run')}" if idle else "No run"
     elif programs := [record.program for record in records if record.program]:
-        verdict = f"<span>&#10003;</span> Exit code {programs[-1].exit_code}"
+        # Every other exit code is a violation.
+        verdict = "Interrupted" if programs[-1].exit_code else "<span>&#10003;</span> Exit code 0"
     else:
         verdict = "<span>&#10003;</span> Every promise was kept"
     yield f"<header><h1>{verdict}</h1>"

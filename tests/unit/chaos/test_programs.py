@@ -199,3 +199,9 @@ def test_no_recovery_after_the_last_fault_is_a_violation(monkeypatch: pytest.Mon
     faults.set_result(None)
     assert "did not recover" in program._await_recovery(record, faults)
     assert record.violations == ["the group: No sends after the last fault within 0 s"]
+
+
+def test_the_report_of_an_interrupted_run_has_no_check_mark() -> None:
+    record = run_with(Audit())
+    record.program.exit_code = program.INTERRUPTED
+    assert "<h1>Interrupted</h1>" in as_html([record])
