@@ -1,9 +1,11 @@
 """The command `ledgermq chaos`."""
 
+import os
 import secrets
 import shlex
 import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 import click
@@ -13,6 +15,7 @@ from ledgermq.local.typed import program as typed
 
 from . import faults_network
 from .faults import KINDS
+from .figures import many
 from .findings import CONSUMED, ONCE, summary
 from .record import FOR_PROGRAMS
 from .toxiproxy_program import SERVER, find_toxiproxy
@@ -90,7 +93,10 @@ def chaos(
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
     if no_program_faults and kinds:
         raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
+    if toxiproxy and not os.access(toxiproxy, os.X_OK):
+        raise WrongArgumentError(f"--toxiproxy {toxiproxy} is not executable. Run chmod +x on it.")
     server = _toxiproxy_for(kinds, toxiproxy)
+    _prepare_folder(out)
     options = [word for kind in kinds for word in ("--only", kind)]
     options += ["--no-program-faults"] if no_program_faults else []
     options += [word for name in expected for word in ("--expect", name)]
@@ -109,8 +115,19 @@ def chaos(
     for violation in record.violations:
         _tell(f"FAILED: {violation}")
     code = record.program.exit_code or int(bool(record.violations))
-    _tell(f"Exit code {code}, {len(record.faults)} faults: {write_report(out, [record])}")
+    _tell(f"Exit code {code}, {many(len(record.faults), 'fault')}: {write_report(out, [record])}")
     sys.exit(code)
+
+
+def _prepare_folder(out: Path) -> None:
+    """Fail before the run if the report cannot be written."""
+    try:
+        out.mkdir(parents=True, exist_ok=True)
+        tempfile.TemporaryFile(dir=out).close()
+    except OSError as e:
+        raise WrongArgumentError(
+            f"Cannot write the report into {out}: {e.strerror}. Give another folder with --out."
+        ) from e
 
 
 def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from xml.etree import ElementTree
@@ -12,6 +13,7 @@ import pytest
 
 from ledgermq import MessageQueue, QueueLag
 from ledgermq.local.chaos import findings, program, redelivery, watch
+from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.faults import Kind
 from ledgermq.local.chaos.figures import MS, S
 from ledgermq.local.chaos.nemesis import Nemesis
@@ -26,6 +28,7 @@ from ledgermq.local.chaos.record import (
 )
 from ledgermq.local.chaos.report import as_html
 from ledgermq.local.chaos.timeline import timeline_svg
+from ledgermq.local.errors import WrongArgumentError
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 FAULTS = [
@@ -205,3 +208,17 @@ def test_the_report_of_an_interrupted_run_has_no_check_mark() -> None:
     record = run_with(Audit())
     record.program.exit_code = program.INTERRUPTED
     assert "<h1>Interrupted</h1>" in as_html([record])
+
+
+@pytest.mark.parametrize(
+    ("option", "path", "expected"),
+    [("--out", "file/report", "Cannot write the report"), ("--toxiproxy", "file", "chmod")],
+)
+def test_an_unusable_path_is_rejected_before_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str, path: str, expected: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(program, "run", None)
+    (tmp_path / "file").touch()
+    with pytest.raises(WrongArgumentError, match=expected):
+        chaos.main([option, path, "--only", "rebalance", "true"], standalone_mode=False)
