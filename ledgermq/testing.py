@@ -23,6 +23,7 @@ import time
 import warnings
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
+from datetime import timedelta
 from typing import TypeVar
 
 from ledgermq.broker.config.fields import BrokerConfig
@@ -40,7 +41,6 @@ __all__ = ["Cluster", "SyncCluster", "TrialError", "cluster"]
 _Result = TypeVar("_Result")
 _VICTIM_S = 10.0
 _PAUSE_S = 0.05
-_LONGEST_S = 86_400
 
 
 class SyncCluster:
@@ -100,7 +100,7 @@ class SyncCluster:
         else:
             self._processes.restart(self._find(node))
 
-    def deliver_again(self, group: str, seconds: float = 3.0) -> int:
+    def deliver_again(self, group: str, seconds: float | timedelta = 3.0) -> int:
         """Move a consumer group back, so that it receives messages again; return their number.
 
         Waits until it has committed all messages, but 10 s at most.
@@ -112,8 +112,7 @@ class SyncCluster:
         Raises:
             TrialError: it has committed no message.
         """
-        if not 0 <= seconds <= _LONGEST_S:
-            raise TrialError(f"seconds={seconds} is not between 0 and {_LONGEST_S:,}.")
+        back_s = redelivery.checked_seconds(seconds)
 
         def move_back(traffic: Traffic, is_last_try: bool) -> int:
             lags = [lag for lag in traffic.admin.lag(group) if is_own_topic(lag.queue.topic)]
@@ -121,7 +120,7 @@ class SyncCluster:
             if not topics or (any(lag.lag for lag in lags) and not is_last_try):
                 raise NoVictimError(f"The consumer group {group} has not committed a message.")
             by_topic = ([lag for lag in lags if lag.queue.topic == topic] for topic in topics)
-            return sum(redelivery.deliver_again(traffic, group, own, seconds) for own in by_topic)
+            return sum(redelivery.deliver_again(traffic, group, own, back_s) for own in by_topic)
 
         return self._inject(move_back)
 
@@ -134,19 +133,20 @@ class SyncCluster:
             TrialError: the topic has no message within 10 s, or a late copy would reorder it: it
                 has the type FIFO, messages that were sent by key, or an ordered consumer.
         """
-        if count < 1:
-            raise TrialError(f"count={count} stores nothing. Give 1 or more.")
+        if not isinstance(count, int) or count < 1:
+            raise TrialError(f"count={count!r} is not a number of messages. Give 1 or more.")
         return self._inject(lambda t, _: len(list(redelivery.store_twice(t, topic, count))))
 
-    def rebalance(self, group: str, seconds: float = 1.0) -> None:
+    def rebalance(self, group: str, seconds: float | timedelta = 1.0) -> None:
         """Join a consumer group, hold a share of its queues for `seconds`, and leave.
 
         Raises:
             TrialError: it has no member within 10 s, or it pops or broadcasts.
         """
+        hold_s = redelivery.checked_seconds(seconds)
         with ExitStack() as stack:
             self._inject(lambda t, _: stack.enter_context(redelivery.idle_member(t, group)))
-            time.sleep(seconds)
+            time.sleep(hold_s)
 
     def kill_proxy(self) -> None:
         """Kill mqproxy with SIGKILL and start it again; return when gRPC clients can connect.
@@ -212,7 +212,7 @@ class Cluster:
         """Start a node again, stopping it first if it runs; by default all that do not run."""
         await asyncio.to_thread(self._twin.restart, node)
 
-    async def deliver_again(self, group: str, seconds: float = 3.0) -> int:
+    async def deliver_again(self, group: str, seconds: float | timedelta = 3.0) -> int:
         """Move a consumer group back, so that it receives messages again; return their number."""
         return await asyncio.to_thread(self._twin.deliver_again, group, seconds)
 
@@ -220,7 +220,7 @@ class Cluster:
         """Store the newest `count` messages of a topic again; return the number of copies."""
         return await asyncio.to_thread(self._twin.store_twice, topic, count)
 
-    async def rebalance(self, group: str, seconds: float = 1.0) -> None:
+    async def rebalance(self, group: str, seconds: float | timedelta = 1.0) -> None:
         """Join a consumer group, hold a share of its queues for `seconds`, and leave."""
         await asyncio.to_thread(self._twin.rebalance, group, seconds)
 

@@ -3,10 +3,12 @@
 import asyncio
 import os
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
 from ledgermq import Admin, Consumer, Producer, sync
+from ledgermq.errors import WrongType
 from ledgermq.local.name_server import Server
 from ledgermq.testing import Cluster, SyncCluster, TrialError
 from tests.support import until
@@ -72,3 +74,14 @@ def test_kill_proxy(ledgermq_grpc_cluster: SyncCluster) -> None:
     assert pid_file.read_text() != before
     with closing(Server(os.environ["ROCKETMQ_ENDPOINT"])) as endpoint:
         assert endpoint.speaks_http2()
+
+
+def test_wrong_arguments_are_named(ledgermq_cluster: SyncCluster) -> None:
+    with pytest.raises(WrongType, match="seconds of type str"):
+        ledgermq_cluster.deliver_again("billing", "Payments")
+    with pytest.raises(TrialError, match=r"seconds=-1\.0 is not between"):
+        ledgermq_cluster.rebalance("billing", timedelta(seconds=-1))
+    with pytest.raises(WrongType, match="group name of type NoneType"):
+        ledgermq_cluster.rebalance(None)
+    with pytest.raises(TrialError, match="count='2' is not"):
+        ledgermq_cluster.store_twice("Payments", "2")

@@ -9,6 +9,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime, timedelta
 
 from ledgermq import MessageExt, QueueLag
+from ledgermq.client.arguments import Seconds, to_seconds
+from ledgermq.client.outgoing import check_group
 from ledgermq.local.errors import TrialError
 from ledgermq.local.name_server import Server
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
@@ -29,6 +31,7 @@ _MEMBER_ID = "!ledgermq-chaos"
 _NOT_COPIED = frozenset({PropertyName.DELAY, "HELD_UNTIL", PropertyName.TRAN_MSG})
 # The reading client has added these.
 _NOT_STORED = frozenset({PropertyName.MIN_OFFSET, PropertyName.MAX_OFFSET})
+_LONGEST_S = 86_400
 
 
 class NoVictimError(TrialError):
@@ -37,6 +40,14 @@ class NoVictimError(TrialError):
 
 class ForbiddenFaultError(TrialError):
     """A fault would do what never happens in production."""
+
+
+def checked_seconds(value: Seconds) -> float:
+    """Return the argument `seconds` of a fault as a number; raise if it is out of range."""
+    seconds = to_seconds("seconds", value)
+    if not 0 <= seconds <= _LONGEST_S:
+        raise TrialError(f"seconds={seconds} is not between 0 and {_LONGEST_S:,}.")
+    return seconds
 
 
 def deliver_again(
@@ -138,6 +149,7 @@ def idle_member(traffic: Traffic, group: str) -> Iterator[None]:
         NoVictimError: it has no members.
         ForbiddenFaultError: they do not divide the queues among them.
     """
+    check_group(group)
     found = traffic.connected(group)
     if found is None:
         raise NoVictimError(f"The consumer group {group} has no members.")
