@@ -88,7 +88,7 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record.program = program = ProgramRecord(shlex.join(plan.command), _now())
         with _probing(field, record):
             with (
-                watching(name_servers) as watch,
+                watching(name_servers, record.answers_ns) as watch,
                 _started(plan.command, field, program) as child,
                 ThreadPoolExecutor(1) as thread,
             ):

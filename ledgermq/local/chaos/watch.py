@@ -66,10 +66,12 @@ class Progress:
         self.stand_still(at_ns)
         self._add_backlog(at_ns, backlog)
 
-    def stand_still(self, at_ns: int) -> None:
-        """Extend a stall; also when the brokers do not respond, since they serve no consumer."""
-        if self._stalled_ns is not None and at_ns - self._stalled_ns > self.audit.stall.length_ns:
-            self.audit.stall = Span(self._stalled_ns, at_ns)
+    def stand_still(self, at_ns: int, since_ns: int = 0) -> None:
+        """Extend a stall; the offsets may have moved until `since_ns`."""
+        if self._stalled_ns is not None:
+            stall = Span(max(self._stalled_ns, since_ns), at_ns)
+            if stall.length_ns > self.audit.stall.length_ns:
+                self.audit.stall = stall
 
     def _add_backlog(self, at_ns: int, backlog: int) -> None:
         """Keep at most MAX_SAMPLES entries: merge neighbours, and keep their peaks."""
@@ -90,6 +92,7 @@ class Watch:
     """What the audit cannot read from the brokers afterwards.
 
     Attributes:
+        answers_ns: the times of the probe's acknowledgements; the probe appends to it.
         groups: by name, the first MAX_GROUPS.
         has_all_groups: there were no more.
         copies: the messages that the fault "store twice" has stored.
@@ -97,7 +100,8 @@ class Watch:
         lock: held to change the `Progress` of a consumer group.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, answers_ns: Sequence[int] = ()) -> None:
+        self.answers_ns = answers_ns
         self.groups: dict[str, Progress] = {}
         self.has_all_groups = True
         self.copies: set[Place] = set()
@@ -127,14 +131,16 @@ class Watch:
                     with self.lock:
                         progress.sample(time.monotonic_ns(), lags)
         except Unanswered:
+            # A sample needs a name server, but consumers stall only when the brokers do.
+            served_ns = max(self.answers_ns[-1:], default=0)
             for progress in self.groups.values():
-                progress.stand_still(time.monotonic_ns())
+                progress.stand_still(time.monotonic_ns(), served_ns)
 
 
 @contextmanager
-def watching(name_servers: str) -> Iterator[Watch]:
+def watching(name_servers: str, answers_ns: Sequence[int]) -> Iterator[Watch]:
     """Sample twice a second while the block runs."""
-    watch, ended = Watch(), threading.Event()
+    watch, ended = Watch(answers_ns), threading.Event()
 
     def sample(traffic: Traffic) -> None:
         while not ended.wait(_PAUSE_S):

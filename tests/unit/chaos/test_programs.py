@@ -1,5 +1,6 @@
 """The parts of chaos for a user's program that need no cluster."""
 
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
@@ -222,3 +223,14 @@ def test_an_unusable_path_is_rejected_before_the_run(
     (tmp_path / "file").touch()
     with pytest.raises(WrongArgumentError, match=expected):
         chaos.main([option, path, "--only", "rebalance", "true"], standalone_mode=False)
+
+
+def test_no_stall_is_assumed_while_the_probe_gets_acknowledgements() -> None:
+    def groups() -> None:
+        raise ConnectionError("the name servers are cut off")
+
+    watching = watch.Watch(answers_ns=[time.monotonic_ns()])
+    progress = watching.groups["stock"] = watch.Progress("stock")
+    progress.sample(watching.answers_ns[0] - 9 * S, [lag(6, 9)])
+    watching.look(SimpleNamespace(admin=SimpleNamespace(groups=groups)))
+    assert progress.audit.stall.begun_ns == watching.answers_ns[0]
