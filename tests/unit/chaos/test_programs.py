@@ -16,7 +16,7 @@ from ledgermq import MessageQueue, QueueLag
 from ledgermq.local.chaos import findings, program, redelivery, watch
 from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.faults import Kind
-from ledgermq.local.chaos.figures import MS, S
+from ledgermq.local.chaos.figures import MS, S, outage_ms
 from ledgermq.local.chaos.nemesis import Nemesis
 from ledgermq.local.chaos.record import (
     Audit,
@@ -234,3 +234,9 @@ def test_no_stall_is_assumed_while_the_probe_gets_acknowledgements() -> None:
     progress.sample(watching.answers_ns[0] - 9 * S, [lag(6, 9)])
     watching.look(SimpleNamespace(admin=SimpleNamespace(groups=groups)))
     assert progress.audit.stall.begun_ns == watching.answers_ns[0]
+
+
+def test_a_fault_for_programs_is_not_charged_with_the_next_outage() -> None:
+    faults = [Fault("deliver again", ("stock",), S, 2 * S), Fault("kill all", (), 2 * S, 3 * S)]
+    record = RunRecord(1, (), 0, 6 * S, faults=faults, answers_ns=[1990 * MS, 5 * S])
+    assert [outage_ms(record, fault) for fault in faults] == [0, 3010]
