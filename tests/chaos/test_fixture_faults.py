@@ -9,6 +9,7 @@ import pytest
 
 from ledgermq import Admin, Consumer, Producer, sync
 from ledgermq.errors import WrongType
+from ledgermq.local.cluster import wait_for
 from ledgermq.local.name_server import Server
 from ledgermq.testing import Cluster, SyncCluster, TrialError
 from tests.support import until
@@ -85,3 +86,15 @@ def test_wrong_arguments_are_named(ledgermq_cluster: SyncCluster) -> None:
         ledgermq_cluster.rebalance(None)
     with pytest.raises(TrialError, match="count='2' is not"):
         ledgermq_cluster.store_twice("Payments", "2")
+
+
+def test_store_twice_reaches_a_simple_consumer(ledgermq_cluster: SyncCluster) -> None:
+    with sync.Admin() as admin, sync.Producer("shop") as producer:
+        admin.create_topic("Jobs", queues=1)
+        producer.send("Jobs", "job 1")
+        with sync.SimpleConsumer("jobs", "Jobs", start="earliest") as consumer:
+            [first] = consumer.receive(timeout=60, invisible=600)
+            assert wait_for(lambda: admin.members("jobs") or None, 60)
+            assert ledgermq_cluster.store_twice("Jobs") == 1
+            [copy] = consumer.receive(timeout=60)
+    assert copy.msg_id == first.msg_id

@@ -103,7 +103,14 @@ class Traffic:
     def is_orderly(self, group: str, client_id: str) -> bool:
         """Ask a member of a consumer group whether it consumes in order."""
         header = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id)
-        body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        try:
+            body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        except PeerError as e:
+            # A SimpleConsumer does not serve this request, and has no order.
+            connected = e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED and self.connected(group)
+            if connected and connected.consume_type == "CONSUME_POP":
+                return False
+            raise
         return ConsumerRunningInfo.decode(body).properties.get("PROP_CONSUMEORDERLY") == "true"
 
     def read(self, queue: MessageQueue, offset: int, end: int) -> Iterator[MessageExt]:
