@@ -114,3 +114,12 @@ def test_deliver_again_passes_over_a_topic_without_a_victim(shop: Shop) -> None:
             consumer.ack(*consumer.receive(timeout=60))
             with kind.bring(None, Random(seed)) as victims:
                 assert victims == ("stock",)
+
+
+def test_a_message_that_was_acknowledged_just_before_a_reset_is_not_left(shop: Shop) -> None:
+    with sync.SimpleConsumer("stock", "Orders", start="earliest") as consumer:
+        shop.look("stock")
+        shop.send("Orders", "order 1")
+        consumer.ack(*consumer.receive(timeout=60))
+    shop.admin.reset("stock", "Orders", "earliest", skip=False)
+    assert [(group.finished, group.left) for group in shop.audit().groups] == [(1, 0)]

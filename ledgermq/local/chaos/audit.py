@@ -65,6 +65,8 @@ class _Reading:
         self._found = Audit()
         # Messages that were read, by whether they are the program's.
         self._read_so_far = Counter[bool]()
+        # The offset after the newest popped message; the watch's samples may be older.
+        self._popped_until = Counter[GroupQueue]()
 
     def audit(self) -> Audit:
         found = self._found
@@ -156,7 +158,10 @@ class _Reading:
             lags = self._lags(found.name, topic)
             progress.note_highest(lags)
             for lag in lags:
-                highest = progress.highest[topic, lag.queue.queue_id]
+                key = topic, lag.queue.queue_id
+                highest = max(
+                    progress.highest[key], self._popped_until[GroupQueue(found.name, *key)]
+                )
                 found.left += self._left(lag, highest, progress.subscriptions.get(topic))
                 if topic in retries:
                     found.retries += lag.end
@@ -207,7 +212,7 @@ class _Reading:
         Injected copies, and messages that are popped again after a reset, do not count.
         """
         popped: dict[Handle, set[int]] = {}
-        highest = Counter[GroupQueue]()
+        highest = self._popped_until
         for message in self._read(self._ends(names.POP_TOPIC)):
             for note in msgspec.json.decode(message.body, type=list[Note]):
                 handle, queue = note.handle, note.handle.queue
