@@ -141,7 +141,8 @@ def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) 
 def _not_consumed(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
     groups = [group for group in program.audit.groups if not group.broadcasts]
     if not program.audit.incomplete and not any(group.finished or group.left for group in groups):
-        yield "no consumer group has committed a message"
+        why = "; those that broadcast keep their offsets themselves, so omit this option for them"
+        yield "no consumer group has committed a message" + why * (groups != program.audit.groups)
     last = [f.kind for f in record.faults if f.begun_ns < program.ended_ns <= f.healed_ns]
     hint = f"; the program ended during '{last[0]}', maybe before its last commit" if last else ""
     for group in groups:

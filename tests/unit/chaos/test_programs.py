@@ -112,7 +112,8 @@ def test_what_was_not_counted_does_not_pass() -> None:
     assert unmet(Audit(topics, groups), "consumed", "once") == []
     assert len(unmet(Audit(topics, groups, incomplete=["stopped"]), "consumed", "once")) == 2
     assert unmet(Audit(topics, [GroupAudit("all", broadcasts=True)]), "consumed") == [
-        "--expect consumed: no consumer group has committed a message"
+        "--expect consumed: no consumer group has committed a message; those that broadcast keep"
+        " their offsets themselves, so omit this option for them"
     ]
 
 
