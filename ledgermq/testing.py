@@ -103,7 +103,8 @@ class SyncCluster:
     def deliver_again(self, group: str, seconds: float | timedelta = 3.0) -> int:
         """Move a consumer group back, so that it receives messages again; return their number.
 
-        Waits until it has committed all messages, but 10 s at most.
+        Waits until it has committed all messages, but 10 s at most. Messages that it skipped within
+        `seconds`, by its start position or a seek, are delivered too.
 
         Args:
             group: the consumer group, with or without members.
