@@ -17,6 +17,8 @@ from ledgermq.local.cluster import wait_for
 from ledgermq.testing import SyncCluster
 
 pytestmark = pytest.mark.chaos
+# "deliver again" uses no processes.
+NO_FIELD: Any = None
 
 
 class Shop:
@@ -85,7 +87,7 @@ def test_replies_are_not_messages_of_a_topic(shop: Shop) -> None:
     with sync.PullConsumer("echo", "Orders") as consumer, sync.Producer("asks") as producer:
         with ThreadPoolExecutor(1) as thread:
             reply = thread.submit(producer.request, "Orders", "in stock?", timeout=60)
-            [question] = consumer.poll(timeout=60)
+            question: Any = consumer.poll(timeout=60)[0]
             question.reply("yes")
         assert reply.result().body == b"yes"
     assert [topic.name for topic in shop.audit().topics] == ["Orders"]
@@ -97,7 +99,7 @@ def test_deliver_again_spares_what_a_simple_consumer_skipped_at_its_start(shop: 
         assert consumer.receive(timeout=0) == []
         shop.look("stock")
         [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
-        with kind.bring(None, Random(1)) as victims:
+        with kind.bring(NO_FIELD, Random(1)) as victims:
             assert victims == ()
 
 
@@ -112,7 +114,7 @@ def test_deliver_again_passes_over_a_topic_without_a_victim(shop: Shop) -> None:
         [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
         for seed in range(8):
             consumer.ack(*consumer.receive(timeout=60))
-            with kind.bring(None, Random(seed)) as victims:
+            with kind.bring(NO_FIELD, Random(seed)) as victims:
                 assert victims == ("stock",)
 
 

@@ -4,6 +4,7 @@ import asyncio
 import os
 from contextlib import closing
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
@@ -77,7 +78,7 @@ def test_kill_proxy(ledgermq_grpc_cluster: SyncCluster) -> None:
         assert endpoint.speaks_http2()
 
 
-def test_wrong_arguments_are_named(ledgermq_cluster: SyncCluster) -> None:
+def test_wrong_arguments_are_named(ledgermq_cluster: Any) -> None:
     with pytest.raises(WrongType, match="seconds of type str"):
         ledgermq_cluster.deliver_again("billing", "Payments")
     with pytest.raises(TrialError, match=r"seconds=-1\.0 is not between"):
