@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq import sync
+from ledgermq import sync, testing
 from ledgermq.local.chaos.audit import read_audit
 from ledgermq.local.chaos.faults_program import program_faults
 from ledgermq.local.chaos.record import Audit
@@ -125,3 +125,14 @@ def test_a_message_that_was_acknowledged_just_before_a_reset_is_not_left(shop: S
         consumer.ack(*consumer.receive(timeout=60))
     shop.admin.reset("stock", "Orders", "earliest", skip=False)
     assert [(group.finished, group.left) for group in shop.audit().groups] == [(1, 0)]
+
+
+def test_a_consumer_group_whose_offsets_are_still_buffered_is_found() -> None:
+    with testing.cluster({"offsetFlushIntervalMs": "60000"}) as cluster:
+        with sync.Producer("shop", cluster.nameserver) as producer:
+            producer.send_batch("Orders", ["order 1", "order 2"])
+        with sync.PullConsumer("stock", "Orders", cluster.nameserver, start="earliest") as consumer:
+            assert consumer.poll(max=1, timeout=60)
+            consumer.commit()
+        found = read_audit(cluster.nameserver, Watch())
+    assert [(group.name, group.left) for group in found.groups] == [("stock", 1)]

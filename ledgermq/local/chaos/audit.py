@@ -145,10 +145,10 @@ class _Reading:
         return found
 
     def _group(self, progress: Progress, waiting: Counter[str], unacknowledged: int) -> GroupAudit:
-        found, admin = replace(progress.audit), self._traffic.admin
+        found = replace(progress.audit)
         if found.broadcasts:
             return found
-        committed = {lag.queue.topic for lag in admin.lag(found.name)}
+        committed = self._traffic.committed_topics(found.name)
         found.topics = found.topics | set(filter(is_own_topic, committed))
         retry = names.RETRY_PREFIX + found.name
         # A consumer group that pops has a retry topic for each topic.

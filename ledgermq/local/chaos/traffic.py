@@ -11,6 +11,7 @@ from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
 from ledgermq.remoting import names
 from ledgermq.remoting.bodies.consumer import ConsumerConnection, ConsumerRunningInfo
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable
 from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -88,6 +89,12 @@ class Traffic:
         """Return the leader's topics; a name server learns of a new one later."""
         body = self.ask_leader(RequestCode.GET_ALL_TOPIC_CONFIG, None).body
         return sorted(TopicConfigSerializeWrapper.decode(body).topic_config_table)
+
+    def committed_topics(self, group: str) -> set[str]:
+        """Return the topics with offsets of a consumer group; `admin.lag` omits buffered ones."""
+        body = self.ask_leader(RequestCode.GET_ALL_CONSUMER_OFFSET, None).body
+        pairs = (name.partition("@") for name in ConsumerOffsetTable.decode(body).offset_table)
+        return {topic for topic, _, owner in pairs if owner == group}
 
     def connected(self, group: str) -> ConsumerConnection | None:
         """Return the members of a consumer group and how they consume; None if it has none."""
