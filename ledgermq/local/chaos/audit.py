@@ -3,7 +3,7 @@
 import time
 from array import array
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import pairwise
 
@@ -11,8 +11,10 @@ import msgspec
 
 from ledgermq import MessageExt, MessageQueue, QueueLag
 from ledgermq.broker.delivery.invisible import Ended, GroupQueue, Handle, Note
+from ledgermq.broker.filter.sql import compile_filter
 from ledgermq.local.cluster import wait_for
 from ledgermq.remoting import names
+from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.message import PropertyName
 
 from .figures import MS
@@ -43,6 +45,15 @@ def read_audit(name_servers: str, watch: Watch, limit: int = MAX_MESSAGES) -> Au
     return found or Audit(incomplete=[f"could not read the brokers for {PATIENCE_S} s: {problem}"])
 
 
+def _filter_of(subscription: SubscriptionData) -> Callable[[MessageExt], bool] | None:
+    """Return the predicate of a subscription; None if it takes all messages."""
+    if subscription.expression_type == "SQL92":
+        sql = compile_filter(subscription.sub_string)
+        return lambda message: sql.matches(message.properties)
+    tags = {tag.strip() for tag in subscription.sub_string.split("||")} - {""}
+    return None if not tags or "*" in tags else lambda message: message.tag in tags
+
+
 class _Reading:
     """One attempt to read everything."""
 
@@ -54,6 +65,8 @@ class _Reading:
         self._found = Audit()
         # Messages that were read, by whether they are the program's.
         self._read_so_far = Counter[bool]()
+        # The offset after the newest popped message; the watch's samples may be older.
+        self._popped_until = Counter[GroupQueue]()
 
     def audit(self) -> Audit:
         found = self._found
@@ -70,9 +83,17 @@ class _Reading:
         found.groups.sort(key=lambda group: group.name)
         if not self._watch.has_all_groups:
             found.incomplete.append(f"stopped counting after {MAX_GROUPS} consumer groups")
-        for topic in filter(is_own_topic, self._topics):
+        seen = Counter[str]()
+        for queue, end in self._watch.ends.items():
+            seen[queue.topic] += end
+        for topic in sorted(filter(is_own_topic, {*self._topics, *seen})):
             if any((ends := self._ends(topic)).values()):
                 found.topics.append(self._topic(topic, ends))
+            if sum(ends.values()) < seen[topic]:
+                found.incomplete.append(
+                    f"cannot count the deleted messages of {topic}; do not delete the topic during"
+                    " the run"
+                )
         return found
 
     def _ends(self, topic: str) -> dict[MessageQueue, int]:
@@ -106,7 +127,8 @@ class _Reading:
                 continue
             times_ms.append(message.store_timestamp_ms)
             # Hashes of 64 bits: a false duplicate among MAX_MESSAGES has a chance of 10^-8.
-            own_id, content = hash(message.msg_id), hash((*message.keys, message.tag, message.body))
+            own_id = hash(message.msg_id)
+            content = hash((message.key, *message.keys, message.tag, message.body))
             if own_id in ids:
                 # A program may change one message object and send it again, with the same id.
                 found.retried += content in contents
@@ -123,10 +145,10 @@ class _Reading:
         return found
 
     def _group(self, progress: Progress, waiting: Counter[str], unacknowledged: int) -> GroupAudit:
-        found, admin = replace(progress.audit), self._traffic.admin
+        found = replace(progress.audit)
         if found.broadcasts:
             return found
-        committed = {lag.queue.topic for lag in admin.lag(found.name)}
+        committed = self._traffic.committed_topics(found.name)
         found.topics = found.topics | set(filter(is_own_topic, committed))
         retry = names.RETRY_PREFIX + found.name
         # A consumer group that pops has a retry topic for each topic.
@@ -136,8 +158,11 @@ class _Reading:
             lags = self._lags(found.name, topic)
             progress.note_highest(lags)
             for lag in lags:
-                highest = progress.highest[topic, lag.queue.queue_id]
-                found.left += max(0, lag.end - highest) - self._copies_from(lag.queue, highest)
+                key = topic, lag.queue.queue_id
+                highest = max(
+                    progress.highest[key], self._popped_until[GroupQueue(found.name, *key)]
+                )
+                found.left += self._left(lag, highest, progress.subscriptions.get(topic))
                 if topic in retries:
                     found.retries += lag.end
                 else:
@@ -151,10 +176,15 @@ class _Reading:
     def _lags(self, group: str, topic: str) -> list[QueueLag]:
         return self._traffic.admin.lag(group, topic) if topic in self._topics else []
 
-    def _copies_from(self, queue: MessageQueue, offset: int) -> int:
-        """Count the injected copies from an offset on; a program may end without them."""
-        key = queue.topic, queue.queue_id
-        return sum(place[:2] == key and place.offset >= offset for place in self._watch.copies)
+    def _left(self, lag: QueueLag, start: int, subscription: SubscriptionData | None) -> int:
+        """Count the subscribed messages from an offset on, without the injected copies."""
+        queue, copies = lag.queue, self._watch.copies
+        offsets: Iterable[int] = range(start, lag.end)
+        if subscription and (wants := _filter_of(subscription)):
+            offsets = (
+                m.queue_offset for m in self._traffic.read(queue, start, lag.end) if wants(m)
+            )
+        return sum((queue.topic, queue.queue_id, offset) not in copies for offset in offsets)
 
     def _open_transactions(self) -> int:
         """A half message that is stored again for a check keeps the offset of its first copy."""
@@ -182,7 +212,7 @@ class _Reading:
         Injected copies, and messages that are popped again after a reset, do not count.
         """
         popped: dict[Handle, set[int]] = {}
-        highest = Counter[GroupQueue]()
+        highest = self._popped_until
         for message in self._read(self._ends(names.POP_TOPIC)):
             for note in msgspec.json.decode(message.body, type=list[Note]):
                 handle, queue = note.handle, note.handle.queue

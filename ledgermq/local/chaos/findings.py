@@ -3,7 +3,17 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from .figures import MS, RECOVERY_NS, S, many
-from .record import Audit, Fault, GroupAudit, ProgramRecord, RunRecord, Span, TopicAudit
+from .record import (
+    DUPLICATES,
+    FOR_PROGRAMS,
+    Audit,
+    Fault,
+    GroupAudit,
+    ProgramRecord,
+    RunRecord,
+    Span,
+    TopicAudit,
+)
 
 CONSUMED, ONCE = "consumed", "once"
 NO_TRAFFIC = (
@@ -82,14 +92,31 @@ def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
         yield f"{many(audit.delayed, 'delayed message')} not due yet"
 
 
-def warnings(record: RunRecord, audit: Audit, wanted: Collection[str]) -> list[str]:
-    """Return why a run proves little; `wanted` are the program's faults that the user named."""
+def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> list[str]:
+    """Return why a run proves little; `kinds` are the faults that the user chose, None for all."""
     found = [f"the audit {text}" for text in audit.incomplete]
     if not found and not has_traffic(audit):
         return [NO_TRAFFIC]
-    missed = sorted(set(wanted) - {fault.kind for fault in record.faults})
-    return found + [
-        f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
+    injected = {fault.kind for fault in record.faults}
+    if missed := sorted(set(kinds or ()).intersection(FOR_PROGRAMS) - injected):
+        found += [
+            f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
+        ]
+    elif not injected:
+        found.append("no fault was injected; let the program run longer")
+    elif kinds is None and audit.groups and injected.isdisjoint(DUPLICATES):
+        found.append("no duplicate was injected; let the program send and consume for longer")
+    return found
+
+
+def unchecked(audit: Audit, expected: Collection[str]) -> list[str]:
+    """Return a warning for each unread topic; it is an output, or its consumer never started."""
+    read = {topic for group in audit.groups for topic in group.topics}
+    return [
+        f"--expect {CONSUMED} does not cover the topic {topic.name}, because no consumer group has"
+        " read it"
+        for topic in audit.topics
+        if CONSUMED in expected and topic.name not in read
     ]
 
 
@@ -114,7 +141,8 @@ def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) 
 def _not_consumed(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
     groups = [group for group in program.audit.groups if not group.broadcasts]
     if not program.audit.incomplete and not any(group.finished or group.left for group in groups):
-        yield "no consumer group has committed a message"
+        why = "; those that broadcast keep their offsets themselves, so omit this option for them"
+        yield "no consumer group has committed a message" + why * (groups != program.audit.groups)
     last = [f.kind for f in record.faults if f.begun_ns < program.ended_ns <= f.healed_ns]
     hint = f"; the program ended during '{last[0]}', maybe before its last commit" if last else ""
     for group in groups:

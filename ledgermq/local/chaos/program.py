@@ -27,7 +27,7 @@ from .audit import read_audit
 from .faults_program import program_faults
 from .field import CLIENTS, Field
 from .nemesis import RECOVERY_S, Nemesis
-from .record import FOR_PROGRAMS, Audit, Printed, ProgramRecord, RunRecord
+from .record import Audit, Printed, ProgramRecord, RunRecord
 from .toxiproxy import ToxiproxyServer
 from .traffic import PROBE_TOPIC, Traffic
 from .watch import Watch, watching
@@ -88,7 +88,7 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record.program = program = ProgramRecord(shlex.join(plan.command), _now())
         with _probing(field, record):
             with (
-                watching(name_servers) as watch,
+                watching(name_servers, record.answers_ns) as watch,
                 _started(plan.command, field, program) as child,
                 ThreadPoolExecutor(1) as thread,
             ):
@@ -104,8 +104,8 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record.ended_ns = _now()
         record.violations += _violations(program, faults)
         program.audit = Audit(incomplete=[problem]) if problem else _audit(name_servers, watch)
-    named = [kind for kind in plan.kinds or () if kind in FOR_PROGRAMS]
-    program.warnings = findings.warnings(record, program.audit, named)
+    program.warnings = findings.warnings(record, program.audit, plan.kinds)
+    program.warnings += findings.unchecked(program.audit, plan.expected)
     record.violations += findings.unmet(record, program, plan.expected)
     return record
 
@@ -115,10 +115,12 @@ def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
     # The send in flight may have been stored before the end of the last fault.
     enough = len(record.answers_ns) + 2
     try:
-        if not faults.exception() and wait_for(
-            lambda: len(record.answers_ns) >= enough or None, RECOVERY_S
-        ):
-            return ""
+        if not faults.exception():
+            if wait_for(lambda: len(record.answers_ns) >= enough or None, RECOVERY_S):
+                return ""
+            record.violations.append(
+                f"the group: No sends after the last fault within {RECOVERY_S} s"
+            )
     except KeyboardInterrupt:
         return _AUDIT_INTERRUPTED
     return "was not possible, because the broker group did not recover"

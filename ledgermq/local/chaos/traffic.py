@@ -7,9 +7,11 @@ from typing import Self
 from ledgermq import MessageExt, MessageQueue, sync
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.local.cluster import FIRST_GROUP
+from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
 from ledgermq.remoting import names
 from ledgermq.remoting.bodies.consumer import ConsumerConnection, ConsumerRunningInfo
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable
 from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -21,8 +23,16 @@ PROBE_TOPIC = "ledgermq-chaos"
 Unanswered = (OSError, LedgerMQError)
 
 _OTHERS_PREFIXES = (names.RETRY_PREFIX, names.DLQ_PREFIX, names.SYSTEM_PREFIX, "RMQ_SYS_")
+# Brokers store a copy of each reply to a request there; no consumer group reads it.
+_REPLY_TOPIC = GROUP_CLUSTER + names.REPLY_TOPIC_SUFFIX
 _OTHERS_TOPICS = frozenset(
-    {PROBE_TOPIC, names.SCHEDULE_TOPIC, names.CHECK_MAX_TIME_TOPIC, names.OFFSET_MOVED_TOPIC}
+    {
+        PROBE_TOPIC,
+        _REPLY_TOPIC,
+        names.SCHEDULE_TOPIC,
+        names.CHECK_MAX_TIME_TOPIC,
+        names.OFFSET_MOVED_TOPIC,
+    }
 )
 _READ_AT_ONCE = 256
 
@@ -80,6 +90,12 @@ class Traffic:
         body = self.ask_leader(RequestCode.GET_ALL_TOPIC_CONFIG, None).body
         return sorted(TopicConfigSerializeWrapper.decode(body).topic_config_table)
 
+    def committed_topics(self, group: str) -> set[str]:
+        """Return the topics with offsets of a consumer group; `admin.lag` omits buffered ones."""
+        body = self.ask_leader(RequestCode.GET_ALL_CONSUMER_OFFSET, None).body
+        pairs = (name.partition("@") for name in ConsumerOffsetTable.decode(body).offset_table)
+        return {topic for topic, _, owner in pairs if owner == group}
+
     def connected(self, group: str) -> ConsumerConnection | None:
         """Return the members of a consumer group and how they consume; None if it has none."""
         header = ConsumerConnectionRequest(consumer_group=group)
@@ -94,7 +110,14 @@ class Traffic:
     def is_orderly(self, group: str, client_id: str) -> bool:
         """Ask a member of a consumer group whether it consumes in order."""
         header = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id)
-        body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        try:
+            body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        except PeerError as e:
+            # A SimpleConsumer does not serve this request, and has no order.
+            connected = e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED and self.connected(group)
+            if connected and connected.consume_type == "CONSUME_POP":
+                return False
+            raise
         return ConsumerRunningInfo.decode(body).properties.get("PROP_CONSUMEORDERLY") == "true"
 
     def read(self, queue: MessageQueue, offset: int, end: int) -> Iterator[MessageExt]:

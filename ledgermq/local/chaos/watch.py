@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime
 
-from ledgermq import QueueLag
+from ledgermq import MessageQueue, QueueLag
+from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 
 from .record import GroupAudit, Place, Span
 from .traffic import Traffic, Unanswered, is_own_topic
@@ -26,6 +27,7 @@ class Progress:
         floors: by topic, the store time of the newest message before the first offsets that were
             seen. A consumer group that does not start at the first offset may have skipped those.
         is_ordered: whether it consumes in order; None until a member has said so.
+        subscriptions: by topic, the last one that a member had.
     """
 
     def __init__(self, group: str) -> None:
@@ -33,6 +35,7 @@ class Progress:
         self.highest: dict[tuple[str, int], int] = {}
         self.floors: dict[str, datetime] = {}
         self.is_ordered: bool | None = None
+        self.subscriptions: dict[str, SubscriptionData] = {}
         self._offsets: dict[tuple[str, int], int] = {}
         self._stalled_ns: int | None = None
         # Number of samples that one entry of the backlog stands for, and that the last one has.
@@ -63,10 +66,12 @@ class Progress:
         self.stand_still(at_ns)
         self._add_backlog(at_ns, backlog)
 
-    def stand_still(self, at_ns: int) -> None:
-        """Extend a stall; also when the brokers do not respond, since they serve no consumer."""
-        if self._stalled_ns is not None and at_ns - self._stalled_ns > self.audit.stall.length_ns:
-            self.audit.stall = Span(self._stalled_ns, at_ns)
+    def stand_still(self, at_ns: int, since_ns: int = 0) -> None:
+        """Extend a stall; the offsets may have moved until `since_ns`."""
+        if self._stalled_ns is not None:
+            stall = Span(max(self._stalled_ns, since_ns), at_ns)
+            if stall.length_ns > self.audit.stall.length_ns:
+                self.audit.stall = stall
 
     def _add_backlog(self, at_ns: int, backlog: int) -> None:
         """Keep at most MAX_SAMPLES entries: merge neighbours, and keep their peaks."""
@@ -87,16 +92,20 @@ class Watch:
     """What the audit cannot read from the brokers afterwards.
 
     Attributes:
+        answers_ns: the times of the probe's acknowledgements; the probe appends to it.
         groups: by name, the first MAX_GROUPS.
         has_all_groups: there were no more.
         copies: the messages that the fault "store twice" has stored.
+        ends: the highest end offset that was seen in each queue with a consumer group.
         lock: held to change the `Progress` of a consumer group.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, answers_ns: Sequence[int] = ()) -> None:
+        self.answers_ns = answers_ns
         self.groups: dict[str, Progress] = {}
         self.has_all_groups = True
         self.copies: set[Place] = set()
+        self.ends: dict[MessageQueue, int] = {}
         self.lock = threading.Lock()
 
     def find_groups(self, traffic: Traffic) -> list[Progress]:
@@ -115,19 +124,23 @@ class Watch:
                 if connected := traffic.connected(audit.name):
                     audit.broadcasts = connected.message_model == "BROADCASTING"
                     audit.topics |= set(filter(is_own_topic, connected.subscription_table))
+                    progress.subscriptions |= connected.subscription_table
                 if not audit.broadcasts:
                     lags = traffic.admin.lag(audit.name)
+                    self.ends |= {q.queue: max(q.end, self.ends.get(q.queue, 0)) for q in lags}
                     with self.lock:
                         progress.sample(time.monotonic_ns(), lags)
         except Unanswered:
+            # A sample needs a name server, but consumers stall only when the brokers do.
+            served_ns = max(self.answers_ns[-1:], default=0)
             for progress in self.groups.values():
-                progress.stand_still(time.monotonic_ns())
+                progress.stand_still(time.monotonic_ns(), served_ns)
 
 
 @contextmanager
-def watching(name_servers: str) -> Iterator[Watch]:
+def watching(name_servers: str, answers_ns: Sequence[int]) -> Iterator[Watch]:
     """Sample twice a second while the block runs."""
-    watch, ended = Watch(), threading.Event()
+    watch, ended = Watch(answers_ns), threading.Event()
 
     def sample(traffic: Traffic) -> None:
         while not ended.wait(_PAUSE_S):

@@ -1,8 +1,11 @@
 """The parts of chaos for a user's program that need no cluster."""
 
+import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from xml.etree import ElementTree
@@ -10,9 +13,10 @@ from xml.etree import ElementTree
 import pytest
 
 from ledgermq import MessageQueue, QueueLag
-from ledgermq.local.chaos import findings, redelivery, watch
+from ledgermq.local.chaos import findings, program, redelivery, watch
+from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.faults import Kind
-from ledgermq.local.chaos.figures import MS, S
+from ledgermq.local.chaos.figures import MS, S, outage_ms
 from ledgermq.local.chaos.nemesis import Nemesis
 from ledgermq.local.chaos.record import (
     Audit,
@@ -25,6 +29,7 @@ from ledgermq.local.chaos.record import (
 )
 from ledgermq.local.chaos.report import as_html
 from ledgermq.local.chaos.timeline import timeline_svg
+from ledgermq.local.errors import WrongArgumentError
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 FAULTS = [
@@ -41,10 +46,8 @@ def lag(committed: int, end: int, queue: int = 0) -> QueueLag:
 
 
 def run_with(audit: Audit, ended_s: int = 20) -> RunRecord:
-    program = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
-    return RunRecord(
-        1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=program
-    )
+    shop = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
+    return RunRecord(1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=shop)
 
 
 def unmet(audit: Audit, *expected: str, ended_s: int = 20) -> list[str]:
@@ -109,7 +112,8 @@ def test_what_was_not_counted_does_not_pass() -> None:
     assert unmet(Audit(topics, groups), "consumed", "once") == []
     assert len(unmet(Audit(topics, groups, incomplete=["stopped"]), "consumed", "once")) == 2
     assert unmet(Audit(topics, [GroupAudit("all", broadcasts=True)]), "consumed") == [
-        "--expect consumed: no consumer group has committed a message"
+        "--expect consumed: no consumer group has committed a message; those that broadcast keep"
+        " their offsets themselves, so omit this option for them"
     ]
 
 
@@ -169,3 +173,71 @@ def test_a_fault_without_a_victim_comes_later_and_the_others_keep_their_order() 
 def test_the_first_duplicate_does_not_wait_for_a_fault_of_the_cluster() -> None:
     own = [kind_with_victims_after("store twice", 1), kind_with_victims_after("rebalance", 0)]
     assert planned(own, 3)[:2] == ["rebalance", "store twice"]
+
+
+def test_a_run_without_a_duplicate_warns() -> None:
+    audit = Audit([TopicAudit("Orders", 9)], [GroupAudit("stock", {"Orders"})])
+    record = run_with(audit)
+    assert findings.warnings(record, audit, None) == []
+    record.faults = FAULTS[1:]
+    [warning] = findings.warnings(record, audit, None)
+    assert warning.startswith("no duplicate was injected")
+    assert findings.warnings(record, audit, ["bridge"]) == []
+    record.faults = []
+    assert findings.warnings(record, audit, ["bridge"]) == [
+        "no fault was injected; let the program run longer"
+    ]
+
+
+def test_a_topic_without_a_consumer_group_is_named() -> None:
+    topics = [TopicAudit("Mail", 3), TopicAudit("Orders", 9)]
+    audit = Audit(topics, [GroupAudit("stock", {"Orders"}, finished=9)])
+    assert findings.unchecked(audit, ["once"]) == []
+    assert findings.unchecked(audit, ["consumed"]) == [
+        "--expect consumed does not cover the topic Mail, because no consumer group has read it"
+    ]
+
+
+def test_no_recovery_after_the_last_fault_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(program, "RECOVERY_S", 0)
+    record, faults = RunRecord(1, (), 0), Future[None]()
+    faults.set_result(None)
+    assert "did not recover" in program._await_recovery(record, faults)
+    assert record.violations == ["the group: No sends after the last fault within 0 s"]
+
+
+def test_the_report_of_an_interrupted_run_has_no_check_mark() -> None:
+    record = run_with(Audit())
+    record.program.exit_code = program.INTERRUPTED
+    assert "<h1>Interrupted</h1>" in as_html([record])
+
+
+@pytest.mark.parametrize(
+    ("option", "path", "expected"),
+    [("--out", "file/report", "Cannot write the report"), ("--toxiproxy", "file", "chmod")],
+)
+def test_an_unusable_path_is_rejected_before_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, option: str, path: str, expected: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(program, "run", None)
+    (tmp_path / "file").touch()
+    with pytest.raises(WrongArgumentError, match=expected):
+        chaos.main([option, path, "--only", "rebalance", "true"], standalone_mode=False)
+
+
+def test_no_stall_is_assumed_while_the_probe_gets_acknowledgements() -> None:
+    def groups() -> None:
+        raise ConnectionError("the name servers are cut off")
+
+    watching = watch.Watch(answers_ns=[time.monotonic_ns()])
+    progress = watching.groups["stock"] = watch.Progress("stock")
+    progress.sample(watching.answers_ns[0] - 9 * S, [lag(6, 9)])
+    watching.look(SimpleNamespace(admin=SimpleNamespace(groups=groups)))
+    assert progress.audit.stall.begun_ns == watching.answers_ns[0]
+
+
+def test_a_fault_for_programs_is_not_charged_with_the_next_outage() -> None:
+    faults = [Fault("deliver again", ("stock",), S, 2 * S), Fault("kill all", (), 2 * S, 3 * S)]
+    record = RunRecord(1, (), 0, 6 * S, faults=faults, answers_ns=[1990 * MS, 5 * S])
+    assert [outage_ms(record, fault) for fault in faults] == [0, 3010]
