@@ -40,6 +40,11 @@ def fuzzing(examples: int) -> settings:
     )
 
 
+def scaled(examples: int) -> settings:
+    """`fuzzing`, but with the profile "quick" only its share of the examples."""
+    return fuzzing(examples * settings().max_examples // 100)
+
+
 class Attacked(Generic[T]):
     """Running nodes and the unhandled errors of their event loop."""
 

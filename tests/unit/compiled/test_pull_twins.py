@@ -14,7 +14,7 @@ from ledgermq.broker.requests.pull.batch_frames import read_batch, read_pull
 from ledgermq.broker.requests.pull.response import encode_found
 from ledgermq.broker.standalone.record_check import StandaloneCheck
 from ledgermq.remoting.message.record import encode_record
-from tests.support.fuzz import fuzzing
+from tests.support.fuzz import scaled
 
 from .test_twins import CUT, FLIPS, I32, I64, fields, pair_of, same, spoiled
 
@@ -44,7 +44,7 @@ def frame_of(header: str, values) -> bytes:
     return len(header).to_bytes(4) + header.encode()
 
 
-@fuzzing(1500)
+@scaled(1500)
 @given(ODD_HEADERS, st.lists(VALUES, min_size=1, max_size=4), FLIPS, CUT)
 def test_read_batch_returns_the_same(change, rows, flips, cut) -> None:
     frames = [frame_of(HEADER.replace(*change), values) for values in [(1, 2, 3, 4, 5), *rows]]
@@ -67,7 +67,7 @@ PULL = st.tuples(st.integers(0, 3), st.integers(0, 1 << 40), I64, I32, st.just(b
 FOUND = st.tuples(PULL, st.integers(0, 1 << 40), I64, I64, st.binary(max_size=9))
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(FOUND, max_size=5), st.integers(0, 2), st.integers(0, 20))
 def test_encode_found_returns_the_same(found, at, max_bytes) -> None:
     same(encode_found, b'{"opaque":%d,"next":"%d","min":"%d","max":"%d"}', found, at, max_bytes)
@@ -85,7 +85,7 @@ def unreadable(*_):
     raise StorageError("damaged")
 
 
-@fuzzing(300)
+@scaled(300)
 @given(
     st.lists(st.integers(-1, 12) | I64, max_size=5),
     st.tuples(st.integers(-1, 5), st.integers(0, 5), st.sampled_from([200_000, 1 << 20])),
@@ -102,7 +102,7 @@ def test_select_units_returns_the_same(offsets, limits, read_cached, first, drop
     both(select_units, pulls, [queue] * len(pulls), 0, limits)
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(fields(), min_size=1, max_size=4), FLIPS, CUT)
 def test_split_records_returns_the_same(many, flips, cut) -> None:
     queue, selected, records = SimpleNamespace(min_offset=1, max_offset=9), [], b""

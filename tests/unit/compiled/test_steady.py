@@ -14,7 +14,7 @@ from ledgermq.dledger.raft.messages import Heartbeat, Push, PushReply
 from ledgermq.dledger.rpc import codec
 from ledgermq.dledger.rpc.codec import Channel
 from ledgermq.dledger.steady import HOLD_MS, SteadyReplication
-from tests.support.fuzz import fuzzing
+from tests.support.fuzz import scaled
 from tests.unit.raft.drive import N1, N2, Member, member, push, synced
 
 pytestmark = pytest.mark.compiled
@@ -118,7 +118,7 @@ SYNCS = st.tuples(st.just("sync"), st.integers(0, 3))
 OTHERS = st.tuples(st.just("heartbeat"))
 
 
-@fuzzing(150)
+@scaled(150)
 @given(st.lists(PUTS | ACKS | SYNCS | OTHERS, max_size=30), st.booleans())
 def test_a_leader(events, is_synced):
     nodes = pair(lambda: synced()[0], is_synced=is_synced)
@@ -158,7 +158,7 @@ def acknowledge(node: Node, peer: NodeId, match: int) -> None:
     node.receive(PushReply(peer, node.core.core.term, synced()[1][peer], True, match))
 
 
-@fuzzing(150)
+@scaled(150)
 @given(st.lists(PUTS | ACKS | SYNCS | OTHERS | st.just(("timer",)), max_size=40), st.booleans())
 def test_held_entries_change_only_when_followers_get_them(events, is_synced):
     holds, plain = nodes = pair(lambda: synced()[0], is_synced=is_synced)
@@ -233,7 +233,7 @@ def follower() -> Member:
     return m
 
 
-@fuzzing(150)
+@scaled(150)
 @given(st.lists(st.integers(1, 300) | st.just("heartbeat"), max_size=20), st.booleans())
 def test_a_follower(counts, is_synced):
     nodes = pair(follower, is_synced=is_synced)
@@ -293,7 +293,7 @@ def test_the_core_replicates_to_a_very_large_group(members, taken):
     assert len(node.sent) == members - 1
 
 
-@fuzzing(300)
+@scaled(300)
 @given(st.data())
 def test_damaged_and_other_frames_are_left_to_the_core(data):
     sessions = synced()[1]

@@ -35,7 +35,7 @@ from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
-from tests.support.fuzz import fuzzing
+from tests.support.fuzz import scaled
 from tests.unit.broker.archive.entries import make_entries
 
 pytestmark = pytest.mark.compiled
@@ -92,7 +92,7 @@ def test_clocks_show_the_same_time(chosen: Any) -> None:
     assert pure() <= chosen() <= pure()
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.binary(max_size=300), st.integers(1, 99), st.integers(0, 20), CRC)
 def test_crc32_returns_the_same(part: bytes, times: int, start: int, before: int) -> None:
     same(checksum.crc32, part, before)
@@ -115,13 +115,13 @@ def test_crc32_rejects_what_is_not_bytes_in_one_piece(data: Any) -> None:
 # --- entries --------------------------------------------------------------------------------------
 
 
-@fuzzing(200)
+@scaled(200)
 @given(INDEX, INDEX, INDEX, BODY, CRC)
 def test_encode_returns_the_same(index: int, term: int, pos: int, body: bytes, chain: int) -> None:
     same(entry.encode, index, term, pos, body, chain)
 
 
-@fuzzing(200)
+@scaled(200)
 @given(INDEX, INDEX, INDEX, st.lists(BODY, min_size=1, max_size=9), CRC)
 def test_encode_entries_returns_the_same(
     index: int, term: int, pos: int, bodies: list[bytes], chain: int
@@ -142,7 +142,7 @@ FLIPS = st.lists(st.tuples(st.integers(0, 4000), st.integers(0, 7)), max_size=2)
 CUT = st.just(0) | st.integers(0, 200)
 
 
-@fuzzing(400)
+@scaled(400)
 @given(
     st.lists(st.tuples(st.lists(BODY, max_size=4), st.integers(1, 3)), max_size=4),
     st.integers(0, 1 << 40),
@@ -242,7 +242,7 @@ NOTHING: dict[str, Any] = {
 }  # fmt: skip
 
 
-@fuzzing(300)
+@scaled(300)
 @given(fields())
 @example(NOTHING | {"properties": bytes(32767)})
 @example(NOTHING | {"properties": bytes(32768)})
@@ -265,7 +265,7 @@ def test_encode_record_rejects_none(name: str) -> None:
         record_builder.encode_records([message], [b"T"], [0], [0], 0, bytes(8))
 
 
-@fuzzing(60)
+@scaled(60)
 @given(st.lists(fields(), min_size=1, max_size=4), INDEX, st.integers(0, 1 << 40))
 def test_encode_records_returns_the_same(
     many: list[dict[str, Any]], first: int, store_ms: int
@@ -292,14 +292,14 @@ def test_encode_records_returns_the_same(
         record_builder.encode_records(messages, topics, places, offsets[1:], store_ms, bytes(8))
 
 
-@fuzzing(200)
+@scaled(200)
 @given(PROPERTIES | st.text("a键\x01\x02", max_size=12), st.dictionaries(NAMES, WORDS))
 def test_properties_are_decoded_and_joined_the_same(text: Any, properties: dict[str, str]) -> None:
     same(join_properties, same(decode_properties, text))
     same(join_properties, properties)
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(fields(), max_size=4), FLIPS, CUT)
 def test_unpack_messages_returns_the_same(
     many: list[dict[str, Any]], flips: list[tuple[int, int]], cut: int
@@ -329,7 +329,7 @@ def chunks(draw: st.DrawFn) -> tuple[bytes, list[tuple[int, int, int]]]:
     return data, places
 
 
-@fuzzing(300)
+@scaled(300)
 @given(chunks(), FLIPS, CUT, st.integers(0, 2))
 def test_read_batches_returns_the_same(
     chunk: tuple[bytes, list[tuple[int, int, int]]],
@@ -344,7 +344,7 @@ def test_read_batches_returns_the_same(
     same(queue_batches.read_batches, data, at, skipped + 1, TagsCodes())
 
 
-@fuzzing(300)
+@scaled(300)
 @given(chunks(), FLIPS, CUT)
 def test_read_keys_returns_the_same(
     chunk: tuple[bytes, list[tuple[int, int, int]]], flips: list[tuple[int, int]], cut: int
@@ -356,7 +356,7 @@ def test_read_keys_returns_the_same(
     same(record_keys.read_entry_keys, chunk[0], b"", chunk[0])
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(st.binary(max_size=40)), FLIPS, CUT, st.integers(0, 50))
 def test_split_frames_returns_the_same(frames, flips, cut, max_bytes) -> None:
     data = b"".join(len(frame).to_bytes(4) + frame for frame in frames)
@@ -368,7 +368,7 @@ def test_split_frames_returns_the_same(frames, flips, cut, max_bytes) -> None:
     assert outcomes[0] == outcomes[1]
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(st.tuples(I64 | st.integers(-9, 200_000), I32 | st.integers(0, 9), I64)))
 def test_units_are_read_alike(rows: list[tuple[int, int, int]]) -> None:
     units = same(unpack_units, b"".join(pack_unit(*row) for row in rows))
@@ -376,7 +376,7 @@ def test_units_are_read_alike(rows: list[tuple[int, int, int]]) -> None:
     assert {type(unit) for unit in units} <= {Unit}
 
 
-@fuzzing(400)
+@scaled(400)
 @given(st.lists(fields(), min_size=1, max_size=4), FLIPS, CUT, st.data())
 def test_checks_of_pulled_records_return_the_same(many, flips, cut, choices) -> None:
     start, pos, heads, records, units = 4096, 4096, b"", b"", []
@@ -422,7 +422,7 @@ def segments() -> Iterator[dict[int, int]]:
         yield fds
 
 
-@fuzzing(200)
+@scaled(200)
 @given(st.lists(RANGE, max_size=6), st.sampled_from([0, 48]))
 def test_gather_cached_returns_the_same(segments, ranges, head_bytes) -> None:
     for order in (ranges, sorted(ranges)):
@@ -438,7 +438,7 @@ def test_gather_cached_reads_many_ranges_of_several_files(segments, step, size) 
     assert data == b"".join(log[pos : pos + size] for pos, _ in ranges)
 
 
-@fuzzing(200)
+@scaled(200)
 @given(chunks(), FLIPS, CUT)
 def test_may_have_internal_misses_no_record(
     chunk: tuple[bytes, list[tuple[int, int, int]]], flips: list[tuple[int, int]], cut: int
@@ -450,7 +450,7 @@ def test_may_have_internal_misses_no_record(
         function(spoiled(chunk[0], flips, cut))
 
 
-@fuzzing(200)
+@scaled(200)
 @given(
     st.lists(st.tuples(st.integers(0, (1 << 31) - 1), INDEX, st.integers(0, 1 << 45)), max_size=40),
     st.sampled_from([1, 7, 1024, 1025, 5000]),
@@ -483,7 +483,7 @@ def test_chain_entries_rejects_input_outside_the_slots(
         twin(keys, memoryview(array("i", [0] * 7)), bytearray(pages), 1, 0)
 
 
-@fuzzing(300)
+@scaled(300)
 @given(fields(), FLIPS, CUT, st.integers(-1, 3))
 def test_decoded_messages_are_the_same(values, flips, cut, at) -> None:
     (decode,) = (p.twin for p in PAIRS if getattr(p.twin, "__name__", "") == "_decode_v4")
@@ -502,7 +502,7 @@ ARCHIVED = st.tuples(
 )
 
 
-@fuzzing(100)
+@scaled(100)
 @given(st.lists(ARCHIVED, min_size=1, max_size=30), st.integers(0, 30), st.integers(1, 3))
 def test_sorted_entries_are_the_same(rows, cut, objects) -> None:
     _, data = make_entries(rows)
