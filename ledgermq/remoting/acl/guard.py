@@ -74,7 +74,7 @@ class AccessGuard:
                 raise
             if command.code == RequestCode.HEART_BEAT:
                 connection.account = command.ext.get(ACCESS_KEY, "")
-                connection.secret_key = self._secret_key(connection) or ""
+                connection.secret_key = self._secret_key(connection) or self._signer_key(command)
             return handler(connection, command)
 
         return checked
@@ -191,7 +191,17 @@ class AccessGuard:
 
     def is_revoked(self, connection: Connection) -> bool:
         """Whether the keys that signed a connection's last heartbeat are no longer valid."""
-        return self._secret_key(connection) != connection.secret_key
+        return self._secret_key(connection) not in ("", connection.secret_key)
+
+    def _signer_key(self, command: RemotingCommand) -> str:
+        """Return the secret key that has signed a request; "" if there is no valid signature.
+
+        A client at a white address is not checked, but needs its keys once the address is removed.
+        """
+        name, users = command.ext.get(ACCESS_KEY, ""), self._users
+        account = self._rules().accounts.get(name) or (users.find(name) if users else None)
+        secret = account.credentials.secret_key if account else ""
+        return secret if secret and is_signed(secret, command.ext, command.body) else ""
 
     def _secret_key(self, connection: Connection) -> str | None:
         """Return a connection's current secret key; "": it needs none; None: none is valid."""
