@@ -166,7 +166,7 @@ class RequestContext(BrokerService):
             if self.access.is_revoked(connection):
                 self.manager.connection_closed(connection)
             for group, known in self.clients.groups_of(connection).items():
-                if not self.access.may_consume(connection, group, known.subscriptions):
+                if not self.access.may_consume(connection, group, known.members[connection].topics):
                     self.manager.notify(self.clients.unregister(connection, consumer_group=group))
 
     def arrived(self, arrivals: Arrivals | None) -> None:

@@ -6,7 +6,7 @@ ConsumerManager and ProducerManager of RocketMQ.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
 
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
@@ -31,6 +31,7 @@ class Member:
         language: the language of the client, from its requests.
         version: ordinal of the client's version, see MQVersion of RocketMQ.
         last_seen_ms: last heartbeat, on the clock of `now_ms`.
+        topics: those that a connected consumer has subscribed; other members may have others.
     """
 
     client_id: str
@@ -38,6 +39,7 @@ class Member:
     language: str
     version: int
     last_seen_ms: int
+    topics: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -255,7 +257,9 @@ class ClientTable(Generic[C]):
         group = self._consumers.setdefault(data.group_name, ConsumerGroup())
         before = group.members.get(connection)
         is_changed = before is None or before.client_id != member.client_id
-        group.members[connection] = member
+        topics = tuple(subscription.topic for subscription in data.subscription_data_set)
+        topics = before.topics if omits_topics and before else topics
+        group.members[connection] = replace(member, topics=topics)
         group.consume_type = data.consume_type
         group.message_model = data.message_model
         group.consume_from_where = data.consume_from_where

@@ -11,7 +11,7 @@ from ledgermq.remoting.command import request
 from tests.integration.broker.requests.batched.clients import Served
 from tests.integration.broker.requests.batched.test_with_users import by
 from tests.support import until
-from tests.support.access import APP, READER, RULES, write_rules
+from tests.support.access import ADMIN, APP, READER, RULES, write_rules
 from tests.support.brokers import Brokers
 
 Consumer = tuple[str, Credentials, str]
@@ -48,3 +48,15 @@ async def test_a_white_address_does_not_matter_to_a_client_with_valid_keys(
     if WHITE in old:
         consumers.append(("guesses", Credentials(APP.access_key, "guessed"), "Orders"))
     assert await members_after(tmp_path, old, new, *consumers) == ["app"]
+
+
+@pytest.mark.parametrize(
+    ("new", "left"),
+    [(RULES, ["admin", "app"]), (RULES.replace("Orders=PUB|SUB", "Other=SUB"), ["admin"])],
+    ids=["kept", "lost"],
+)
+async def test_a_member_needs_rights_for_its_own_topics(
+    tmp_path: Path, new: str, left: list[str]
+) -> None:
+    consumers = ("app", APP, "Orders"), ("admin", ADMIN, "Other")
+    assert await members_after(tmp_path, RULES, new, *consumers) == left
