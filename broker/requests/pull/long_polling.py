@@ -19,7 +19,7 @@ MAX_HELD = 100_000
 _SWEEP_MS = 100
 # Pulls of closed connections are removed once in this many sweeps.
 _CLOSED_EVERY = 10
-# Pulls that are run again in one loop iteration.
+# Pulls that are run or checked again in one loop iteration.
 _MAX_WOKEN = 256
 _Queue = tuple[str, int]
 # Returns the error response for a held request that is no longer allowed.
@@ -141,13 +141,20 @@ class LongPolling:
 
     def reject(self, rejection: Rejection) -> None:
         """Respond to the held pulls for which `rejection` returns an error, and remove them."""
-        for pull, key in self._all():
-            if pull.request is None:
+        self._reject(rejection, self._all())
+
+    def _reject(self, rejection: Rejection, pulls: list[tuple[HeldPull, _Queue]]) -> None:
+        """Check the last ones of `pulls` now, and the others in the next loop iterations."""
+        for _ in range(min(len(pulls), _MAX_WOKEN)):
+            pull, key = pulls.pop()
+            if pull.request is None or pull not in self.held.get(key, ()):
                 continue
             connection, command = pull.request()
             if (error := rejection(connection, command)) is not None:
                 self._remove(pull, key)
                 connection.reply(command, error)
+        if pulls:
+            asyncio.get_running_loop().call_soon(self._reject, rejection, pulls)
 
     def _remove(self, pull: HeldPull, key: _Queue) -> None:
         held = self.held[key]

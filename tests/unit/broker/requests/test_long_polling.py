@@ -1,6 +1,7 @@
 """Held pulls: each runs again exactly once, on an arrival or at its deadline."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -145,3 +146,17 @@ async def test_many_are_run_in_several_turns_of_the_event_loop_and_others_betwee
     pulls.polling.arrived({("T", 1): [1]})
     assert pulls.runs[first:] == [("other queue", False)]
     await until(lambda: len(pulls.runs) == 3001)
+
+
+async def test_many_are_rejected_in_several_loop_iterations_unless_they_have_run() -> None:
+    polling, runs, rejected = LongPolling(), [], []
+    connection = SimpleNamespace(reply=lambda name, _: rejected.append(name))
+    for n in range(1000):
+        held = HeldPull(FAR_MS, None, runs.append, lambda: False, "", lambda n=n: (connection, n))
+        polling.hold("T", min(n, 1), held)
+    polling.reject(lambda *_: "denied")
+    assert 0 < len(rejected) < 500
+    polling.arrived({("T", 0): [0]})
+    await until(lambda: not waiting(polling))
+    assert (runs, sorted(rejected)) == ([False], list(range(1, 1000)))
+    polling.close()
