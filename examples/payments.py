@@ -11,7 +11,9 @@ import argparse
 import asyncio
 import json
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 from ledgermq import Admin, ClientError, Consumer, MessageExt, Producer
 
@@ -36,14 +38,24 @@ class Account:
             await self.naive(message)
 
 
+async def persist(call: Callable[[], Awaitable[object]]) -> None:
+    """Repeat a call until it succeeds. A fault may also hit a program while it starts."""
+    while True:
+        try:
+            await call()
+            return
+        except ClientError as e:
+            print(f"again after: {e}")
+            await asyncio.sleep(0.2)
+
+
 async def pay(count: int) -> None:
     """Send 20 payments a second, each until the broker has acknowledged it."""
-    async with Producer("shop", serializer=json.dumps) as producer:
-        number = 0
-        while number < count:
-            with suppress(ClientError):
-                await producer.send("Payments", {"id": number, "amount": AMOUNT})
-                number += 1
+    producer = Producer("shop", serializer=json.dumps)
+    await persist(producer.start)
+    async with producer:
+        for number in range(count):
+            await persist(partial(producer.send, "Payments", {"id": number, "amount": AMOUNT}))
             await asyncio.sleep(0.05)
 
 
@@ -58,8 +70,9 @@ async def run(handler: str, count: int) -> int:
     """Send and book the payments; return the balance."""
     account = Account()
     async with Admin() as admin:
-        await admin.create_topic("Payments", queues=4)
+        await persist(partial(admin.create_topic, "Payments", queues=4))
         consumer = Consumer("billing", "Payments", start="earliest", deserializer=json.loads)
+        await persist(consumer.start)
         async with consumer, asyncio.TaskGroup() as tasks:
             booking = tasks.create_task(consumer.run(getattr(account, handler)))
             await pay(count)

@@ -49,6 +49,29 @@ public class Payments {
         }
     }
 
+    /** Starts a consumer. One whose start has failed cannot be started again. */
+    static DefaultMQPushConsumer consume(String nameServers, boolean idempotent) throws Exception {
+        while (true) {
+            DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("billing");
+            consumer.setNamesrvAddr(nameServers);
+            consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+            // By default it looks for a new topic every 30 s.
+            consumer.setPollNameServerInterval(1000);
+            consumer.subscribe("Payments", "*");
+            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+                messages.forEach(payment -> book(payment, idempotent));
+                return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+            });
+            try {
+                consumer.start();
+                return consumer;
+            } catch (Exception e) {
+                System.out.println("start again: " + e.getClass().getSimpleName());
+                Thread.sleep(200);
+            }
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         if (args.length == 0 || !args[0].matches("naive|idempotent")) {
             System.err.println("Usage: Payments naive|idempotent [COUNT]");
@@ -63,18 +86,7 @@ public class Payments {
         producer.start();
         pay(producer, 0); // creates the topic
 
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("billing");
-        consumer.setNamesrvAddr(nameServers);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        // By default it looks for a new topic every 30 s.
-        consumer.setPollNameServerInterval(1000);
-        consumer.subscribe("Payments", "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(payment -> book(payment, idempotent));
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
-        consumer.start();
-
+        DefaultMQPushConsumer consumer = consume(nameServers, idempotent);
         awaitBooked(1);
         for (int number = 1; number < count; number++) {
             pay(producer, number);
