@@ -19,11 +19,11 @@ WHITE = "globalWhiteRemoteAddresses:\n  - 10.1.2.3\n"
 
 
 async def members_after(folder: Path, old: str, new: str, *consumers: Consumer) -> list[str]:
-    """Join consumers (id, keys, topic) to one group, change the rules, and return who is left."""
+    """Return the ids of the consumers that stay in their group after the rules change to `new`."""
     conf = write_rules(folder / "conf", old)
     async with Brokers(folder, acl_enable=True, file=conf) as group:
         node = await group.leader()
-        # The last one shows when the change has been applied: it has no account afterwards.
+        # The change deletes the account of "gone", so its removal shows that the change applies.
         for name, keys, topic in (*consumers, ("gone", READER, consumers[-1][2])):
             client = Served(node).client()
             if name == "gone":
