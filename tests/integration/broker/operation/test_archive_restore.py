@@ -97,6 +97,7 @@ async def test_commands_undo_a_deleted_topic(tmp_path: Path, folder: Path) -> No
     assert (await mqadmin(*command, "--generation", child.split("/")[2])).code == 0
     async with newer:
         assert len(await pull_all(newer, "T")) == 31
+        await uploaded(newer)  # its own generation is intact only with a snapshot
     verified = await mqadmin("verifyArchive", "-c", command[-1], "--json")
     assert verified.code == 0
     assert [found["generation"] for found in json.loads(verified.out)][:2] == [parent, child]
