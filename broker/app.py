@@ -123,9 +123,12 @@ class BrokerApp:
         self._send_to_slaves: Callable[[Arrivals], None] | None = None
         self.services = self.requests.services
         self.services += self.delivery, self.requests, self.requests.user_sync
+        self.services.append(watch := self.requests.consumer_watch)
         self.services += self._services_of_kind(on_waiting)
         store_info = partial(read_store_info, config, engine)
-        metrics = BrokerMetrics(config, engine, self.clients, store_info, self.services.status)
+        metrics = BrokerMetrics(
+            config, engine, self.clients, store_info, self.services.status, watch
+        )
         self._metrics = MetricsServer(metrics.collect)
         self._timers: dict[Job, asyncio.TimerHandle] = {}
         self._look_up: asyncio.Task[None] | None = None

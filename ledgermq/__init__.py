@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from ledgermq.base.errors import LedgerMQError
     from ledgermq.client.admin.admin import Admin, GroupMember, QueueLag, TopicSettings
     from ledgermq.client.admin.dead_letters import DeadLetter
+    from ledgermq.client.admin.findings import GroupFinding, GroupHealth
     from ledgermq.client.admin.users import UserSettings
     from ledgermq.client.consumer.pull_consumer import PullConsumer
     from ledgermq.client.consumer.pulls import Pulled
@@ -71,6 +72,8 @@ __all__ = [
     "ConsumerStats",
     "DeadLetter",
     "ForkedClient",
+    "GroupFinding",
+    "GroupHealth",
     "GroupMember",
     "Hooks",
     "InvalidArgument",
@@ -113,6 +116,8 @@ _MODULES = {
     "Consumer": "client.consumer.push_consumer",
     "ConsumerStats": "client.stats",
     "DeadLetter": "client.admin.dead_letters",
+    "GroupFinding": "client.admin.findings",
+    "GroupHealth": "client.admin.findings",
     "GroupMember": "client.admin.admin",
     "Hooks": "client.hooks",
     "LedgerMQError": "base.errors",

@@ -302,6 +302,11 @@ class ServiceKeys:
         "A client without a heartbeat for this long is disconnected",
         unit="ms",
     )  # fmt: skip
+    consumer_stuck_ms: int = key(
+        "consumerStuckTimeMs", v.integer(90, 86_400_000), 45_000,
+        "A queue that does not move for this long is stuck; raise it if handlers take longer",
+        unit="ms", ours=True, live=True,
+    )  # fmt: skip
     send_queue_capacity: int = key(
         "sendThreadPoolQueueCapacity", v.integer(1), 10_000,
         "Maximum number of sends that wait for their commit; others are rejected as 'busy'",

@@ -160,6 +160,10 @@ class InvisibleTable:
         """Return the messages whose invisible time has expired."""
         return list(self._by_time.irange_key(max_key=now_ms))
 
+    def all(self) -> list[Invisible]:
+        """Return all pops and leases."""
+        return list(self._pops.values())
+
     def of(self, queue: GroupQueue) -> list[Invisible]:
         """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]

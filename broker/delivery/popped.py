@@ -201,6 +201,10 @@ class PoppedMessages(LeaderService):
         """Return the offset of the group's next pop; None: it has not read the queue yet."""
         return self._offsets.get(queue)
 
+    def invisible(self) -> list[Invisible]:
+        """Return the pops and leases that are committed and not acknowledged."""
+        return self._invisible.all()
+
     def is_full(self, queue: GroupQueue) -> bool:
         """Whether too many messages of the queue are invisible to the group."""
         return self._invisible.count(queue) >= self._max_per_queue()

@@ -12,6 +12,8 @@ from typing import TypeVar
 
 from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.health.metrics import add_consumer_groups
+from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo
@@ -62,6 +64,7 @@ class BrokerMetrics:
     clients: ClientTable[Connection]
     store_info: Callable[[], Awaitable[StoreInfo]]
     node_state: Callable[[], Mapping[str, str]]
+    consumer_watch: ConsumerWatch
     iteration: IterationLimit = field(default_factory=IterationLimit)
 
     async def collect(self) -> Figures:
@@ -81,6 +84,7 @@ class BrokerMetrics:
         _add_archive(figures, state)
         if self.engine.node.ready:
             await self._add_lags(figures)
+            await add_consumer_groups(figures, config, self.consumer_watch)
         return figures
 
     def _add_messages(self, figures: Figures) -> None:

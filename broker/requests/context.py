@@ -8,6 +8,8 @@ from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.services import DeliveryServices
+from ledgermq.broker.health.obstacles import Obstacles
+from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts
@@ -50,6 +52,7 @@ class RequestContext(BrokerService):
         waiting_pops: the held pops.
         waiting_notifications: the held requests that ask whether a pop would find a message.
         acks: batches the acks of popped messages.
+        consumer_watch: finds the state of each consumer group.
         manager: applies the changes of the client table.
         recent: recognises sends that repeat an earlier one.
         leader_hint: suggests to consumers from which node to pull next.
@@ -91,6 +94,10 @@ class RequestContext(BrokerService):
         self.acks = AckBatcher(delivery.popped)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
+        obstacles = Obstacles(config, engine.metadata, access, self.locks, self.layouts)
+        self.consumer_watch = ConsumerWatch(
+            config, engine, clients, delivery.popped, obstacles, self.waiting_pops.count
+        )
         self.manager = ClientManager(clients, engine.node, config)
         self.answers = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_queued_record)

@@ -76,6 +76,11 @@ class OrderLocks:
             if lock and lock.client_id == client_id:
                 del self._locks[group, queue]
 
+    def holder(self, group: str, queue: MessageQueue) -> str:
+        """Return the client that has locked a queue last, even if the lock has expired; or ""."""
+        lock = self._locks.get((group, queue))
+        return lock.client_id if lock else ""
+
     def groups(self, topic: str) -> dict[str, bool]:
         """Return the consumer groups with locks on a topic, and whether each is ordered."""
         found: dict[str, bool] = {}

@@ -41,6 +41,7 @@ from ledgermq.remoting.names import (
 from . import users
 from .connections import connections_of
 from .dead_letters import DeadLetter, redeliver
+from .findings import GroupHealth
 from .groups import (
     delete_group,
     group_config,
@@ -51,6 +52,7 @@ from .groups import (
     put_offset,
     reset_offsets,
 )
+from .health import group_health, health_of_all
 from .layouts import first_layout
 from .reordering import reorder_warning, would_reorder
 from .session import Session, TopicMissingError
@@ -432,6 +434,15 @@ class Admin:
             for name in subscribed - {lag.queue.topic for lag in found}:
                 found += await self._progress(group, name)
         return sorted(found, key=lambda lag: lag.queue)
+
+    async def health(self, group: str) -> GroupHealth:
+        """Return whether a group keeps up, and if not, why; the leaders check every 5 s."""
+        check_group(group)
+        return await group_health(self._session, group)
+
+    async def health_of_all(self) -> dict[str, GroupHealth]:
+        """Return the `health` of each group that has members or offsets, by name."""
+        return await health_of_all(self._session)
 
     async def _progress(self, group: str, topic: str | None) -> list[QueueLag]:
         stats = await progress(self._session, group, topic)

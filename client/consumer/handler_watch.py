@@ -1,13 +1,16 @@
 """Finds messages that stay with the application for too long, and lets their queues go on."""
 
 import asyncio
+from itertools import islice
 from time import monotonic
 from typing import NamedTuple
 
 from ledgermq.base.logger import get_logger
+from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, HandlerInfo
 
 from .assignment import Received
 from .member import Member
+from .running_info import handler_info, stack_of
 from .settlement import Settlement, describe
 from .work import Work
 
@@ -53,6 +56,18 @@ class HandlerWatch:
         # By id() of a message. Sampled, because a timer for each message would cost more than many
         # handlers.
         self._seen: dict[int, _Seen] = {}
+        member.handlers = self._handlers
+
+    def _handlers(self, with_stacks: bool) -> list[HandlerInfo]:
+        """Describe the oldest messages in progress, and the oldest that wait for their delay."""
+        found, now_s = [], monotonic()
+        for key, (received, owner) in islice(self._member.in_progress.copy().items(), MAX_HANDLERS):
+            seen = self._seen.get(key)
+            since_s = seen.since_s if seen and seen.received is received else now_s
+            found.append(handler_info(received, now_s - since_s))
+            found[-1].stack = stack_of(owner) if with_stacks else None
+        delayed = sorted(self._settlement.delayed(), key=lambda received: received.offset)
+        return found + [handler_info(r, failed=True) for r in delayed[:MAX_HANDLERS]]
 
     async def run(self) -> None:
         """Check all messages in progress periodically, until cancelled."""

@@ -32,6 +32,7 @@ from ledgermq.remoting.bodies.consumer import (
     ConsumerIdList,
     ConsumerRunningInfo,
     ConsumerStatusBody,
+    HandlerInfo,
     ResetOffsetBody,
 )
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
@@ -117,6 +118,7 @@ class Member:
         settled: set whenever the application has finished a message.
         collect: applies the acknowledgements that the threads of a blocking consumer have queued.
         before_hand_over: called with a queue whose messages in progress are finished.
+        handlers: describes the messages that the program has; its argument: with their stacks.
     """
 
     def __init__(
@@ -146,6 +148,7 @@ class Member:
         self.settled = asyncio.Event()
         self.collect: Callable[[], None] = lambda: None
         self.before_hand_over: Callable[[ProcessQueue], Awaitable[None]] | None = None
+        self.handlers: Callable[[bool], list[HandlerInfo]] = lambda _with_stacks: []
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
         self._has_share = asyncio.Event()
@@ -568,6 +571,7 @@ class Member:
 
     def _running_info(self, _: Connection, command: RemotingCommand) -> RemotingCommand:
         header = ConsumerRunningInfoRequest.of(command)
+        handlers = self.handlers(header.jstack_enable)
         info = ConsumerRunningInfo(
             properties={
                 "PROP_NAMESERVER_ADDR": self.instance.name_servers.text,
@@ -577,7 +581,8 @@ class Member:
             },
             subscription_set=[s.to_data() for s in self.subscriptions.values()],
             mq_table=queue_table(self.assignments.values()),
-            jstack=thread_stacks() if header.jstack_enable else None,
+            jstack=thread_stacks(handlers) if header.jstack_enable else None,
+            handlers=handlers or None,
         )
         return response(ResponseCode.SUCCESS, body=info.encode(standard=False))
 

@@ -6,7 +6,7 @@ one. So a request about a message must wait for a running renewal: see `Held.cur
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -137,6 +137,10 @@ class Renewals(Generic[M]):
 
     def __contains__(self, key: str) -> bool:
         return key in self._held
+
+    def __iter__(self) -> Iterator[Held[M]]:
+        """Yield the messages, the oldest first; the caller must not await meanwhile."""
+        return iter(self._held.values())
 
     def oldest(self) -> Held[M] | None:
         """Return the message that has been held the longest."""

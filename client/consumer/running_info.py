@@ -1,16 +1,20 @@
 """A consumer's state for `mqadmin consumerStatus`, which a broker requests from it (307)."""
 
+import asyncio
 import sys
 import threading
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from types import FrameType
 
-from ledgermq.remoting.bodies.consumer import ProcessQueueInfo
+from ledgermq.remoting.bodies.consumer import HandlerInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.stats import MessageQueue as QueueKey
 
-from .assignment import Assignment
+from .assignment import Assignment, Received
 
 _MIB = 1 << 20
+# The innermost frames of a handler that are reported.
+_MAX_FRAMES = 20
 
 
 def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueueInfo]:
@@ -20,9 +24,7 @@ def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueu
         if a.process_queue is None:
             continue
         first, last = a.process_queue.span or (0, 0)
-        name = a.queue
-        key = QueueKey(topic=name.topic, broker_name=name.broker_name, queue_id=name.queue_id)
-        table[key] = ProcessQueueInfo(
+        table[_key(a)] = ProcessQueueInfo(
             commit_offset=a.process_queue.committable,
             cached_msg_min_offset=first,
             cached_msg_max_offset=last,
@@ -35,10 +37,49 @@ def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueu
     return table
 
 
-def thread_stacks() -> str:
-    """Return the stack of every thread of this process, as `jstack` does for Java."""
+def _key(assignment: Assignment) -> QueueKey:
+    name = assignment.queue
+    return QueueKey(topic=name.topic, broker_name=name.broker_name, queue_id=name.queue_id)
+
+
+def handler_info(received: Received, running_s: float = 0, *, failed: bool = False) -> HandlerInfo:
+    """Describe a message that the program has, or whose last delivery has `failed`."""
+    return HandlerInfo(
+        queue=_key(received.assignment),
+        offset=received.offset,
+        running_ms=int(running_s * 1000),
+        failures=received.message.reconsume_times + failed,
+    )
+
+
+def stack_of(owner: object) -> str:
+    """Return the stack of a task, or of the thread with this id."""
+    frames = []
+    if isinstance(owner, asyncio.Task):
+        frames = list(_awaiting(owner.get_coro()))
+    elif isinstance(owner, int) and (frame := sys._current_frames().get(owner)):
+        frames = list(traceback.walk_stack(frame))[::-1]
+    return "".join(traceback.StackSummary.extract(iter(frames[-_MAX_FRAMES:])).format())
+
+
+def _awaiting(coroutine: object) -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames of a suspended coroutine; `Task.get_stack` has only the outermost one."""
+    while frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None):
+        yield frame, frame.f_lineno
+        coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+
+
+def thread_stacks(handlers: Iterable[HandlerInfo]) -> str:
+    """Return the stack of every handler and thread of this process, as `jstack` does for Java."""
     names = {t.ident: t.name for t in threading.enumerate()}
-    return "\n".join(
+    of_handlers = [
+        f"handler of offset {h.offset} in queue {h.queue.queue_id} of {h.queue.topic} on"
+        f" {h.queue.broker_name}, for {h.running_ms // 1000} s\n{h.stack}"
+        for h in handlers
+        if h.stack
+    ]
+    of_threads = [
         f"{names.get(ident, ident)}\n{''.join(traceback.format_stack(frame))}"
         for ident, frame in sys._current_frames().items()
-    )
+    ]
+    return "\n".join(of_handlers + of_threads)

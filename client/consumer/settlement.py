@@ -73,7 +73,13 @@ class Settlement:
         self._timers: set[asyncio.TimerHandle] = set()
         # Failed messages whose delay has not passed yet, and when it will have.
         self._waiting: dict[int, tuple[Received, float]] = {}
+        # Failed messages that this consumer will deliver again itself, by their id().
+        self._redelivering: dict[int, Received] = {}
         member.before_hand_over = self.send_back_waiting
+
+    def delayed(self) -> list[Received]:
+        """Return the failed messages that wait in this process."""
+        return [*self._redelivering.values(), *(received for received, _ in self._waiting.values())]
 
     async def failed(self, received: Received, error: BaseException | None = None) -> None:
         """Deliver a message again after its delay, or move it to the dead-letter topic.
@@ -190,10 +196,12 @@ class Settlement:
 
     def _redeliver_later(self, received: Received, delay_s: float) -> None:
         def redeliver() -> None:
+            self._redelivering.pop(id(received), None)
             received.message.reconsume_times += 1
             self._stats.retried += 1
             self._member.ready.add(received)
 
+        self._redelivering[id(received)] = received
         self._call_later(delay_s, redeliver)
 
     def _call_later(self, delay_s: float, action: Callable[[], None]) -> None:

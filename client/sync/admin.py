@@ -34,6 +34,8 @@ class Admin(BlockingClient[admin.Admin]):
     delete_group = blocking(admin.Admin.delete_group)
     members = blocking(admin.Admin.members)
     lag = blocking(admin.Admin.lag)
+    health = blocking(admin.Admin.health)
+    health_of_all = blocking(admin.Admin.health_of_all)
     offsets = blocking(admin.Admin.offsets)
     reset = blocking(admin.Admin.reset)
     dead_letters = blocking(admin.Admin.dead_letters)

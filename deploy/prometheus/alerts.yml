@@ -40,13 +40,37 @@ groups:
           summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
           description: "A broker refuses messages when its disk is full. Lower fileReservedTime."
 
+      - alert: LedgermqConsumersStuck
+        expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{state="stuck"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.consumer_group }} is stuck"
+          description: "See the cause: mqadmin doctor -g {{ $labels.consumer_group }}"
+
       - alert: LedgermqConsumersBehind
-        expr: sum by (cluster, consumer_group) (rocketmq_consumer_lag_messages{is_system="false"}) > 10000
+        expr: max by (cluster, consumer_group) (max_over_time(ledgermq_consumer_group_state{cause="too_slow"}[1m]))
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.consumer_group }} is {{ $value }} messages behind"
-          description: "Start more consumers, up to the number of queues, or see why they are slow."
+          summary: "{{ $labels.consumer_group }} falls behind"
+          description: "Start more consumers, up to the number of queues, or raise their concurrency."
+
+      - alert: LedgermqConsumersFaulty
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|too_slow|retention|idle_members"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.consumer_group }} has the problem {{ $labels.cause }}"
+          description: "See the place and the repair: mqadmin doctor -g {{ $labels.consumer_group }}"
+
+      - alert: LedgermqUnreadMessagesExpire
+        expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause="retention"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Retention will soon remove messages that {{ $labels.consumer_group }} has not read"
+          description: "See the time left: mqadmin doctor -g {{ $labels.consumer_group }}"
 
       - alert: LedgermqDeadLetters
         expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0

@@ -4,6 +4,8 @@ from typing import Final
 
 # Ordinals of upstream's versions: two for each since 4.0.0, of a snapshot and of the release.
 _ORDINAL_4_0_0: Final = 213
+# Ordinal of V3_1_8_SNAPSHOT: older consumers do not respond to the requests 307 and 309.
+RUNNING_INFO_VERSION: Final = 62
 
 
 def version_text(ordinal: int) -> str:

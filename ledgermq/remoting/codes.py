@@ -30,6 +30,7 @@ from .bodies import acl as acl_bodies
 from .bodies import (
     consumer,
     group,
+    health,
     heartbeat,
     known_consumers,
     layout,
@@ -257,6 +258,8 @@ class RequestCode(IntEnum):
     GET_CONSUME_STATS = Row(208, LEADER_WITHOUT_LEASE | SLAVE,
         reading(on(Perm.GET, groups=["consumerGroup"])), [query.ConsumeStatsRequest],
         [stats.ConsumeStats])
+    GET_GROUP_REPORTS = Row(77_030, LEADER_WITHOUT_LEASE, reading(on(Perm.GET, groups=["group"])),
+        [client.GroupRequest], [health.GroupReports])
     GET_BROKER_CONSUME_STATS = Row(317, LEADER_WITHOUT_LEASE, reading(READ_CLUSTER),
         [query.BrokerConsumeStatsRequest], [stats.BrokerConsumeStats])
     QUERY_TOPICS_BY_CONSUMER = Row(343, JAVA_ONLY, reading(SUPER), [client.GroupRequest],

@@ -224,7 +224,7 @@ def test_addresses(tmp_path: Path) -> None:
 
 
 def test_topics_and_consumers(tmp_path: Path) -> None:
-    with Cluster(tmp_path, brokers=1) as cluster:
+    with Cluster(tmp_path, brokers=1, extra_conf={"consumerStuckTimeMs": "4500"}) as cluster:
         where, orders = f"-n {cluster.name_server}", ("-t", "Orders")
         changes: list[tuple[str, str, int]] = [
             ("", "the topic Orders does not exist", 0),

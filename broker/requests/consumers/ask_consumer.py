@@ -8,6 +8,7 @@ from ledgermq.base.errors import ConnectionLostError, PeerError, RequestTimeoutE
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.client_versions import RUNNING_INFO_VERSION
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
@@ -19,8 +20,6 @@ from ledgermq.remoting.message.ids import parse_offset_msg_id
 
 # Source: Broker2Client.callClient of RocketMQ.
 _TIMEOUT_MS = 10_000
-# Ordinal of V3_1_8_SNAPSHOT: older consumers do not answer these requests.
-_ANSWERING_VERSION = 62
 _QUOTED_QUEUES = b'"mqTable":{"{'
 
 
@@ -64,7 +63,7 @@ async def _ask(
         raise PeerError(
             ResponseCode.SYSTEM_ERROR, f"The Consumer <{group}> <{client_id}> not online"
         )
-    if known.members[consumer].version < _ANSWERING_VERSION:
+    if known.members[consumer].version < RUNNING_INFO_VERSION:
         raise PeerError(
             ResponseCode.SYSTEM_ERROR,
             f"The Consumer <{group}> <{client_id}> is older than 3.1.8 and does not answer this",

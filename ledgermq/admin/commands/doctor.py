@@ -3,6 +3,7 @@
 The checks are functions from what the servers answered to findings; upstream has no such command.
 """
 
+import asyncio
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -18,12 +19,11 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.net.addresses import join_address, split_address
 from ledgermq.client.admin.brokers import runtime_infos
-from ledgermq.client.admin.connections import consumers_of, running_info
-from ledgermq.client.admin.groups import groups_in_use
+from ledgermq.client.admin.findings import GroupHealth
+from ledgermq.client.admin.health import group_health, health_of_all
 from ledgermq.client.admin.name_servers import cluster_infos
 from ledgermq.client.admin.session import Session, Unreachable
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.route import (
     ADDRESS_HOLDER,
     ADDRESS_PROBLEM,
@@ -42,10 +42,10 @@ from ledgermq.remoting.bodies.route import (
     ClusterInfo,
     TopicRouteData,
 )
-from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE, RETRY_PREFIX
+from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 from ledgermq.remoting.response_codes import ResponseCode
 
-from . import doctor_archive, doctor_layouts
+from . import doctor_archive, doctor_consumers, doctor_layouts
 from .doctor_finding import Finding
 from .doctor_users import StoredUser, differences, stored_users
 
@@ -54,6 +54,7 @@ _DISK_USED = 0.75
 _BEHIND_BYTES = 64 << 20
 _SKEW_MS = 5000
 _SHOWN_USERS = 5
+_MAX_ROUTES = 2000
 _RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
 
 # In a broker's report about missing nodes.
@@ -73,7 +74,7 @@ class Facts:
         archive_access: brokers that cannot use their archive, with the cause.
         routes: the routes of the topics to check; None for a topic that is not there.
         cuts: the layouts and cuts of all topics.
-        consumers: by group and client id.
+        consumers: by consumer group.
         users: by cluster, broker address and name; of each broker that stores its own.
         now_ms: this machine's time, ms since 1970, when the brokers answered.
     """
@@ -86,7 +87,7 @@ class Facts:
     archive_access: Mapping[str, str] = field(default_factory=dict)
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
     cuts: Mapping[str, TopicCuts] = field(default_factory=dict)
-    consumers: dict[str, dict[str, ConsumerRunningInfo]] = field(default_factory=dict)
+    consumers: Mapping[str, GroupHealth] = field(default_factory=dict)
     users: dict[str, dict[str, dict[str, StoredUser]]] = field(default_factory=dict)
     now_ms: int = 0
 
@@ -461,45 +462,8 @@ def layouts(facts: Facts) -> Iterator[Finding]:
 
 
 def consumer_groups(facts: Facts) -> Iterator[Finding]:
-    """Consumers of one group that subscribe differently, queues that none of them reads."""
-    for group, clients in facts.consumers.items():
-        subscribed = {
-            client: {
-                s.topic: s.sub_string
-                for s in info.subscription_set
-                if not s.topic.startswith(RETRY_PREFIX)
-            }
-            for client, info in clients.items()
-        }
-        reads = {
-            client: ", ".join(f"{topic} ({tags})" for topic, tags in sorted(one.items()))
-            for client, one in sorted(subscribed.items())
-        }
-        if len(set(reads.values())) > 1:
-            yield Finding(
-                f"the consumers of the group {group} subscribe differently",
-                "All members share the queues, so each loses the messages that another one gets",
-                "; ".join(f"{client} reads {text}" for client, text in reads.items()),
-                "Give each kind of consumer a group of its own",
-            )
-        read = {(q.topic, q.broker_name, q.queue_id) for i in clients.values() for q in i.mq_table}
-        for topic in sorted({topic for one in subscribed.values() for topic in one}):
-            route = facts.routes.get(topic)
-            idle = [
-                f"{data.broker_name} {number}"
-                for data in (route.queue_datas if route else ())
-                for number in range(data.read_queue_nums if data.perm & PERM_READ else 0)
-                if (topic, data.broker_name, number) not in read
-            ]
-            if idle:
-                yield Finding(
-                    f"the group {group} does not read all queues of {topic}",
-                    "Members disagree about the group, for example because two have the same"
-                    " client id or a name server lacks a broker",
-                    f"queues without a consumer: {', '.join(idle)}",
-                    "Restart one consumer, then see which one has which queue: "
-                    + facts.command(f"consumerProgress -g {group} -s true"),
-                )
+    """Consumer groups that are stuck, fall behind, or lose messages."""
+    yield from doctor_consumers.findings(facts.consumers, facts.command)
 
 
 CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
@@ -532,7 +496,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
 @click.option("-t", "--topic", help="Check that clients can use this topic.")
 @click.option("-g", "--groupName", "group", help="Only this consumer group.")
 async def doctor(common: CommonOptions, topic: str | None, group: str | None) -> None:
-    """Ask all name servers, brokers and consumers, then apply the checks."""
+    """Ask all name servers and brokers, then apply the checks."""
     async with common.session() as session:
         facts = await _examine(session, topic, group)
     found = [finding for check in CHECKS for finding in check(facts)]
@@ -549,7 +513,13 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
             f"   Cause:    {f.cause}",
             f"   Evidence: {f.evidence}",
             f"   Repair:   {f.repair}",
+            *(
+                f"   {'' if n else 'Stack:':10}{line}"
+                for n, line in enumerate(f.stack.splitlines())
+            ),
         )
+    if not common.as_json:
+        output.print_line(*doctor_consumers.notes(facts.consumers))
     if found:
         sys.exit(1)
 
@@ -569,17 +539,24 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     if topic is not None:
         await _add_route(session, facts, topic.strip())
     try:
-        names = [group.strip()] if group else await groups_in_use(session)
-        for name in names:
-            facts.consumers[name] = await _consumers(session, name)
+        name = (group or "").strip()
+        facts.consumers = (
+            {name: await group_health(session, name)} if name else await health_of_all(session)
+        )
     except AdminError as e:  # of a cluster without a leader, which is a finding of its own
         output.warn(f"the consumer groups were not checked: {e}")
-    for clients in list(facts.consumers.values()):
-        for info in clients.values():
-            for subscription in info.subscription_set:
-                if subscription.topic not in facts.routes:
-                    await _add_route(session, facts, subscription.topic)
+    await _add_subscribed_topics(session, facts)
     return facts
+
+
+async def _add_subscribed_topics(session: Session, facts: Facts) -> None:
+    """Add the routes of subscribed topics, unless they are too many to ask for each."""
+    topics = {topic for health in facts.consumers.values() for topic in health.topics}
+    if len(topics) > _MAX_ROUTES:
+        topics = set(sorted(topics - set(await session.topics()))[:_MAX_ROUTES])
+    new = sorted(topics - facts.routes.keys())
+    facts.routes |= dict.fromkeys(new)
+    await asyncio.gather(*(_add_route(session, facts, topic) for topic in new))
 
 
 async def _add_users(session: Session, facts: Facts) -> None:
@@ -622,15 +599,3 @@ async def _silent_vip_ports(
         if isinstance(error := (await runtime_infos(session, [vip]))[vip], Unreachable):
             silent[address] = error
     return silent
-
-
-async def _consumers(session: Session, group: str) -> dict[str, ConsumerRunningInfo]:
-    """Return the state of each member; nothing if one does not tell it, or chooses its queues."""
-    try:
-        known = await consumers_of(session, group)
-        if known.consume_type != "CONSUME_PASSIVELY":
-            return {}
-        ids = [client.client_id for client in known.connection_set]
-        return {client_id: await running_info(session, group, client_id) for client_id in ids}
-    except AdminError:
-        return {}

@@ -4,9 +4,10 @@ from typing import NamedTuple
 
 
 class Finding(NamedTuple):
-    """Something that is wrong, why, how it shows, and what repairs it."""
+    """Something that is wrong, why, how it shows, what repairs it, and where code hangs."""
 
     problem: str
     cause: str
     evidence: str
     repair: str
+    stack: str = ""

@@ -3,13 +3,16 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import groupby
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.admin.admin import QueueLag
 from ledgermq.client.admin.connections import connected_consumers, running_info
+from ledgermq.client.admin.health import group_health
 from ledgermq.client.result import MessageQueue
 from ledgermq.dashboard.formats import NOTHING, moment
 from ledgermq.dashboard.routes import Ask, page
@@ -22,7 +25,6 @@ from ledgermq.dashboard.view import (
     Figure,
     Figures,
     Link,
-    Notice,
     Page,
     Search,
     Table,
@@ -33,18 +35,23 @@ from ledgermq.remoting.bodies.consumer import Connection, ConsumerRunningInfo
 from ledgermq.remoting.client_versions import version_text
 
 from .consumer_actions import group_forms, topic_forms
+from .consumer_health import finding_cards, lag_time, state_badge
 from .consumers import mode_of
 
 # Most queues, and most members, on the page. Of a larger group only members on the page are asked.
 _MOST = 200
+# A frozen member must not delay the page that names it.
+_MEMBERS_S = 2.0
 
 
 @page("/consumer")
 async def consumer(ask: Ask) -> Page:
-    """Show queues, members, and members that subscribe something else."""
+    """Show the state, its causes, the queues and the members."""
     t, group = ask.t, ask.value("group")
-    queues, members = await asyncio.gather(
-        ask.admin.lag(group), connected_consumers(ask.session, group)
+    queues, members, health = await asyncio.gather(
+        ask.admin.lag(group),
+        connected_consumers(ask.session, group),
+        group_health(ask.session, group),
     )
     clients = members.connection_set if members else []
     chosen = ask.matching(clients, lambda c: f"{c.client_id} {c.client_addr}")
@@ -52,8 +59,11 @@ async def consumer(ask: Ask) -> Page:
     infos = await _infos(ask, group, [client.client_id for client in asked])
     lag = sum(queue.lag for queue in queues)
     mode = mode_of(ask, members.consume_type, members.message_model) if members else (NOTHING, "")
+    state = state_badge(ask, health)
     figures = [
+        Figure(t("state"), state, tone=state.tone),
         Figure(t("behind"), lag, t("lag_hint")),
+        Figure(t("lag_time"), lag_time(health), t("lag_time_hint")),
         Figure(t("in_flight"), sum(queue.in_flight for queue in queues), t("in_flight_hint")),
         Figure(t("members"), len(clients), t("connected"), "good" if members else "warn"),
         Figure(t("mode"), *mode),
@@ -62,8 +72,8 @@ async def consumer(ask: Ask) -> Page:
     return Page(
         group,
         [
-            *_differences(ask, infos),
             Figures(figures),
+            *finding_cards(ask, health),
             Card(t("behind"), [chart], note=t("last_hour")),
             *_search(ask, group, max(len(queues), len(clients)) > _MOST),
             *_topics(ask, group, queues, infos),
@@ -82,34 +92,19 @@ def _search(ask: Ask, group: str, is_long: bool) -> Iterable[Search]:
 
 
 async def _infos(ask: Ask, group: str, ids: Sequence[str]) -> dict[str, ConsumerRunningInfo]:
-    """Return the status reports of the members that respond."""
-    answers = await asyncio.gather(
-        *(running_info(ask.session, group, client_id) for client_id in ids), return_exceptions=True
-    )
+    """Return the status reports of the members that respond in time."""
     found = {}
-    for client_id, answer in zip(ids, answers, strict=True):
-        if isinstance(answer, ConsumerRunningInfo):
-            found[client_id] = answer
-        elif not isinstance(answer, LedgerMQError):
-            raise answer
+
+    async def add(client_id: str) -> None:
+        with suppress(LedgerMQError):
+            found[client_id] = await running_info(ask.session, group, client_id)
+
+    await wait_up_to(_MEMBERS_S, asyncio.gather(*map(add, ids)))
     return found
 
 
 def _subscriptions(info: ConsumerRunningInfo) -> frozenset[tuple[str, str]]:
     return frozenset((s.topic, s.sub_string) for s in info.subscription_set)
-
-
-def _differences(ask: Ask, infos: Mapping[str, ConsumerRunningInfo]) -> Iterable[Notice]:
-    """Warn if members of the group have different subscriptions: some messages are then lost."""
-    sets = {client: _subscriptions(info) for client, info in infos.items()}
-    if len(set(sets.values())) > 1:
-        common = frozenset.intersection(*sets.values())
-        lines = [
-            f"{client}: {', '.join(f'{topic} ({tags})' for topic, tags in sorted(own - common))}"
-            for client, own in sets.items()
-            if own - common
-        ]
-        yield Notice(ask.t("different_subscriptions"), "bad", "; ".join(lines))
 
 
 def _topics(

@@ -3,26 +3,37 @@
 import asyncio
 
 from ledgermq.client.admin.connections import connected_consumers
+from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.groups import groups_in_use, progress
+from ledgermq.client.admin.health import leader_reports
 from ledgermq.dashboard.formats import rate
 from ledgermq.dashboard.routes import Ask, page
-from ledgermq.dashboard.view import Badge, Card, Column, Empty, Link, Page, Table, url
+from ledgermq.dashboard.view import Card, Column, Empty, Link, Page, Table, url
+from ledgermq.remoting.bodies.health import GroupReport, State
+
+from .consumer_health import cause_badges, lag_time, state_badge
 
 
 @page("/consumers", every_s=3.0)
 async def consumers(ask: Ask) -> Page:
-    """Show each group with its members and its lag."""
+    """Show each group with its members, its lag and its state; those with a problem first."""
     t = ask.t
-    found = ask.matching(await groups_in_use(ask.session))
+    names, (reports, _) = await asyncio.gather(
+        groups_in_use(ask.session), leader_reports(ask.session)
+    )
+    troubled = {name for name, report in reports.items() if report.causes}
+    found = ask.matching(sorted({*names, *reports}, key=lambda name: (name not in troubled, name)))
     shown, pager = ask.page_of("/consumers", found)
-    rows = await asyncio.gather(*(_row(ask, group) for group in shown))
+    rows = await asyncio.gather(*(_row(ask, group, reports.get(group)) for group in shown))
     columns = [
         Column(t("consumer_group")),
         Column(t("members"), right=True),
         Column(t("mode")),
         Column(t("rate_out"), right=True, hint=t("per_second")),
         Column(t("behind"), right=True, hint=t("lag_hint")),
+        Column(t("lag_time"), right=True, hint=t("lag_time_hint")),
         Column(t("state")),
+        Column(t("cause")),
     ]
     if ask.value("q"):
         empty = Empty(t("nothing_found", text=ask.value("q")))
@@ -32,23 +43,22 @@ async def consumers(ask: Ask) -> Page:
     return Page(t("consumers"), [ask.search(t("search_groups")), table])
 
 
-async def _row(ask: Ask, group: str) -> list[object]:
-    t = ask.t
+async def _row(ask: Ask, group: str, report: GroupReport | None) -> list[object]:
     stats, members = await asyncio.gather(
         progress(ask.session, group), connected_consumers(ask.session, group)
     )
     lag = sum(o.lag for o in stats.offset_table.values())
-    if members is None:
-        state = Badge(t("offline"), "bad" if lag else "plain")
-    else:
-        state = Badge(t("online"), "good")
+    report = report or GroupReport(state=State.UNKNOWN if members else State.WITHOUT_MEMBERS)
+    health = health_of(group, report, {})
     return [
         Link(group, url("/consumer", group=group)),
         len(members.connection_set) if members else 0,
         ", ".join(mode_of(ask, members.consume_type, members.message_model)) if members else None,
         rate(stats.consume_tps),
         lag,
-        state,
+        lag_time(health),
+        state_badge(ask, health),
+        cause_badges(ask, health) or None,
     ]
 
 

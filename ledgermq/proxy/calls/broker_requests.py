@@ -2,13 +2,18 @@
 
 import asyncio
 import secrets
+from itertools import islice
 from typing import Final
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.client.consumer.renewal import Held
 from ledgermq.proxy.clients import Client, Handlers
 from ledgermq.proxy.messages import delivered
+from ledgermq.proxy.receipts import Receipt
 from ledgermq.proxy.schema import pb
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
+from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -61,9 +66,17 @@ async def running_info(
             "messagesBeingRenewed": str(len(client.renewals)),
         },
         subscription_set=[s.to_data() for s in client.subscriptions.values()],
+        handlers=[*map(_handler_info, islice(client.renewals, MAX_HANDLERS))] or None,
         jstack=await _stack_trace(client) if header.jstack_enable else None,
     )
     return response(ResponseCode.SUCCESS, body=info.encode(standard=False))
+
+
+def _handler_info(held: Held[Receipt]) -> HandlerInfo:
+    group, topic, handle, _ = held.message
+    topic = handle.stored_topic(group, topic)
+    queue = MessageQueue(broker_name=handle.broker_name, topic=topic, queue_id=handle.queue_id)
+    return HandlerInfo(queue=queue, offset=handle.offset, running_ms=mono_ms() - held.received_ms)
 
 
 async def _stack_trace(client: Client) -> str:

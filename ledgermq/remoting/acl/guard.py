@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import without_brackets
@@ -17,6 +18,7 @@ from .credentials import ACCESS_KEY, is_signed
 from .fast_check import FastCheck, Grant
 from .needs import CLUSTER, Need, Perm, RetryNeed
 from .permissions import NOTHING, FileAccounts, NeedsOf, Permission, always
+from .rejections import Rejections
 from .rules import Account, Rules
 from .user_table import UserTable
 
@@ -61,6 +63,7 @@ class AccessGuard:
         retry_owners: returns the existing consumer groups that use a retry topic.
         is_being_filled: returns whether this node may lack users or rules that its group has.
         fast: checks the frames of the batched paths.
+        rejections: the consumer groups whose clients it has rejected.
     """
 
     def __init__(self, rules: Callable[[], Rules], users: UserTable | None = None) -> None:
@@ -70,6 +73,7 @@ class AccessGuard:
         self.retry_owners: Callable[[str], Sequence[str]] = lambda _topic: ()
         self.is_being_filled: Callable[[], bool] = lambda: False
         self._once = LogOnce(log, _LOG_AGAIN_MS)
+        self.rejections = Rejections()
         self.fast = FastCheck(self._grant, rules, users or UserTable())
 
     def guard(self, registry: ProcessorRegistry) -> ProcessorRegistry:
@@ -88,6 +92,7 @@ class AccessGuard:
                 if self._may_lack_user(command.ext.get(ACCESS_KEY, "")):
                     raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, _BEING_FILLED) from e
                 self._log_rejection(connection.remote, command.code, e.remark)
+                self.rejections.add(command, e.remark, mono_ms())
                 raise
             if command.code == RequestCode.HEART_BEAT:
                 connection.account = command.ext.get(ACCESS_KEY, "")

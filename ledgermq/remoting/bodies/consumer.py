@@ -2,13 +2,15 @@
 """Consumers and producers: connections, queue locks, offsets, running state."""
 
 from collections.abc import Mapping
-from typing import ClassVar, Self
+from typing import ClassVar, Final, Self
 
 import msgspec
 
 from .base import Body
 from .heartbeat import SubscriptionData
 from .stats import MessageQueue
+
+MAX_HANDLERS: Final = 64
 
 
 class ConsumerIdList(Body):
@@ -165,8 +167,24 @@ class ConsumeStatus(Body):
     consume_failed_msgs: int = 0
 
 
+class HandlerInfo(Body):
+    """A message that a client's program has; only ledgermq's clients and mqproxy report it.
+
+    Attributes:
+        running_ms: for how long the program has had it; 0 while it waits for its next delivery.
+        failures: its failed deliveries.
+        stack: that of its task or thread, if the request asks for stacks.
+    """
+
+    queue: MessageQueue = MessageQueue()
+    offset: int = 0
+    running_ms: int = 0
+    failures: int = 0
+    stack: str | None = None
+
+
 class ConsumerRunningInfo(Body):
-    """Reply of 307."""
+    """Reply of 307; `handlers` has up to `MAX_HANDLERS` running ones, and as many that wait."""
 
     struct_keys: ClassVar[Mapping[str, type[msgspec.Struct]]] = {"mqTable": MessageQueue}
 
@@ -176,6 +194,7 @@ class ConsumerRunningInfo(Body):
     status_table: dict[str, ConsumeStatus] = {}
     user_consumer_info: dict[str, str] = {}
     jstack: str | None = None
+    handlers: list[HandlerInfo] | None = None
 
 
 class ConsumeMessageDirectlyResult(Body):

@@ -76,7 +76,7 @@ class ConsumeMessageDirectlyRequest(Header):
 
 
 class GroupRequest(Header):
-    """Codes 343 and 352: a consumer group, by name."""
+    """Codes 343, 352 and 77030: a consumer group, by name."""
 
     group: str
 

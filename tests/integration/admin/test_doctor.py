@@ -3,11 +3,11 @@
 import pytest
 
 from ledgermq.admin.commands.doctor import CHECKS, Facts
+from ledgermq.admin.commands.doctor_consumers import notes
 from ledgermq.base.errors import ConnectError, PeerError
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
-from ledgermq.remoting.bodies.heartbeat import SubscriptionData
+from ledgermq.client.admin.findings import health_of
+from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
-from ledgermq.remoting.bodies.stats import MessageQueue
 from tests.support import free_ports, until
 from tests.support.brokers import Brokers
 
@@ -28,12 +28,9 @@ def route(perm):
     return TopicRouteData(queue_datas=[QueueData(broker_name="g", read_queue_nums=2, perm=perm)])
 
 
-def consumer(expression, *queue_ids):
-    queues = [MessageQueue(topic="T", broker_name="g", queue_id=n) for n in queue_ids]
-    return ConsumerRunningInfo(
-        subscription_set=[SubscriptionData(topic="T", sub_string=expression)],
-        mq_table={queue: ProcessQueueInfo() for queue in queues},
-    )
+def consumers(kind, state=State.KEEPING_UP):
+    report = GroupReport(state=state, causes=[Cause(kind=kind, topic="T", detail="evidence")])
+    return {"consumers": {"cg": health_of("cg", report, {})}}
 
 
 WHOLE = {"infos": {"n1": info(LEADER, FOLLOWER)}, "figures": {LEADER: UP, FOLLOWER: UP}}
@@ -125,12 +122,16 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
         ({"routes": {"T": route(4)}}, "producers may not use the topic T on g"),
         ({"routes": {"T": route(2)}}, "consumers may not use the topic T on g"),
         (
-            {"consumers": {"cg": {"a": consumer("*", 0), "b": consumer("A", 1)}}},
+            consumers(Kind.DIFFERENT_SUBSCRIPTIONS),
             "the consumers of the group cg subscribe differently",
         ),
         (
-            {"routes": {"T": route(6)}, "consumers": {"cg": {"a": consumer("*", 0)}}},
+            consumers(Kind.UNREAD_QUEUE),
             "the group cg does not read all queues of T",
+        ),
+        (
+            consumers(Kind.IDLE_MEMBERS, State.FALLING_BEHIND),
+            "the group cg has more members than queues",
         ),
     ],
 )
@@ -252,3 +253,10 @@ def test_a_missing_node_may_run_with_a_refused_store():
     [finding] = (f for check in CHECKS for f in check(known) if "lacks nodes" in f.problem)
     assert "refuses their stores" in finding.cause
     assert "If they run, their broker.log" in finding.repair
+
+
+def test_members_that_stand_by_are_a_note_while_their_group_keeps_up():
+    known = Facts(now_ms=60_000, **WHOLE, **consumers(Kind.IDLE_MEMBERS))
+
+    assert not [finding for check in CHECKS for finding in check(known)]
+    assert "The group cg has more members than queues" in next(notes(known.consumers))

@@ -89,6 +89,9 @@ public final class Driver {
             case "consume":
                 Pushed.run(step);
                 break;
+            case "faulty":
+                Faulty.run(step);
+                break;
             case "delayed":
                 Delayed.run(step);
                 break;

@@ -1,0 +1,1 @@
+"""Finds the state of each consumer group, and the causes of its problems."""

@@ -1,0 +1,96 @@
+"""Finds the settings, locks, cuts and retention times that work against a consumer group."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from ledgermq.base.errors import LedgerMQError
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.layout.service import Layouts
+from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.order_locks import OrderLocks
+from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
+from ledgermq.remoting.bodies.stats import MessageQueue
+from ledgermq.remoting.names import PERM_READ
+
+from .facts import CONFIRM, Now, Obstacle, QueueFacts
+from .pacer import Pacer
+
+_HOUR_MS: Final = 3_600_000
+
+
+class Obstacles:
+    """Reads them from the broker's state."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        metadata: Metadata,
+        access: Access,
+        locks: OrderLocks,
+        layouts: Layouts,
+    ) -> None:
+        self._config = config
+        self._metadata = metadata
+        self._locks = locks
+        self._layouts = layouts
+        self._guard = access.guard
+
+    def rejected_groups(self) -> list[str]:
+        """Return the groups that `rejection` may know; they need not exist."""
+        return list(self._guard.rejections) if self._guard else []
+
+    def rejection(self, group: str, now: Now) -> str:
+        """Return why the access guard keeps rejecting a group's clients; "" if it does not."""
+        found = self._guard.rejections.current(group, now.ms) if self._guard else None
+        lasts = found is not None and found.last_ms - found.first_ms >= CONFIRM * now.round_ms
+        return found.remark if found and lasts else ""
+
+    async def of(
+        self, group: str, queues: Iterable[QueueFacts], pacer: Pacer
+    ) -> dict[tuple[str, int], Obstacle]:
+        """Return the obstacles of stalled queues, by their places."""
+        found, cuts = {}, {}
+        for queue in queues:
+            await pacer.spend(4)
+            topic, queue_id = queue.place
+            limit = self._layouts.pull_limit(group, topic, queue_id)
+            is_at_cut = limit is not None and queue.head >= limit
+            if is_at_cut and topic not in cuts:
+                cuts[topic] = await self._cut(group, topic)
+            key = MessageQueue(broker_name=self._config.broker_name, topic=topic, queue_id=queue_id)
+            cut = cuts[topic] if is_at_cut else ""
+            found[queue.place] = Obstacle(
+                self._denial(group, topic), cut, self._locks.holder(group, key)
+            )
+        return found
+
+    async def _cut(self, group: str, topic: str) -> str:
+        with suppress(LedgerMQError):
+            for hold in await self._layouts.holds(topic, [group]):
+                return hold.describe()
+        return ""
+
+    def _denial(self, group: str, topic: str) -> str:
+        metadata = self._metadata
+        if not self._config.broker_permission & PERM_READ:
+            return f"the broker has brokerPermission={self._config.broker_permission}"
+        if group in metadata.groups and not metadata.groups[group].consume_enable:
+            return "the consumer group has consumeEnable=false"
+        if topic in metadata.topics and not metadata.topics[topic].perm & PERM_READ:
+            return f"the topic has the permission {metadata.topics[topic].perm}"
+        if metadata.forbidden.get(group, {}).get(topic, 0) & PERM_READ:
+            return "forbiddenTable in subscriptionGroup.json names the consumer group and the topic"
+        return ""
+
+    def kept_ms(self, group: str, topic: str) -> int | None:
+        """Return how long the messages that a group has not read are kept; None: for ever."""
+        metadata, config = self._metadata, self._config
+        settings = metadata.topics.get(topic)
+        if settings is None or settings.attributes.get(KEEP_UNREAD_FOR) == group:
+            return None
+        own = metadata.expiry.hours(topic)
+        if metadata.archive is not None:
+            return (own or config.tiered_store_file_reserved_hours) * _HOUR_MS
+        return min(own or config.file_reserved_hours, config.file_reserved_hours) * _HOUR_MS

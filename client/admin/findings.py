@@ -1,0 +1,231 @@
+"""The health of a consumer group as programs and operators read it. No I/O."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from ledgermq.client.result import MessageQueue
+from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind
+
+_SHOWN_QUEUES: Final = 8
+
+# By kind: the problem after "the group G", its cause, and its repair.
+_TEXTS: Final[dict[str, tuple[str, str, str]]] = {
+    Kind.MISSING_RIGHTS: (
+        "may not consume",
+        "A permission is missing, so the broker rejects its consumers",
+        "Correct the keys, the rule or the setting that the evidence names: mqadmin help updateAcl,"
+        " updateSubGroup or updateTopicPerm",
+    ),
+    Kind.DIFFERENT_SUBSCRIPTIONS: (
+        "subscribe differently",
+        "All members share the queues, so each loses the messages that another one gets",
+        "Give each kind of consumer a group of its own",
+    ),
+    Kind.VANISHED_LOCK: (
+        "is stuck on {topic}: a vanished member has locked queues",
+        "The client does not respond. Its process is frozen, its machine is cut off, or a handler"
+        " blocks its event loop",
+        "Kill that process. Otherwise the others get its queues when its heartbeat expires"
+        " (channelExpiredTimeout)",
+    ),
+    Kind.SILENT_MEMBER: (
+        "is stuck on {topic}: a member does not respond",
+        "It still has its share of the queues. Its process is frozen, or its machine is cut off",
+        "Kill that process. Otherwise the others get its queues when its heartbeat expires"
+        " (channelExpiredTimeout)",
+    ),
+    Kind.BLOCKING_MESSAGE: (
+        "is stuck on {topic}: a message blocks its queue",
+        "A consumer has the message, and does not finish it. Usually its handler hangs",
+        "Give the call that hangs a timeout (Python: handler_timeout=), and restart the client. All"
+        " its stacks: mqadmin consumerStatus -g {group} -i {client} -s",
+    ),
+    Kind.RETRIED_MESSAGE: (
+        "retries a message of {topic} again and again",
+        "Its handler fails each time. An ordered queue waits until the message succeeds or is"
+        " dead-lettered",
+        "Find the message id in the consumer's log, and fix the handler, or let it dead-letter such"
+        " a message (Python: raise Reject)",
+    ),
+    Kind.CUT: (
+        "is stuck on {topic}: it waits at a cut",
+        "An ordered group must finish all messages from before a change of the topic's queues",
+        "Consume that queue, or start its broker group: mqadmin cutStatus -t {topic}",
+    ),
+    Kind.UNREAD_QUEUE: (
+        "does not read all queues of {topic}",
+        "Members disagree about their shares, for example because they subscribe other topics, use"
+        " other allocation strategies, or a name server lacks a broker",
+        "Give all members the same settings, then see which one has which queue: mqadmin"
+        " consumerProgress -g {group} -s true",
+    ),
+    Kind.SHARED_QUEUE: (
+        "reads queues of {topic} twice",
+        "Two members have the same client id, or other allocation strategies, so both get"
+        " each message",
+        "Give each member an id of its own (Java: setInstanceName), and all the same strategy",
+    ),
+    Kind.NOT_FETCHING: (
+        "is stuck on {topic}: its members fetch no messages",
+        "They are connected, but the program has paused them or does not call receive, or the"
+        " broker rejects their requests",
+        "Look for errors in the consumer's log, and resume or restart it",
+    ),
+    Kind.NO_MEMBERS: (
+        "has no members, and messages of {topic} wait",
+        "No consumer of the group runs, or none reaches this broker",
+        "Start a consumer. If the group is obsolete, delete it: mqadmin help deleteSubGroup",
+    ),
+    Kind.TOO_SLOW: (
+        "falls behind",
+        "Its handlers are slower than the producers",
+        "Start more consumers, up to the number of queues, or raise their concurrency",
+    ),
+    Kind.RETENTION: (
+        "is about to lose unread messages of {topic}",
+        "Their retention time ends",
+        "Consume them, or keep them longer: raise the topic's reserve.time, or the brokers'"
+        " fileReservedTime (with an archive: tieredStoreFileReservedTime)",
+    ),
+    Kind.IDLE_MEMBERS: (
+        "has more members than queues",
+        "One member reads each queue, so the others only stand by",
+        "To use them, add queues (mqadmin help spreadTopic), or let the group pop",
+    ),
+}
+_NEWER: Final = ("has the problem {kind}", "A newer broker reports it", "Upgrade this program")
+
+
+@dataclass(frozen=True, slots=True)
+class GroupFinding:
+    """A problem of a consumer group, with its place and its repair; see `GroupHealth`.
+
+    Example:
+        for finding in (await admin.health("stock")).findings:
+            print(finding.problem, finding.evidence, finding.repair, finding.stack)
+
+    Attributes:
+        kind: such as "blocking_message"; docs/operate.md, "Consumer health", lists all.
+        problem, cause, evidence, repair: the sentences that `mqadmin doctor` prints.
+        queues: those that it concerns.
+        clients: the ids of the clients that it concerns.
+        offset: that of the message that it concerns, in the first queue; None if it is not known.
+        message_id, keys: of that message; empty without the right to read its topic.
+        age: the seconds since that message was stored.
+        failures: its failed deliveries, if they are known.
+        time_left: for "retention", the seconds until the message may be removed.
+        detail: the part of `evidence` that has no attribute.
+        stack: where the handler hangs, if the client reports that.
+    """
+
+    kind: str
+    problem: str
+    cause: str
+    evidence: str
+    repair: str
+    queues: tuple[MessageQueue, ...]
+    clients: tuple[str, ...]
+    offset: int | None
+    message_id: str
+    keys: str
+    age: float
+    failures: int
+    time_left: float | None
+    detail: str
+    stack: str
+
+
+@dataclass(frozen=True, slots=True)
+class GroupHealth:
+    """How a consumer group is doing, and why; from `Admin.health`.
+
+    Example:
+        health = await admin.health("stock")
+        print(health.state, health.lag_time)
+
+    Attributes:
+        state: "keeping_up", "catching_up", "falling_behind", "stuck" or "without_members". It is
+            "unknown" for a broadcasting group, at Java brokers and those of 0.2.0, and for a group
+            with a backlog during the first seconds of a new leader.
+        members: the number of connected consumers.
+        topics: those that they subscribe, without retry topics.
+        lag: the number of unfinished messages.
+        lag_time: the age of the oldest one, in seconds.
+        time_left: the seconds until a group that is catching up has no lag; else None.
+        findings: its problems; one that explains others comes first.
+    """
+
+    state: str
+    members: int
+    topics: tuple[str, ...]
+    lag: int
+    lag_time: float
+    time_left: float | None
+    findings: tuple[GroupFinding, ...]
+
+
+def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:
+    """Return a report in words; `stacks` has those of its causes, by their positions."""
+    findings = (_finding(group, c, stacks.get(n, "")) for n, c in enumerate(report.causes))
+    return GroupHealth(
+        str(report.state),
+        report.members,
+        tuple(report.topics),
+        report.lag,
+        report.lag_ms / 1000,
+        report.left_ms / 1000 if report.left_ms else None,
+        tuple(findings),
+    )
+
+
+def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
+    problem, why, repair = _TEXTS.get(cause.kind, _NEWER)
+    client = next(iter(cause.clients), "<client id>")
+    names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
+    subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
+    return GroupFinding(
+        kind=str(cause.kind),
+        problem=f"{subject} group {group} {problem.format(**names)}",
+        cause=why,
+        evidence="; ".join(filter(None, _evidence(cause))),
+        repair=repair.format(**names),
+        queues=tuple(MessageQueue(cause.topic, cause.broker_name, n) for n in cause.queue_ids),
+        clients=tuple(cause.clients),
+        offset=cause.offset if cause.offset >= 0 else None,
+        message_id=cause.message_id,
+        keys=cause.keys,
+        age=cause.age_ms / 1000,
+        failures=cause.failures,
+        time_left=cause.left_ms / 1000 if cause.kind == Kind.RETENTION else None,
+        detail=cause.detail,
+        stack=stack,
+    )
+
+
+def _evidence(cause: Cause) -> list[str]:
+    ids = sorted(cause.queue_ids)
+    queues = ", ".join(map(str, ids[:_SHOWN_QUEUES]))
+    queues += f" and {len(ids) - _SHOWN_QUEUES} more" if len(ids) > _SHOWN_QUEUES else ""
+    message = [
+        cause.message_id,
+        cause.keys and f"with the key {cause.keys}",
+        f"at offset {cause.offset} of queue {cause.queue_ids[0]}" if cause.offset >= 0 else "",
+        f"is {_span(cause.age_ms)} old" if cause.age_ms else "",
+    ]
+    clients = ", ".join(cause.clients)
+    removal = f"in {_span(cause.left_ms)}" if cause.left_ms else "at any time"
+    return [
+        cause.detail,
+        f"the message {' '.join(filter(None, message))}" if any(message) else "",
+        f"{cause.failures} deliveries have failed" if cause.failures else "",
+        f"it may be removed {removal}" if cause.kind == Kind.RETENTION else "",
+        clients and f"client{'s' * (len(cause.clients) > 1)} {clients}",
+        queues and f"queue{'s' * (len(ids) > 1)} {queues} of {cause.topic} on {cause.broker_name}",
+    ]
+
+
+def _span(span_ms: int) -> str:
+    seconds = span_ms // 1000
+    if seconds < 120:
+        return f"{seconds} s"
+    return f"{seconds // 60} min" if seconds < 7200 else f"{seconds // 3600} h"

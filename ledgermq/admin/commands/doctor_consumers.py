@@ -1,0 +1,40 @@
+"""The findings of `mqadmin doctor` about consumer groups; the leaders have found their causes."""
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+
+from ledgermq.client.admin.findings import GroupFinding, GroupHealth
+from ledgermq.remoting.bodies.health import Kind, State
+
+from .doctor_finding import Finding
+
+# A command at the end of a repair, which lacks only the name server.
+_COMMAND = re.compile(r"mqadmin (?!help)(.*)$")
+
+
+def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -> Iterator[Finding]:
+    """Yield the problems of all groups."""
+    for health in groups.values():
+        for found in health.findings:
+            if not _is_harmless(health, found):
+                repair = _COMMAND.sub(lambda words: command(words[1]), found.repair)
+                yield Finding(found.problem, found.cause, found.evidence, repair, found.stack)
+
+
+def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:
+    """Yield sentences about groups that need no repair."""
+    for group, health in groups.items():
+        if health.time_left is not None:
+            yield (
+                f"The group {group} is catching up: {health.lag} messages, about"
+                f" {health.time_left:.0f} s left."
+            )
+        for found in health.findings:
+            if _is_harmless(health, found):
+                yield f"The {found.problem.removeprefix('the ')}: {found.evidence}."
+
+
+def _is_harmless(health: GroupHealth, found: GroupFinding) -> bool:
+    """Members may stand by on purpose, unless their group needs them."""
+    is_behind = health.state in (State.FALLING_BEHIND, State.CATCHING_UP)
+    return found.kind == Kind.IDLE_MEMBERS and not is_behind

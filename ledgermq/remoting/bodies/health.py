@@ -1,0 +1,99 @@
+# ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
+"""The state of consumer groups, and the causes of their problems.
+
+States and kinds are strings on the wire, so that a tool can show those of a newer broker.
+"""
+
+from enum import StrEnum
+from typing import ClassVar, Final
+
+from .base import Body
+
+# In request 77030: all consumer groups.
+EVERY_GROUP: Final = "*"
+
+
+class State(StrEnum):
+    """How a consumer group is doing; the worst state is the first."""
+
+    STUCK = "stuck"
+    WITHOUT_MEMBERS = "without_members"
+    FALLING_BEHIND = "falling_behind"
+    CATCHING_UP = "catching_up"
+    UNKNOWN = "unknown"
+    KEEPING_UP = "keeping_up"
+
+
+class Kind(StrEnum):
+    """The kinds of causes; one that explains others comes before them."""
+
+    MISSING_RIGHTS = "missing_rights"
+    DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
+    VANISHED_LOCK = "vanished_lock"
+    SILENT_MEMBER = "silent_member"
+    BLOCKING_MESSAGE = "blocking_message"
+    RETRIED_MESSAGE = "retried_message"
+    CUT = "cut"
+    UNREAD_QUEUE = "unread_queue"
+    SHARED_QUEUE = "shared_queue"
+    NOT_FETCHING = "not_fetching"
+    NO_MEMBERS = "no_members"
+    TOO_SLOW = "too_slow"
+    RETENTION = "retention"
+    IDLE_MEMBERS = "idle_members"
+
+
+class Cause(Body):
+    """A cause and its place.
+
+    Attributes:
+        blocks: whether it stops the queues.
+        queue_ids: the queues of `topic` that it concerns.
+        clients: the ids of the clients that it concerns.
+        offset: that of the message that it concerns, in the first queue; -1: there is none.
+        age_ms: the time since that message was stored.
+        failures: how many deliveries of that message have failed.
+        left_ms: the time until retention may remove that message.
+        detail: further evidence, in English.
+    """
+
+    kind: str = ""
+    blocks: bool = False
+    broker_name: str = ""
+    topic: str = ""
+    queue_ids: list[int] = []
+    clients: list[str] = []
+    offset: int = -1
+    message_id: str = ""
+    keys: str = ""
+    age_ms: int = 0
+    failures: int = 0
+    left_ms: int = 0
+    detail: str = ""
+
+
+class GroupReport(Body):
+    """A consumer group, as one leader sees it.
+
+    Attributes:
+        topics: those that its members subscribe, without retry topics.
+        lag: the number of unfinished messages.
+        lag_ms: the age of the oldest one; 0 if it has arrived since the last survey.
+        left_ms: the time until a group that catches up has no lag; else 0.
+    """
+
+    state: str = State.UNKNOWN.value
+    members: int = 0
+    topics: list[str] = []
+    lag: int = 0
+    lag_ms: int = 0
+    left_ms: int = 0
+    causes: list[Cause] = []
+
+
+class GroupReports(Body):
+    """Response to 77030, by consumer group."""
+
+    always_plain: ClassVar[bool] = True
+
+    groups: dict[str, GroupReport] = {}
