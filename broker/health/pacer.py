@@ -8,13 +8,13 @@ STEP_UNITS: Final = 500
 # The work of reading one message, and of one request to a member.
 READ_UNITS: Final = 25
 REQUEST_UNITS: Final = 100
-_PAUSE_S: Final = 0.001
 
 
 class Pacer:
     """A budget that several tasks share. It counts work, so that steps do not depend on clocks."""
 
-    def __init__(self) -> None:
+    def __init__(self, pause_s: float) -> None:
+        self._pause_s = pause_s
         self._left = STEP_UNITS
         self._pausing = asyncio.Lock()
 
@@ -23,6 +23,6 @@ class Pacer:
         if self._left <= 0:
             async with self._pausing:
                 if self._left <= 0:
-                    await asyncio.sleep(_PAUSE_S)
+                    await asyncio.sleep(self._pause_s)
                     self._left = STEP_UNITS
         self._left -= units

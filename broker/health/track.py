@@ -2,12 +2,16 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import Final
 
 from ledgermq.remoting.bodies.health import Cause, GroupReport
 
 from .causes import Suspicion
 from .facts import CONFIRM, Now, QueueFacts
 from .state import Sample
+
+# Confirmed causes are checked again after this many rounds, unless members or queues change.
+_RECHECK: Final = 12
 
 
 @dataclass(slots=True)
@@ -31,17 +35,25 @@ class Track:
     _since_ms: dict[object, int] = field(default_factory=dict)
     _confirmed: tuple[Suspicion, ...] = ()
 
-    def needs_inspection(self, members: int, *, is_rejected: bool, now: Now) -> bool:
+    @property
+    def is_quiet(self) -> bool:
+        """Whether nothing is suspicious, and no message has waited from one survey to the next."""
+        return not (self.report.lag_ms or self.report.causes or self._since_ms)
+
+    def needs_inspection(self, shape: int, now: Now, *, is_shared: bool, is_rejected: bool) -> bool:
         """Return whether to inspect the group now; a healthy one only when its members change.
 
         Args:
-            members: a hash of its members and their queues; 0 if there are fewer than two.
+            shape: a hash of its members and their topics.
+            is_shared: it has several members.
         """
         stalled = [(*q.place, q.head) for q in self.queues.values() if q.is_stalled(now)]
-        situation = hash((members, *stalled)) if members or stalled or is_rejected else 0
+        is_of_interest = is_shared or stalled or is_rejected
+        situation = hash((shape, is_rejected, *stalled)) if is_of_interest else 0
         is_open = len(self._since_ms) > len(self._confirmed)
         is_troubled = bool(stalled or self._since_ms or is_rejected)
-        is_due = is_troubled and now.has_passed(CONFIRM, self._inspected_ms)
+        rounds = _RECHECK if self._confirmed else CONFIRM
+        is_due = is_troubled and now.has_passed(rounds, self._inspected_ms)
         if situation == self._inspected and not (is_open or is_due):
             return False
         self._inspected, self._inspected_ms = situation, now.ms

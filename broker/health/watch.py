@@ -19,7 +19,7 @@ from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state import topics
-from ledgermq.broker.state.clients import ClientTable
+from ledgermq.broker.state.clients import ClientTable, ConsumerGroup
 from ledgermq.remoting.bodies.health import GroupReport, State
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import PERM_READ, POP_GROUP, SCHEDULE_GROUP
@@ -41,6 +41,12 @@ _OWN_GROUPS: Final = frozenset(
 )
 # Maximum number of groups that are inspected at a time.
 _MAX_INSPECTIONS: Final = 64
+# The pauses between steps. A member's report takes long to decode, so inspections pause longer.
+_SURVEY_PAUSE_S: Final = 0.001
+_INSPECTION_PAUSE_S: Final = 0.003
+# With more groups than this, the quiet ones take turns: a survey visits one of 2, 3 or 4.
+_QUIET_GROUPS: Final = 1000
+_MAX_STRIDE: Final = 4
 # The units of the pacer for a group without its queues, and for the rules about a stalled queue.
 _GROUP_UNITS: Final = 12
 _RULE_UNITS: Final = 8
@@ -51,7 +57,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     Attributes:
         queues: measures their queues.
-        pacer: slices all work that visits groups or queues.
+        pacer: slices the work that visits all groups.
     """
 
     def __init__(
@@ -70,14 +76,17 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._clients = clients
         self._obstacles = obstacles
         self._held_pops = held_pops
-        self.pacer = Pacer()
+        self.pacer = Pacer(_SURVEY_PAUSE_S)
+        self._inspection_pacer = Pacer(_INSPECTION_PAUSE_S)
         self.queues = Queues(engine, clients, popped, self.pacer)
         self._retries = Retries(engine, self.pacer)
         self._tracks: dict[str, Track] = {}
         self._surveying = asyncio.Lock()
         self._has_surveyed = False
-        # The groups that wait for their inspection, in their order.
-        self._due: dict[str, None] = {}
+        self._surveys = 0
+        # The groups that wait for their inspection: the suspicious ones, and those after them.
+        self._urgent: dict[str, None] = {}
+        self._routine: dict[str, None] = {}
         self._inspectors = Tasks()
 
     @override
@@ -85,7 +94,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         super().lead(ready)
         for task in self._inspectors:
             task.cancel()
-        self._tracks, self._due, self._has_surveyed = {}, {}, False
+        self._tracks, self._urgent, self._routine, self._has_surveyed = {}, {}, {}, False
         self._retries = Retries(self._engine, self.pacer)
 
     def now(self) -> Now:
@@ -148,9 +157,15 @@ class ConsumerWatch(LeaderTask, BrokerService):
         await self.queues.count_pops()
         await self._retries.read_delay_levels()
         deleted = tracks.copy()
-        for group in self._groups():
-            deleted.pop(group, None)
-            await self._visit(group)
+        groups = self._groups()
+        self._surveys += 1
+        stride = min(1 + len(groups) // _QUIET_GROUPS, _MAX_STRIDE)
+        for number, group in enumerate(groups, self._surveys):
+            track = deleted.pop(group, None)
+            if number % stride and track and track.is_quiet:
+                await self.pacer.spend(1)
+            else:
+                await self._visit(group)
         for group in deleted:
             tracks.pop(group, None)
         self._has_surveyed = tracks is self._tracks
@@ -181,9 +196,11 @@ class ConsumerWatch(LeaderTask, BrokerService):
         report.topics = [t for t in self.queues.subscribed(group) if not topics.is_retry(t)]
         await self._add_messages(report, now)
         track.report = report
-        shape = self._shape(group, readings)
-        if track.needs_inspection(shape, is_rejected=bool(rejection), now=now):
-            self._request_inspection(group)
+        known = self._clients.consumer_group(group)
+        is_shared = known is not None and len(known.members) > 1
+        shape = _shape(known, readings) if known and (is_shared or queues) else 0
+        if track.needs_inspection(shape, now, is_shared=is_shared, is_rejected=bool(rejection)):
+            self._request_inspection(group, is_urgent=not track.is_quiet)
 
     async def _measure(
         self, group: str, reading: Reading, track: Track | None, now: Now
@@ -209,43 +226,35 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     # --- inspections --------------------------------------------------------------------------
 
-    def _shape(self, group: str, readings: list[Reading]) -> int:
-        """Return a hash of all that decides how members share the queues; 0 for one member."""
-        known = self._clients.consumer_group(group)
-        if known is None or len(known.members) <= 1:
-            return 0
-        filters = frozenset((s.topic, s.sub_string) for s in known.subscriptions.values())
-        return hash((frozenset(known.members), frozenset(readings), filters))
-
-    def _request_inspection(self, group: str) -> None:
-        self._due[group] = None
+    def _request_inspection(self, group: str, *, is_urgent: bool) -> None:
+        (self._urgent if is_urgent else self._routine)[group] = None
         if len(self._inspectors) < _MAX_INSPECTIONS and self._engine.node.ready:
             self._inspectors.start(self._inspect_due())
 
     async def _inspect_due(self) -> None:
-        while self._due:
-            group = next(iter(self._due))
-            del self._due[group]
+        while due := self._urgent or self._routine:
+            group = next(iter(due))
+            del due[group]
             await self._inspect(group)
 
     async def _inspect(self, group: str) -> None:
-        now = self.now()
-        members = await ask_members(self._clients, group, self.pacer)
+        now, pacer = self.now(), self._inspection_pacer
+        members = await ask_members(self._clients, group, pacer)
         if (track := self._tracks.get(group)) is None:
             return
         queues = list(track.queues.values())
-        await self.pacer.spend(_GROUP_UNITS + len(queues))
+        await pacer.spend(_GROUP_UNITS + len(queues))
         facts = GroupFacts(
             self._config.broker_name,
             queues,
             members,
-            await self._obstacles.of(group, [q for q in queues if q.is_stalled(now)], self.pacer),
+            await self._obstacles.of(group, [q for q in queues if q.is_stalled(now)], pacer),
             self._shared_queues(group),
             self._obstacles.rejection(group, now),
         )
         found = []
         for suspicion in suspicions(facts, now):
-            await self.pacer.spend(_RULE_UNITS)
+            await pacer.spend(_RULE_UNITS)
             if suspicion is not None:
                 found.append(suspicion)
         before = track.causes()
@@ -264,3 +273,9 @@ class ConsumerWatch(LeaderTask, BrokerService):
         settings = self._engine.metadata.topics
         readable = (r for r in readings if settings[r.topic].perm & PERM_READ)
         return [(r.topic, queue_id) for r in readable for queue_id in range(r.queues)]
+
+
+def _shape(group: ConsumerGroup[Connection], readings: list[Reading]) -> int:
+    """Return a hash of all that decides how members share the queues."""
+    filters = frozenset((s.topic, s.sub_string) for s in group.subscriptions.values())
+    return hash((frozenset(group.members), frozenset(readings), filters))

@@ -54,7 +54,7 @@ _DISK_USED = 0.75
 _BEHIND_BYTES = 64 << 20
 _SKEW_MS = 5000
 _SHOWN_USERS = 5
-_MAX_ROUTES = 2000
+_MAX_ROUTES = 500
 _RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
 
 # In a broker's report about missing nodes.

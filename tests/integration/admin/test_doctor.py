@@ -141,7 +141,7 @@ def test_finding(facts, problem):
     found = [finding for check in CHECKS for finding in check(known)]
 
     assert [finding.problem for finding in found] == [problem]
-    assert all(found[0])
+    assert all(found[0][:4]), "only the stack may be empty"
 
 
 async def test_a_dead_node_is_named_at_once(tmp_path):

@@ -137,10 +137,10 @@ def test_suspicions(group: GroupFacts, kind: Kind | None) -> None:
     assert found == ([kind] if kind else [])
 
 
-def first_report_s(group: GroupFacts, members: int = 0) -> int | None:
+def first_report_s(group: GroupFacts, is_shared: bool = False) -> int | None:
     track = Track({queue.place: queue for queue in group.queues})
     for seconds in range(0, 200, 5):
-        if track.needs_inspection(members, is_rejected=False, now=at(seconds)):
+        if track.needs_inspection(7, at(seconds), is_shared=is_shared, is_rejected=False):
             track.inspected(filter(None, suspicions(group, at(seconds))), at(seconds))
         if track.causes():
             return seconds
@@ -150,7 +150,7 @@ def first_report_s(group: GroupFacts, members: int = 0) -> int | None:
 def test_a_cause_must_outlast_what_a_rebalance_or_a_failover_explains() -> None:
     assert first_report_s(CASES["a handler hangs"][0]) == 45
     assert first_report_s(CASES["no reader"][0]) == 55
-    assert first_report_s(CASES["no reader and no lag"][0], members=7) == 55
+    assert first_report_s(CASES["no reader and no lag"][0], is_shared=True) == 55
 
 
 def test_a_cause_ends_when_its_queue_moves() -> None:
@@ -166,7 +166,8 @@ def test_a_cause_ends_when_its_queue_moves() -> None:
 def test_a_healthy_group_is_inspected_only_when_its_members_change() -> None:
     track, shapes = Track(), [0, 7, 7, 7, 7, 7, 8, 8, 0]
     due = [
-        track.needs_inspection(s, is_rejected=False, now=at(5 * n)) for n, s in enumerate(shapes)
+        track.needs_inspection(s, at(5 * n), is_shared=s > 0, is_rejected=False)
+        for n, s in enumerate(shapes)
     ]
     assert [n for n, is_due in enumerate(due) if is_due] == [1, 6]
 
