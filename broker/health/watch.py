@@ -184,10 +184,12 @@ class ConsumerWatch(LeaderTask, BrokerService):
             tracks[group] = Track(report=GroupReport(state=State.UNKNOWN, members=members))
             return
         track = tracks.get(group)
+        if track and bool(track.report.members) != bool(members):
+            track = None  # the first member gets the full time, and the last one's causes end
         readings = list(self.queues.readings(group))
         queues = [q for r in readings for q in await self._measure(group, r, track, now)]
         retried = await self._retries.causes(group, queues, now) if members else []
-        track = tracks.setdefault(group, Track())
+        track = tracks[group] = track or Track()
         track.queues = {queue.place: queue for queue in queues}
         track.samples = with_sample(track.samples, queues, now)
         causes = track.causes() + retried
