@@ -66,10 +66,7 @@ class LogComparison:
         else:
             if (end.term, end.index) <= (own.term, own.index):
                 return
-            if peer in self._core.group[1]:
-                reason = f"{node} has a longer log ({end}), but is a learner and cannot lead"
-                self._objections[peer] = (own.term, own.index, reason)
-            elif end.has_bootstrap:
+            if end.has_bootstrap:
                 log.warning("%s has --bootstrap too, and a longer log: it may lead", node)
                 self._gives_way = True
             else:

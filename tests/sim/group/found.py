@@ -64,4 +64,6 @@ FOUND = [
     Found(0x82BA0A8B7ABC, "a learner that no voter knew of held up the bootstrap", True),
     Found(0x2E3, "simulation: a new retention time overwrote a layout change in progress"),
     Found(0x3F1, "simulation: a cut was expected to cover a queue that had been removed"),
+    Found(0x72C, "--bootstrap advised --force against a learner that an entry had made a voter"),
+    Found(0x7A4, "simulation: an ack was expected while one of two voters repaired old damage"),
 ]

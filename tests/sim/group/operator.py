@@ -126,13 +126,16 @@ class Operator:
             harmed = sum(not other.whole for other in group.all)
             is_due = harmed >= len(core.group[0]) / 2
             require(is_due, "operator_is_needed", f"{member.name} asks, with {harmed} harmed")
-            group.tell("operator", f"* restarts {member.name} with --bootstrap")
+            # The refusal names a learner with a longer log: the flag makes it a voter.
+            longest = max([member, *longer], key=_log_end)
+            if longest.running and longest.replica.log.core.bootstraps:
+                continue
+            group.tell("operator", f"* restarts {longest.name} with --bootstrap")
             group.operations["bootstraps"] += 1
             for other in group.all:
                 self._give_all_peers(other)
-            member.end()
-            # A learner cannot lead: if it has the longest log, the refusal asks for --force.
-            member.start(bootstrap=True, force=bool(longer))
+            longest.end()
+            longest.start(bootstrap=True)
             return
 
 

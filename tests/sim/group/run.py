@@ -329,7 +329,10 @@ class Run:
         return all(_is_at(m, truth.end) for m in group.all)
 
     def new_work(self) -> None:
-        """Check that the group accepts new messages; create a topic if there is none."""
+        """Check that the group accepts new messages; create a topic if there is none.
+
+        A node may find earlier damage meanwhile, and stop. The group then has to recover first.
+        """
         leader = self.group.leader()
         assert leader is not None
         before = self.group.promises.acknowledged
@@ -347,7 +350,12 @@ class Run:
                 self.work.send_one(member, known[0], 0)
             return False
 
-        self._await(work, WORK_US, "new_work", "no message was acknowledged")
+        rotten = [m for m in self.group.all if m.rotten]
+        self.group.world.run_until(lambda: work() or not all(m.running for m in rotten), WORK_US)
+        if not work():
+            require(not all(m.running for m in rotten), "new_work", f"no ack: {self._state()}")
+            self.converge()
+            self._await(work, WORK_US, "new_work", "no message was acknowledged")
 
     def read_everything(self) -> None:
         """Read all messages at every node.

@@ -8,17 +8,14 @@ from ledgermq.dledger.bootstrap import LogComparison, LogEnd
 from ledgermq.dledger.errors import CallerError
 
 
-@pytest.mark.parametrize(
-    ("peer", "advice"),
-    [("n1", "restart n1 with it"), ("n2", "is a learner and cannot lead. To lose .* add --force")],
-)
-def test_only_a_voter_is_proposed_in_place_of_this_node(peer, advice):
+@pytest.mark.parametrize("peer", ["n1", "n2"])
+def test_the_longest_log_is_proposed_also_at_a_learner(peer):
     core = SimpleNamespace(
         self_id="n0", group=(("n0", "n1"), ("n2",)), log=SimpleNamespace(last_term=1), last_index=5
     )
     comparison = LogComparison(core, pytest.fail, pytest.fail)
     comparison.on_report(peer, ("127.0.0.1", 1), LogEnd(1, 6, has_bootstrap=False).encode())
-    with pytest.raises(CallerError, match=advice):
+    with pytest.raises(CallerError, match=f"restart {peer} with it"):
         comparison.decide([peer])
 
 
