@@ -12,6 +12,7 @@ import shutil
 import struct
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -25,6 +26,7 @@ _RWF_NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 _SET_LOCK: int | None = getattr(fcntl, "F_OFD_SETLK", None) if sys.platform == "linux" else None
 # Only the owner can read a file that has this suffix anywhere in its name.
 PRIVATE_SUFFIX = ".secret"
+_FS_IOC_GETVERSION = 0x80087601
 _NO_NOWAIT = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 # Ranges of a log: each starts with its position and its size in bytes.
@@ -89,6 +91,9 @@ class Disk(Protocol):
 
     def exists(self, path: Path) -> bool:
         """Return whether the file or folder exists."""
+
+    def file_id(self, path: Path) -> str:
+        """Return an id that a renamed file keeps, and that its copy lacks; "" if it is missing."""
 
     def make_folder(self, folder: Path) -> None:
         """Create a folder and its parents unless they exist."""
@@ -220,6 +225,16 @@ class OsDisk:
 
     def exists(self, path: Path) -> bool:
         return path.exists()
+
+    def file_id(self, path: Path) -> str:
+        # A new file often gets the inode of a removed one, with another generation.
+        generation = bytes(8)
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            if sys.platform == "linux":
+                with suppress(OSError):  # the file system has no generations
+                    generation = fcntl.ioctl(file, _FS_IOC_GETVERSION, generation)
+            return f"{os.fstat(file.fileno()).st_ino}.{generation[:4].hex()}"
+        return ""
 
     def make_folder(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)

@@ -17,7 +17,8 @@ from .segments import translated_errors
 from .slots import refuse_newer
 
 # Version 1 had no "check". Version 3 has "members", and is written once the log has a list of them.
-# Both 2 and 3 may have "stores", the lists with `from_file`, which released nodes ignore.
+# Both 2 and 3 may have "stores", the lists with `from_file`, and "fileId". Released nodes ignore
+# these.
 FORMAT_VERSION = 3
 _WITHOUT_MEMBERS = 2
 # The configuration key of each value.
@@ -33,6 +34,7 @@ class StoreIdentity:
 
     Attributes:
         store_id: random, created with the store; a wiped store gets a new one.
+        file_id: the `Disk.file_id` of the store's file `mark` at the last start; "" if unknown.
         found: the file existed.
         damage: it existed and cannot be read; `store_id` is a new one.
         lists: lists of members whose entries are in the log, or were about to be written, by index.
@@ -67,7 +69,7 @@ class StoreIdentity:
         self._locks: list[int] = []
         self._path = folder / "identity.json"
         self._wanted = {"group": group, "selfId": self_id, "segmentBytes": segment_bytes}
-        self.store_id = ""
+        self.store_id = self.file_id = ""
         self.lists: tuple[MemberList, ...] = ()
         self.damage: DamagedError | None = None
         try:
@@ -114,7 +116,7 @@ class StoreIdentity:
                     f" this node is configured with {value}. Correct the configuration or choose"
                     " another storePathRootDir"
                 )
-        self.store_id = store_id
+        self.store_id, self.file_id = store_id, str(found.get("fileId", ""))
         self.lists = from_json([*found.get("stores", []), *found.get("members", [])])
 
     def save(self, lists: tuple[MemberList, ...] | None = None) -> None:
@@ -127,6 +129,8 @@ class StoreIdentity:
         members = tuple(known for known in lists if known.is_logged)
         version = FORMAT_VERSION if members else _WITHOUT_MEMBERS
         values = {"version": version, "storeId": self.store_id, **self._wanted}
+        if self.file_id:
+            values["fileId"] = self.file_id
         if members:
             values["members"] = to_json(members)
         if stores := tuple(known for known in lists if known.from_file):

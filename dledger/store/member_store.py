@@ -1,10 +1,10 @@
 """All files of one member, opened and closed together."""
 
 import logging
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from ledgermq.dledger.errors import CallerError, DamagedError, StorageError
+from ledgermq.dledger.errors import CallerError, DamagedError, DiskFullError, StorageError
 from ledgermq.dledger.host import Host
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.member_list import MemberList
@@ -16,8 +16,10 @@ from .last_run import DamageFile, LastRunFile
 from .ledger import Ledger
 from .recovery import open_ledger
 from .restored import restored_term
+from .segments import translated_errors
 from .snapshots import SnapshotStore
 from .standing import (
+    check_copy,
     check_hard_state,
     check_last_run,
     check_lists,
@@ -110,6 +112,8 @@ class MemberStore:
             opened.callback(self.ledger.abandon)
             if bootstrap:
                 self._drop_later_snapshots()
+            with translated_errors(folder / "mark", "read"):
+                self._file_id = disk.file_id(folder / "mark")
             self.standing, self.standing_reason = self._find_standing(
                 alone=alone, bootstrap=bootstrap
             )
@@ -155,6 +159,7 @@ class MemberStore:
             check_log(folder, state, ledger)
             + check_noted_damage(self._damage_file, self._identity, alone=alone)
             + check_last_run(folder, state, self._last_run, self._host.boot_id)
+            + check_copy(self._identity, self._file_id)
             + check_hard_state(folder, state, self._identity, ledger)
         )
         standing, reason = check_lists(worst, self._identity, ledger)
@@ -185,8 +190,13 @@ class MemberStore:
         if state.earlier_form or not state.present or state.standing is not self.standing:
             state.save(state.term, state.vote, self.standing)
         self._save_last_run(running=True)
-        if not self._identity.found or self._identity.damage is not None:
-            self._identity.save()
+        identity = self._identity
+        has_moved, identity.file_id = identity.file_id != self._file_id, self._file_id
+        if not identity.found or identity.damage is not None:
+            identity.save()
+        elif has_moved:
+            with suppress(DiskFullError):  # the next start tries again
+                identity.save()
         if self._damage_file.pos is not None:
             # The standing includes the noted damage, and a leader can lift it. The position is kept
             # as long as the damaged bytes are in the files.

@@ -67,6 +67,15 @@ def check_last_run(
     return []
 
 
+def check_copy(identity: StoreIdentity, file_id: str) -> list[Finding]:
+    """Return whether the files are copies: the original may have acknowledged more entries."""
+    if identity.file_id and file_id not in {"", identity.file_id}:
+        return [
+            (Standing.LOST, "its store was copied, and the copy may be older than the original")
+        ]
+    return []
+
+
 def check_noted_damage(noted: DamageFile, identity: StoreIdentity, *, alone: bool) -> list[Finding]:
     """Return damage that the last run recorded, and a damaged identity.
 

@@ -80,3 +80,28 @@ def test_one_store_is_lost(tmp_path: Path) -> None:
             load.wait_for_more(500)
         cluster.wait_ready()
         wait_until(partial(is_whole, lost, load.acked()), 30, "all messages")
+
+
+def test_an_old_copy_of_a_store_elects_no_leader(tmp_path: Path) -> None:
+    """Only the leader and the original of the copy have the last messages."""
+    with three_nodes(tmp_path / "cluster") as cluster:
+        leader = cluster.leader()
+        copied, behind = (node for node in cluster.nodes if node is not leader)
+        cluster.kill9(copied)
+        shutil.copytree(copied.folder / "store", tmp_path / "copy")
+        cluster.spawn(copied)
+        cluster.wait_ready()
+        cluster.kill9(behind)
+        with load_loop(cluster.name_server, tmp_path / "acked.jsonl") as load:
+            load.wait_for_more(20)
+        cluster.kill9(leader)
+        cluster.kill9(copied)
+        shutil.rmtree(copied.folder / "store")
+        shutil.copytree(tmp_path / "copy", copied.folder / "store")
+        cluster.spawn(copied)
+        cluster.spawn(behind)
+        with pytest.raises(AssertionError, match="a leader did not come true"):
+            wait_until(cluster.leader, 6, "a leader")
+        cluster.spawn(leader)
+        cluster.wait_ready()
+        wait_until(partial(is_whole, copied, load.acked()), 30, "all messages")

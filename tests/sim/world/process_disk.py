@@ -176,6 +176,9 @@ class ProcessDisk:
         self._wait("exists")
         return self._disk.names.find(path) is not None
 
+    def file_id(self, path: Path) -> str:
+        return ""
+
     def make_folder(self, folder: Path) -> None:
         self._wait("make_folder")
         self._disk.make_folder(folder)

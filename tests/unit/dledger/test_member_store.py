@@ -56,6 +56,20 @@ def standing_of(folder: Path, **changes: Any) -> Standing:
     return store.standing
 
 
+def test_a_copy_of_a_store_may_lack_its_end(tmp_path: Path) -> None:
+    member(tmp_path / "first", clean=True)
+    store = (tmp_path / "first").rename(tmp_path / "store")
+    assert standing_of(store) is Standing.MEMBER
+    shutil.copytree(store, tmp_path / "copy")
+    shutil.rmtree(store)
+    shutil.copytree(tmp_path / "copy", store)
+    copy = opened(store)
+    assert (copy.standing, "was copied" in copy.standing_reason) == (Standing.LOST, True)
+    copy.hard_state.save(4, NodeId("n1"), Standing.MEMBER)
+    copy.close(9)
+    assert standing_of(store) is Standing.MEMBER
+
+
 def test_a_new_store_is_empty_until_a_leader_admits_it(tmp_path: Path) -> None:
     for _ in range(2):
         store = opened(tmp_path)
