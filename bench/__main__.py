@@ -11,8 +11,10 @@ Exit status of run: 0: all bars hold; 1: one was missed; 3: none was missed, but
 measured. Ctrl-C ends a run; the result file has the measurements so far.
 """
 
+import itertools
 import json
 import sys
+import tempfile
 from collections.abc import Callable
 from dataclasses import asdict, replace
 from datetime import UTC, datetime
@@ -20,7 +22,7 @@ from pathlib import Path
 
 import click
 
-from . import bars, plots, report, rows, runner
+from . import bars, plots, report, rows, runner, tail
 from .commands import Commands
 from .peers import PeerError
 from .programs import ROOT, LoadError, last_cpu
@@ -168,6 +170,47 @@ def scale_command(out: Path, quick: bool, archive: bool) -> None:
     out.mkdir(parents=True, exist_ok=True)
     (out / "scale.json").write_text(run.as_json(points), "utf-8")
     click.echo(run.table(points))
+
+
+@main.command("tail", help=tail.__doc__)
+@click.argument("sizes", nargs=-1, required=True, type=click.Choice(list(tail.SIZES)))
+@click.option("--scenario", "names", multiple=True, default=["steady"], help="A name, or all.")
+@click.option(
+    "--side", "sides", multiple=True, default=["ledgermq"],
+    type=click.Choice(["ledgermq", "secured", "java", "kafka"]), help="secured: users and TLS.",
+)  # fmt: skip
+@click.option("--rate", default=2000, show_default=True, help="Messages of 1 KiB per second.")
+@click.option("--seconds", default=60.0, show_default=True, help="Of steady and of churn.")
+@click.option(
+    "--keep", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
+    help="Keep the stores and logs in this folder, and use those that it has.",
+)  # fmt: skip
+def tail_command(
+    sizes: tuple[str, ...],
+    names: tuple[str, ...],
+    sides: tuple[str, ...],
+    rate: int,
+    seconds: float,
+    keep: Path | None,
+) -> None:
+    """Print each row, and write all of them to build/tail.json."""
+    from . import tools  # noqa: PLC0415 - they need the tests' cluster
+    from .tail import run, scenarios  # noqa: PLC0415
+
+    chosen = [n for name in names for n in (scenarios.SCENARIOS if name == "all" else [name])]
+    if unknown := {*chosen} - scenarios.SCENARIOS.keys():
+        known = ", ".join(scenarios.SCENARIOS)
+        raise click.UsageError(f"No scenario is called {unknown.pop()!r}. Choose from: {known}")
+    found: list[run.Row] = []
+    click.echo(run.HEAD)
+    for side, size in itertools.product(sides, sizes):
+        with tempfile.TemporaryDirectory(prefix="ledgermq-tail-") as folder:
+            load = tools.build_load()
+            for row in run.measure(side, size, chosen, keep or Path(folder), load, rate, seconds):
+                found.append(row)
+                click.echo(run.line(row, found[0]))
+                (ROOT / "build").mkdir(exist_ok=True)
+                (ROOT / "build" / "tail.json").write_text(json.dumps(found, indent=1), "utf-8")
 
 
 def write_pages(file: Path) -> None:

@@ -63,17 +63,33 @@ class Program:
                 pass  # closes the pipes and waits
         self._errors.close()
 
+    @property
+    def pid(self) -> int:
+        """The id of its process."""
+        assert self._process is not None, "not started"
+        return self._process.pid
+
     def await_word(self, word: str, timeout_s: float) -> None:
         """Wait until the program prints a line with this word, after which it must pause.
 
         Raises:
             LoadError: the program failed or did not print it in time.
         """
+        if self.next_line(timeout_s) != word:
+            raise LoadError(self._failure(f"did not print {word!r}"))
+
+    def next_line(self, timeout_s: float) -> str:
+        """Return the next line that the program prints, after which it must pause.
+
+        Raises:
+            LoadError: the program failed or printed none in time.
+        """
         assert self._process is not None and self._process.stdout, "not started"  # noqa: PT018
         if not select.select([self._process.stdout], [], [], timeout_s)[0]:
-            raise LoadError(self._failure(f"did not print {word!r} within {timeout_s:.0f} s"))
-        if self._process.stdout.readline().strip() != word:
-            raise LoadError(self._failure(f"ended before it printed {word!r}"))
+            raise LoadError(self._failure(f"printed no line within {timeout_s:.0f} s"))
+        if not (line := self._process.stdout.readline()):
+            raise LoadError(self._failure("ended before its next line"))
+        return line.strip()
 
     def proceed(self) -> None:
         """End the current pause of the program; `result` ends all."""

@@ -55,11 +55,17 @@ type flowRun struct {
 
 func newFlowRun(o *options) (*flowRun, error) {
 	debug.SetGCPercent(800)
-	r := &flowRun{o: o, tally: newTally(o.groups), filler: make([]byte, o.size)}
-	rand.New(rand.NewSource(1)).Read(r.filler) // incompressible
+	r := &flowRun{o: o, tally: newTally(o.groups), filler: randomBody(o.size)}
 	var err error
 	r.system, err = systems[o.system].connect(o, r.tally)
 	return r, err
+}
+
+// randomBody returns bytes that no system can compress.
+func randomBody(size int) []byte {
+	body := make([]byte, size)
+	rand.New(rand.NewSource(1)).Read(body)
+	return body
 }
 
 // flow runs `load flow`. It ends when each group has received each message.

@@ -46,7 +46,7 @@ func newKafka(o *options, t *tally) (system, error) {
 	if err != nil {
 		return nil, err
 	}
-	return k, waitFor("topic "+o.topic, k.createTopic)
+	return k, waitFor("topic "+o.topic, func() error { return k.createTopic(o.topic) })
 }
 
 func (k *kafka) connect(more ...kgo.Opt) (*kgo.Client, error) {
@@ -54,9 +54,9 @@ func (k *kafka) connect(more ...kgo.Opt) (*kgo.Client, error) {
 		kgo.MetadataMinAge(kafkaMetadataAge), kgo.DisableClientMetrics())...)
 }
 
-func (k *kafka) createTopic() error {
+func (k *kafka) createTopic(topic string) error {
 	admin := kadm.NewClient(k.sends)
-	_, err := admin.CreateTopic(context.Background(), int32(k.o.queues), int16(k.o.replicas), nil, k.o.topic)
+	_, err := admin.CreateTopic(context.Background(), int32(k.o.queues), int16(k.o.replicas), nil, topic)
 	if errors.Is(err, kerr.TopicAlreadyExists) {
 		return nil
 	}
@@ -98,11 +98,13 @@ func (k *kafka) join(group string, arrived func([]byte)) (func(), error) {
 	}
 	return func() {
 		client.ResumeFetchTopics(k.o.topic)
-		go func() {
-			for {
-				// The client retries failed fetches; the tally notices messages that never arrive.
-				client.PollFetches(context.Background()).EachRecord(func(r *kgo.Record) { arrived(r.Value) })
-			}
-		}()
+		go poll(client, arrived)
 	}, nil
+}
+
+// poll never ends. The client retries failed fetches; the caller notices messages that never arrive.
+func poll(client *kgo.Client, arrived func([]byte)) {
+	for {
+		client.PollFetches(context.Background()).EachRecord(func(r *kgo.Record) { arrived(r.Value) })
+	}
 }

@@ -52,7 +52,7 @@ func newRocketMQ(o *options, t *tally) (system, error) {
 		return nil, err
 	}
 	r := &rocketMQ{o: o, tally: t, leader: brokers[0]}
-	r.sends, err = dialLink(cmp.Or(o.address, r.leader.address), t.fail)
+	r.sends, err = dialLink(cmp.Or(o.address, r.leader.address), 4*readBytes, t.fail)
 	return r, err
 }
 
@@ -98,7 +98,7 @@ func (r *rocketMQ) commit(key string, sent *answer) error {
 }
 
 func (r *rocketMQ) join(group string, arrived func([]byte)) (func(), error) {
-	l, err := dialLink(r.leader.address, r.tally.fail)
+	l, err := dialLink(r.leader.address, 4*readBytes, r.tally.fail)
 	c := &rocketConsumer{r, l, group, arrived}
 	return c.start, err
 }

@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net"
+	"strconv"
 	"sync"
 )
 
@@ -22,7 +23,10 @@ var flagKey = []byte(`"flag":`)
 // link is a pipelined connection to a broker, for requests that depend on earlier responses. It writes
 // all requests that have gathered with one system call.
 type link struct {
+	nc   net.Conn
 	wake chan struct{}
+	// Closed when the connection is lost.
+	lost chan struct{}
 
 	lock     sync.Mutex
 	signer   *signer
@@ -31,38 +35,63 @@ type link struct {
 	handlers map[uint32]func(*answer) error
 }
 
-// dialLink connects. Errors of the connection and of the handlers go to `fail`.
-func dialLink(address string, fail func(error)) (*link, error) {
+// dialLink connects. Errors of the connection and of the handlers go to `fail`, and end the connection.
+// The handlers that wait then get the code answerLost.
+func dialLink(address string, bufferBytes int, fail func(error)) (*link, error) {
 	nc, err := dialProtected(address)
 	if err != nil {
 		return nil, err
 	}
-	l := &link{wake: make(chan struct{}, 1), handlers: map[uint32]func(*answer) error{}}
+	l := &link{nc: nc, wake: make(chan struct{}, 1), lost: make(chan struct{}), handlers: map[uint32]func(*answer) error{}}
 	l.signer = newSigner(accessKey, secretKey)
-	go func() { fail(l.write(nc)) }()
-	go func() { fail(l.read(nc)) }()
+	go l.write()
+	go func() {
+		fail(l.read(bufio.NewReaderSize(nc, bufferBytes)))
+		l.close()
+		l.lock.Lock()
+		close(l.lost)
+		l.lock.Unlock()
+		for _, handle := range l.handlers {
+			_ = handle(&answer{code: answerLost})
+		}
+	}()
 	return l, nil
 }
 
-func (l *link) write(nc net.Conn) error {
+func (l *link) close() { _ = l.nc.Close() }
+
+func (l *link) isLost() bool {
+	select {
+	case <-l.lost:
+		return true
+	default:
+		return false
+	}
+}
+
+// write ends with the connection; `read` reports the error.
+func (l *link) write() {
 	var batch []byte
 	for {
-		<-l.wake
+		select {
+		case <-l.wake:
+		case <-l.lost:
+			return
+		}
 		l.lock.Lock()
 		batch, l.out = l.out, batch[:0]
 		l.lock.Unlock()
-		if _, err := nc.Write(batch); err != nil {
-			return err
+		if _, err := l.nc.Write(batch); err != nil {
+			return
 		}
 	}
 }
 
-func (l *link) read(nc net.Conn) error {
-	in := bufio.NewReaderSize(nc, 4*readBytes)
+func (l *link) read(in *bufio.Reader) error {
 	for {
 		a, err := readAnswer(in)
 		if err != nil {
-			return fmt.Errorf("read from %s: %w", nc.RemoteAddr(), err)
+			return fmt.Errorf("read from %s: %w", l.nc.RemoteAddr(), err)
 		}
 		if number(a.header, flagKey)&flagResponse == 0 {
 			continue // a request of the broker
@@ -84,6 +113,12 @@ func (l *link) read(nc net.Conn) error {
 func (l *link) call(code int, body []byte, handle func(*answer) error, format string, values ...any) {
 	l.lock.Lock()
 	defer l.lock.Unlock()
+	if l.isLost() {
+		if handle != nil {
+			go handle(&answer{code: answerLost})
+		}
+		return
+	}
 	l.token++
 	flag, at := flagOneWay, len(l.out)
 	if handle != nil {
@@ -102,6 +137,19 @@ func (l *link) call(code int, body []byte, handle func(*answer) error, format st
 	case l.wake <- struct{}{}:
 	default:
 	}
+}
+
+// ask is `call`, and waits for the response.
+func (l *link) ask(code int, body []byte, format string, values ...any) *answer {
+	got := make(chan *answer, 1)
+	l.call(code, body, func(a *answer) error { got <- a; return nil }, format, values...)
+	return <-got
+}
+
+// number returns one of the extFields as a number; 0 if it is missing.
+func (a *answer) number(name string) int64 {
+	value, _ := strconv.ParseInt(a.field(name), 10, 64)
+	return value
 }
 
 // field returns one of the extFields, whose value must have no escapes; "" if it is missing.

@@ -9,6 +9,8 @@
 //	load outage    keeps one send in flight per connection while the leader changes
 //	load flow      sends and consumes at once, with RocketMQ, NATS or Kafka, and checks that all arrived
 //	load backlog   consumes what a flow without consumer groups has sent, with the same check
+//	load crowd     sends at a fixed rate to many topics with many waiting consumers, with RocketMQ or Kafka
+//	load chore     does the work that runs beside a crowd: backlogs, replays, new clients
 //
 // It prints one JSON object; see result. Exit status: 0 if the load ran, even with errors; 1 if it
 // could not start, or if a flow had an error or lost a message; 2 for a wrong command line.
@@ -32,6 +34,8 @@ var commands = map[string]func(*options) (*result, error){
 	"outage":    outage,
 	"flow":      flow,
 	"backlog":   backlog,
+	"crowd":     crowd,
+	"chore":     chore,
 }
 
 func main() {

@@ -39,6 +39,9 @@ type options struct {
 	variant     string
 	groups      int
 	pause       bool
+	chore       string
+	filter      string
+	due, spread float64
 }
 
 // parseOptions reads "COMMAND --flag value …".
@@ -61,7 +64,7 @@ func parseOptions(args []string) (*options, error) {
 }
 
 // commandNames are the commands in the order of the help text.
-var commandNames = []string{"send", "pull", "echo", "nats-send", "grpc-send", "outage", "flow", "backlog"}
+var commandNames = []string{"send", "pull", "echo", "nats-send", "grpc-send", "outage", "flow", "backlog", "crowd", "chore"}
 
 // bind declares all flags; it returns the three times in seconds.
 func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64) {
@@ -81,6 +84,10 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 	flags.StringVar(&o.variant, "variant", "", "flow, backlog: how the system sends or consumes; see flow_SYSTEM.go")
 	flags.IntVar(&o.groups, "groups", 1, "flow, backlog: consumer groups")
 	flags.BoolVar(&o.pause, "pause", false, "flow, backlog: before and after the measurement, print a word and wait for a line")
+	flags.StringVar(&o.chore, "chore", "fill", "chore: fill, replay, connect or visit; see chores.go")
+	flags.StringVar(&o.filter, "filter", "TAG:*", "chore replay: TAG:... or SQL92:...")
+	flags.Float64Var(&o.due, "due", 0, "chore fill: timers that are due in so many seconds")
+	flags.Float64Var(&o.spread, "spread", 0, "chore fill: and in a random part of so many more")
 	defaultSeconds, defaultWarmUp := 5.0, 1.0
 	if o.command == "pull" {
 		defaultSeconds, defaultWarmUp = 60, 0
@@ -123,6 +130,8 @@ func (o *options) check() error {
 		return fmt.Errorf("--system must be rocketmq, nats or kafka, not %q", o.system)
 	case !slices.Contains(systems[o.system].variants, o.variant):
 		return fmt.Errorf("--variant must be one of %q for %s, not %q", systems[o.system].variants, o.system, o.variant)
+	case chores[o.chore] == nil:
+		return fmt.Errorf("--chore must be fill, replay, connect or visit, not %q", o.chore)
 	case o.link != "leader" && o.link != "all":
 		return fmt.Errorf("--link must be leader or all, not %q", o.link)
 	}
@@ -131,10 +140,12 @@ func (o *options) check() error {
 
 // checkPeer returns an error if the command's server addresses are missing.
 func (o *options) checkPeer() error {
-	flows, rocket := o.command == "flow" || o.command == "backlog", o.system == "rocketmq"
+	flows, rocket := slices.Contains([]string{"flow", "backlog", "crowd", "chore"}, o.command), o.system == "rocketmq"
 	given := map[string]bool{
 		"--system rocketmq --name-server": !flows || !rocket || o.nameServer != "",
 		"--system nats|kafka --servers":   !flows || rocket || o.servers != "",
+		"crowd --rate and --groups":       o.command != "crowd" || (o.rate > 0 && o.groups > 0),
+		"crowd --system rocketmq|kafka":   o.command != "crowd" || o.system != "nats",
 		"backlog --count":                 o.command != "backlog" || o.count > 0,
 		"echo --address":                  o.command != "echo" || o.address != "",
 		"grpc-send --address":             o.command != "grpc-send" || o.address != "",

@@ -27,6 +27,8 @@ func TestBadOptions(t *testing.T) {
 		{"flow", "--system", "kafka", "--name-server", "h:1"},
 		{"flow", "--name-server", "h:1", "--variant", "ack-all"},
 		{"backlog", "--name-server", "h:1"},
+		{"crowd", "--name-server", "h:1"},
+		{"chore", "--name-server", "h:1", "--chore", "sweep"},
 		{"echo"},
 		{"outage", "--broker", "h:1"},
 		{"nats-send"},

@@ -19,7 +19,7 @@ from tests.support.users import ROOT, SHOP, USER_KEYS, create_user, put_rules
 from . import nats, ours
 
 # See load/protection.go.
-_AUTHORITY_VARIABLE = "LOAD_TLS_AUTHORITY"
+AUTHORITY_VARIABLE = "LOAD_TLS_AUTHORITY"
 # The load's user is no Super user, so rules decide.
 _RULES = Rule("Topic:*", ["Create", "Update", "Pub", "Sub"]), Rule("Group:*", ["Sub"])
 
@@ -31,7 +31,7 @@ def group(folder: Path, launcher: Launcher, *, tls: bool) -> Iterator[ours.Remot
     if tls:
         authority = Authority(folder)
         conf = conf | authority.keys("permissive")
-        variables[_AUTHORITY_VARIABLE] = str(authority.path)
+        variables[AUTHORITY_VARIABLE] = str(authority.path)
     with (
         environment(ours.variables_of(ROOT)),
         ours.group(folder, conf=conf, launcher=launcher) as peer,
@@ -57,7 +57,7 @@ def nats_group(folder: Path, binary: Path) -> Iterator[nats.NatsGroup]:
     users = f'{{user: {SHOP.access_key}, password: "{SHOP.secret_key}"}}, {{user: setup}}'
     access = f"authorization {{users: [{users}]}}\nno_auth_user: setup\nallow_non_tls: true"
     with (
-        environment(ours.variables_of(SHOP) | {_AUTHORITY_VARIABLE: str(authority.path)}),
+        environment(ours.variables_of(SHOP) | {AUTHORITY_VARIABLE: str(authority.path)}),
         nats.NatsGroup(folder, binary, tls=tls, access=access) as peer,
     ):
         yield peer

@@ -1,0 +1,197 @@
+"""The work that runs beside the load.
+
+A scenario is a generator. It prepares until its first `yield`, is measured until its second, which
+gives its own figures, and then cleans up.
+"""
+
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from bench import proc, programs
+from bench.peers import listens, secured
+from tests.support import wait_until
+from tests.support.ports import reserve_port
+
+from .site import Site, get
+
+Steps = Iterator[Mapping[str, float] | None]
+_LOG_FILE_BYTES = 1 << 30
+_PATIENCE_S = 300
+_POLL_S = 0.5
+
+
+def _until(is_met: Callable[[], bool], what: str) -> dict[str, float]:
+    """Wait, and ask seldom: each question is work for a broker."""
+    begin = time.monotonic()
+    wait_until(lambda: time.sleep(_POLL_S) or is_met(), _PATIENCE_S, what)
+    return {"seconds": round(time.monotonic() - begin, 1)}
+
+
+def _log_end(site: Site, address: str = "") -> int:
+    return int(site.info(address).get("commitLogMaxOffset", 0))
+
+
+def _catch_up(site: Site, name: str) -> dict[str, float]:
+    """Start a node, and wait until it has nearly the leader's log."""
+    site.peer.restart(name)
+    address = site.peer._node(name).address
+    return _until(lambda: _log_end(site) - _log_end(site, address) < 5e6, f"{name} has caught up")
+
+
+def _admin(site: Site, *words: str) -> dict[str, float]:
+    begin = time.monotonic()
+    command = programs.python("ledgermq.admin.mqadmin", *words, "-n", site.peer.name_server)
+    done = subprocess.run(command, capture_output=True, timeout=_PATIENCE_S, check=True)
+    return {"seconds": round(time.monotonic() - begin, 1), "lines": done.stdout.count(b"\n")}
+
+
+def steady(site: Site) -> Steps:
+    """Only what the servers do by themselves, such as snapshots and registrations."""
+    yield None
+    time.sleep(site.seconds)
+    yield None
+
+
+def scrape(site: Site) -> Steps:
+    """Three requests for the leader's metrics."""
+    yield None
+    yield {"bytes": max(len(site.metrics()) for _ in range(3))}
+
+
+def dashboard(site: Site) -> Steps:
+    """The dashboard's pages of the cluster, the topics and the consumer groups."""
+    port = reserve_port()
+    flags = "dashboard", "-n", site.peer.name_server, "-p", str(port)
+    with programs.Program(programs.python("ledgermq", *flags)):
+        wait_until(partial(listens, port), _PATIENCE_S, "the dashboard")
+        yield None
+        yield {"bytes": sum(len(get(port, page)) for page in ("/", "/topics", "/consumers"))}
+
+
+def progress(site: Site) -> Steps:
+    """`mqadmin consumerProgress` for all consumer groups."""
+    yield None
+    yield _admin(site, "consumerProgress")
+
+
+def query(site: Site) -> Steps:
+    """`mqadmin queryMsgByKey`."""
+    yield None
+    yield _admin(site, "queryMsgByKey", "-t", "Backlog", "-k", "Backlog-1234")
+
+
+def _replay(subscription: str, site: Site) -> Steps:
+    """A consumer reads the backlog, flat out; the tag and the SQL92 filter match nothing."""
+    yield None
+    yield site.chore("replay", topic="Backlog", filter=subscription, seconds=6)
+
+
+def big(site: Site) -> Steps:
+    """20 messages of 4 MiB, three a second."""
+    yield None
+    yield site.fill("Big", 20, (4 << 20) - 1024, rate=3)
+
+
+def tls(site: Site) -> Steps:
+    """1,000 consumers connect at once, by TLS."""
+    yield None
+    with programs.environment({secured.AUTHORITY_VARIABLE: str(site.authority)}):
+        found = site.chore("connect", topic="Backlog", group="tls", groups=100, count=1000)
+    yield found
+
+
+def new_groups(site: Site) -> Steps:
+    """50 new consumer groups with their retry topics, ten a second."""
+    yield None
+    name = f"new{time.time_ns()}"
+    yield site.chore("connect", topic="Backlog", group=name, groups=50, count=50, rate=10)
+
+
+def timers(site: Site) -> Steps:
+    """50,000 timers are due in the same millisecond."""
+    took_s = site.fill("Timers", 50_000, 100, due=10)["seconds"]
+    time.sleep(max(9 - took_s, 0))
+    yield None
+    yield None
+
+
+def new_file(site: Site) -> Steps:
+    """The log begins a new file."""
+    while (left := -_log_end(site) % _LOG_FILE_BYTES - (16 << 20)) > 1 << 20:
+        site.fill("Big", min(left >> 21 or 1, 200), 1 << 20, rate=50)
+    file = _log_end(site) // _LOG_FILE_BYTES
+    yield None
+    _until(lambda: _log_end(site) // _LOG_FILE_BYTES > file, "a new log file")
+    time.sleep(2)
+    yield None
+
+
+def retention(site: Site) -> Steps:
+    """All full log files expire, and the timers in them are copied. Run it after `new-file`."""
+    last_file = _log_end(site) // _LOG_FILE_BYTES * _LOG_FILE_BYTES
+
+    def is_done() -> bool:
+        return int(site.info()["commitLogMinOffset"]) >= last_file
+
+    _admin(site, "deleteExpiredCommitLog", "-b", site.peer.leader_address())
+    yield None
+    yield _until(is_done, "the removal of the files")
+
+
+def failover(site: Site) -> Steps:
+    """`kill -9` of the leader. Producers ask the name server every 10 ms, consumers wait 1 s."""
+    killed = site.peer.leader()
+    yield None
+    time.sleep(_POLL_S)
+    site.peer.kill9(killed)
+    time.sleep(8)
+    yield None
+    _catch_up(site, killed)
+
+
+def rebuild(site: Site) -> Steps:
+    """A follower starts with an empty disk."""
+    node = next(n for n in site.peer.cluster.nodes if n.name != site.peer.leader())
+    site.peer.kill9(node.name)
+    shutil.rmtree(node.folder / "store")
+    yield None
+    yield _catch_up(site, node.name)
+
+
+def churn(site: Site) -> Steps:
+    """20 TLS consumers a second connect, pull for 5 s, and leave; the leader's memory by thirds."""
+    pid, memory = site.peer.brokers[site.peer.leader()], {}
+    flags = {"topic": "Topic00000", "group": "visitors", "groups": 100, "rate": 20, "patience": 5}
+    yield None
+    for third in (1, 2, 3):
+        with programs.environment({secured.AUTHORITY_VARIABLE: str(site.authority)}):
+            site.chore("visit", count=int(site.seconds * 20 / 3), **flags)
+        memory[f"MB {third}"] = round(proc.pss_bytes(pid) / 1e6, 1)
+    yield memory
+
+
+# In the order of `--scenario all`.
+SCENARIOS: dict[str, Callable[[Site], Steps]] = {
+    "steady": steady,
+    "scrape": scrape,
+    "dashboard": dashboard,
+    "progress": progress,
+    "query": query,
+    "tag": partial(_replay, "TAG:refunded"),
+    "sql": partial(_replay, "SQL92:price > 100"),
+    "replay": partial(_replay, "TAG:*"),
+    "big": big,
+    "tls": tls,
+    "new-groups": new_groups,
+    "timers": timers,
+    "churn": churn,
+    "new-file": new_file,
+    "retention": retention,
+    "failover": failover,
+    "rebuild": rebuild,
+}
+# The others need a backlog, or are routine work only at some size.
+AT_EVERY_SIZE = frozenset({"steady", "failover"})
