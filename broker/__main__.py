@@ -1,6 +1,5 @@
 """The command `mqbroker`: options, boot line, signals."""
 
-import gc
 import os
 import sys
 from argparse import Namespace
@@ -120,12 +119,10 @@ class _Broker(Program[BrokerConfig]):
         await app.start()
         self.announce(_boot_line(config))
         self.log.info("%s", self.version())
-        # The objects of the start live until the end: exclude them from garbage collection.
-        gc.collect()
-        gc.freeze()
-        return_free_memory()
         app.failed.add_done_callback(lambda _: stopping.set())
-        await stopping.wait()
+        with self.short_steps():
+            return_free_memory()
+            await stopping.wait()
         await app.stop()
         if app.failed.done():
             self.reporter.print_error(f"stopped: {app.failed.result()}")

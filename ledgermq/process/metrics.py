@@ -21,6 +21,8 @@ from ledgermq.base.net.listening import Listener, listen, stop_listening
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.base.tasks import cancel_all
 
+from .steps import longest_step_s
+
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
 
@@ -29,7 +31,7 @@ log = logging.getLogger(__name__)
 _REQUEST_BYTES = 8192
 _REQUEST_S = 10.0
 # Lines per chunk: a response may have 50 MB, so it is built, kept and sent in chunks.
-_LINES = 500
+_LINES = 200
 # Labels that only some samples have, and the value.
 Sample = tuple[Mapping[str, str], float]
 
@@ -156,6 +158,11 @@ class MetricsServer:
 
     async def _make_text(self) -> list[bytes]:
         figures = await self._collect()
+        figures.gauge(
+            "ledgermq_event_loop_longest_step_seconds",
+            "Longest time in the last minute for which the process has served nothing new",
+            round(longest_step_s(), 3),
+        )
         # In a thread, because the first import takes long.
         parts, lines = [await asyncio.to_thread(_about_process)], _lines(figures)
         while part := b"".join(islice(lines, _LINES)):

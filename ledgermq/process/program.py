@@ -6,7 +6,8 @@ import os
 import sys
 from abc import ABC, abstractmethod
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
@@ -18,6 +19,7 @@ from ledgermq.base.net.open_files import raise_file_limit
 from ledgermq.base.override import override
 from ledgermq.remoting.acl.access import Access
 
+from .collector import Collector
 from .configuration import OnePortConfig
 from .daemon import (
     DaemonParser,
@@ -30,6 +32,10 @@ from .daemon import (
 from .event_loop import new_event_loop
 from .metrics import open_to_all
 from .reading import C, Reading
+from .steps import StepWatch
+
+# After each system call, the loop waits up to this long for a thread that runs Python code.
+_SWITCH_INTERVAL_S = 0.0002
 
 
 class Program(ABC, Generic[C]):
@@ -83,6 +89,14 @@ class Program(ABC, Generic[C]):
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self.serve(config, options))
         return 0
+
+    @contextmanager
+    def short_steps(self) -> Iterator[None]:
+        """A context for a started server, which limits its loop's pauses and reports long ones."""
+        Collector()
+        sys.setswitchinterval(_SWITCH_INTERVAL_S)
+        with closing(StepWatch()):
+            yield
 
     def announce(self, line: str) -> None:
         """Write a line to stdout and to the log; RocketMQ's guides look for the boot line there."""
@@ -141,7 +155,8 @@ class OnePortProgram(Program[P]):
         self.reporter.warn(server.access.warnings(config.host, config.port))
         await server.start()
         self.announce(self.boot_line(config, server.address))
-        await stopping.wait()
+        with self.short_steps():
+            await stopping.wait()
         await server.stop()
 
     @abstractmethod
