@@ -383,4 +383,4 @@ class BrokerApp:
         ):
             self.requests.topic_changed(change.name)
             if self.node.ready or self.config.is_slave:
-                self.registrar.changed()
+                self.registrar.topic_changed(change.name)

@@ -46,6 +46,7 @@ from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_INHERIT, PERM_READ, PER
 
 from .config.fields import BrokerConfig
 from .config.own_address import has_ip
+from .due_topics import PART_TOPICS, DueTopics
 from .log.engine import Engine
 
 log = logging.getLogger(__name__)
@@ -86,6 +87,7 @@ class Registrar:
         self._client = RemotingClient(on_close=self._connection_lost, sign=sign, tls=tls)
         self._limit = IterationLimit()
         self._changed: dict[str, asyncio.Event] = {}
+        self._due: dict[str, DueTopics] = {}
         # For `announce`: set when the next registration at a name server has ended.
         self._next_ended: dict[str, asyncio.Event] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -122,16 +124,29 @@ class Registrar:
         self._follow_servers()
 
     def changed(self) -> None:
-        """Register at every name server now, because the role or topics have changed."""
-        for event in self._changed.values():
+        """Register at every name server now, because the role or the address has changed."""
+        for server in self._changed:
+            self._register_all(server)
+
+    def _register_all(self, server: str) -> None:
+        if server in self._changed:
+            self._due[server].add_all()
+            self._changed[server].set()
+
+    def topic_changed(self, name: str) -> None:
+        """Register a topic that was created, changed or deleted."""
+        if name == retired_topic(self._config.broker_name):
+            self.changed()
+        for server, event in self._changed.items():
+            self._due[server].add(name)
             event.set()
 
-    async def announce(self) -> None:
-        """Register now, and wait until the name servers have the current topics.
+    async def announce(self, topic: str) -> None:
+        """Register a topic now, and wait until the name servers have it.
 
         It does not wait for a name server at which the last registration has failed.
         """
-        self.changed()
+        self.topic_changed(topic)
         working = self._changed.keys() - self._once.logged_ms.keys()
         ends = [self._next_ended.setdefault(server, asyncio.Event()) for server in working]
         with suppress(TimeoutError):
@@ -149,11 +164,11 @@ class Registrar:
         """Run a task for each name server of the configuration, and leave all others."""
         loop = asyncio.get_running_loop()
         for server in self._changed.keys() - set(self._config.namesrv_addr):
-            del self._changed[server]
+            del self._changed[server], self._due[server]
             self._departures.start(self._leave(server, self._tasks.pop(server)))
         for server in self._config.namesrv_addr:
             if server not in self._changed:
-                self._changed[server] = asyncio.Event()
+                self._changed[server], self._due[server] = asyncio.Event(), DueTopics()
                 self._tasks[server] = loop.create_task(self._repeat(server))
 
     async def _leave(self, server: str, task: asyncio.Task[None]) -> None:
@@ -166,28 +181,33 @@ class Registrar:
             await self._unregister(server, broker_id)
 
     async def _repeat(self, server: str) -> None:
-        event = self._changed[server]
+        event, due = self._changed[server], self._due[server]
         while True:
-            ended = self._next_ended.pop(server, None)
-            is_done = await self._register(server)
+            ended = None if due.has_many_changes else self._next_ended.pop(server, None)
+            event.clear()
+            is_done = await self._register(server, due)
             if ended is not None:
                 ended.set()
             if not is_done:
+                due.reset()
                 await asyncio.sleep(_RETRY_S)
                 continue
-            period_s = self._config.register_name_server_period_ms / 1000
-            await wait_up_to(period_s, event.wait())
+            if not due.is_in_pass:
+                period_s = self._config.register_name_server_period_ms / 1000
+                await wait_up_to(period_s, event.wait())
+                if not event.is_set():
+                    due.add_all()
             await asyncio.sleep(_GATHER_S)
-            event.clear()
 
     def _connection_lost(self, server: str, _connection: Connection) -> None:
         """Register again soon: a name server that was restarted does not know this node."""
         if server in self._changed and not self._closed:
-            asyncio.get_running_loop().call_later(_RETRY_S, self._changed[server].set)
+            asyncio.get_running_loop().call_later(_RETRY_S, self._register_all, server)
 
-    async def _register(self, server: str) -> bool:
+    async def _register(self, server: str, due: DueTopics) -> bool:
         broker_id = self._engine.broker_id()
         if broker_id is None:
+            due.reset()
             if server in self._registered:
                 await self._unregister(server, self._registered.pop(server))
             return True
@@ -199,7 +219,8 @@ class Registrar:
             if self._is_unreachable_from(connection.remote):
                 self._failed(server, _only_here(self.address))
                 return False
-            reply = await connection.request(await self._request(broker_id), timeout_ms)
+            command = await self._request(broker_id, due, takes_parts=due.parts_on is connection)
+            reply = await connection.request(command, timeout_ms)
         except LedgerMQError as e:
             self._failed(server, str(e))
             return False
@@ -212,9 +233,11 @@ class Registrar:
                 server,
                 f"{reply.remark}. If that is another group, give each group its own brokerName",
             )
+            due.reset()
             return True
         self._registered[server] = broker_id
         master = RegisterBrokerResponse.of(reply)
+        due.parts_on = connection if master.lmq_takes_parts else None
         self._routes_to_group[server] = bool(master.lmq_group_address)
         if broker_id and master.master_addr and master.ha_server_addr:
             self.on_master(master.master_addr, master.ha_server_addr)
@@ -233,20 +256,29 @@ class Registrar:
     def _failed(self, server: str, reason: str) -> None:
         self._once.warning("cannot register at name server %s: %s", server, reason, key=server)
 
-    async def _request(self, broker_id: int) -> RemotingCommand:
+    async def _body(self, topics: dict[str, TopicConfig], version: DataVersion) -> bytes:
         mask = self._config.broker_permission
         if retired_topic(self._config.broker_name) in self._metadata.topics:
             mask &= ~PERM_WRITE
-        wrapper = TopicConfigSerializeWrapper(
-            topic_config_table={
-                name: _masked(config, mask)
-                for name, config in self._metadata.topics.items()
-                if name != INTERNAL_TOPIC
-            },
-            data_version=self._version(broker_id),
-        )
+        topics.pop(INTERNAL_TOPIC, None)
+        for name, config in topics.items():
+            topics[name] = _masked(config, mask)
+            await self._limit.pause()
+        wrapper = TopicConfigSerializeWrapper(topic_config_table=topics, data_version=version)
         registration = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper)
-        body = await self._limit.join(registration.encode_parts())
+        return await self._limit.join(registration.encode_parts())
+
+    async def _request(
+        self, broker_id: int, due: DueTopics, *, takes_parts: bool
+    ) -> RemotingCommand:
+        topics, version, part = self._metadata.topics, self._version(broker_id), None
+        if takes_parts and len(topics) > PART_TOPICS:
+            # A name server that takes parts ignores the topics of a group's followers.
+            part = due.take_part(() if broker_id and self._config.in_group else topics, version)
+            body = await self._body({n: topics[n] for n in part.names if n in topics}, version)
+        else:
+            due.take_all(version)
+            body = await self._body(topics.copy(), version)
         # Without the leader's node id, routes get no write aliases in place of the group address.
         # Those would change the number of queues, and so move keys to other queues.
         is_node = self._config.in_group and not (broker_id == 0 and self._withholds_group_address)
@@ -265,6 +297,7 @@ class Registrar:
             lmq_node=self._config.dleger_self_id if is_node else None,
             lmq_nodes=";".join(sorted(self._engine.members())) or None,
             lmq_group_address=(is_node and self._config.group_address) or None,
+            lmq_part_may_differ=part.may_differ if part else None,
         )
         return request(RequestCode.REGISTER_BROKER, header.to_ext(), body)
 

@@ -21,6 +21,7 @@ class Registration:
         node: id of a group's node that accepts sends for the leader; else "".
         nodes: ids of all nodes of that group.
         group_address: that node's groupAddress; "" without one.
+        part_may_differ: None: `topics` are all. See `RegisterBrokerRequest`.
     """
 
     cluster: str
@@ -36,6 +37,7 @@ class Registration:
     node: str = ""
     nodes: tuple[str, ...] = ()
     group_address: str = ""
+    part_may_differ: bool | None = None
 
 
 @dataclass(slots=True)

@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 
 _ZLIB_FIRST_BYTE = b"\x78"
 # Bytes. A longer body is read in a thread: one with 20,000 topics takes up to 100 ms.
-_LONG_BODY = 32_768
+_LONG_BODY = 65_536
 # The clients that are known to accept broker names without queues.
 _NODE_NAME_LANGUAGES = ALIAS_LANGUAGES | {"GO"}
 _NODE_ID = re.compile(r"[a-zA-Z][0-9]{1,9}")
@@ -131,6 +131,7 @@ def _register(server: NameServer, registration: Registration) -> RemotingCommand
     addresses = server.table.group_addresses(name)
     ext = broker_headers.RegisterBrokerResponse(
         lmq_group_address=addresses[0] if addresses else None,
+        lmq_takes_parts=not server.config.delete_topic_with_broker_registration or None,
         master_addr=outcome.master_addr or None,
         ha_server_addr=outcome.master_ha_addr or None,
     ).to_ext()
@@ -173,6 +174,7 @@ def _registration(connection: Connection, command: RemotingCommand) -> Registrat
         node=header.lmq_node or "",
         nodes=tuple(header.lmq_nodes.split(";")) if header.lmq_nodes else (),
         group_address=group_address,
+        part_may_differ=header.lmq_part_may_differ,
     )
 
 

@@ -86,8 +86,10 @@ class RouteTable:
         refused = 0
         if self._may_set_topics(reg):
             unchanged = same_role and before is not None and before.version == reg.version
-            refused = self._store_topics(reg, changed=not unchanged)
-            if drop_missing_topics:
+            is_part = reg.part_may_differ is not None
+            changed = bool(reg.part_may_differ) if is_part else not unchanged
+            refused = self._store_topics(reg, changed=changed)
+            if drop_missing_topics and not is_part:
                 self._drop_topics(reg.broker_name, lambda topic: topic not in reg.topics)
         master = self._leader(reg.broker_name) if reg.broker_id != LEADER_ID else None
         return RegisterOutcome(

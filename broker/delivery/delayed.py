@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 DELAY_TOPICS: Final = frozenset({SCHEDULE_TOPIC, WHEEL_TOPIC, TIMER_TOPIC})
 _PAUSE_MS: Final = 20
 # Maximum number of messages that are read from a queue and delivered with one append.
-_MAX_BATCH: Final = 512
+_MAX_BATCH: Final = 128
 # `describe` reads at most so many messages.
 _MAX_DESCRIBED: Final = 10_000
 # Maximum sleep, because an operator may set the clock in the meantime.

@@ -15,6 +15,8 @@ from ledgermq.dledger.errors import DiskFullError, StorageError
 log = logging.getLogger(__name__)
 
 _INTERVAL_S = 5.0
+# Large files are written less often, so that they take well below 1 % of a core.
+_BYTES_PER_S = 50_000
 
 
 class Exports(BrokerService):
@@ -30,7 +32,8 @@ class Exports(BrokerService):
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(_INTERVAL_S)
+            size = sum(file.size for file in self._files)
+            await asyncio.sleep(max(_INTERVAL_S, size / _BYTES_PER_S))
             await self.write()
 
     async def write(self) -> None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from ledgermq.base.errors import LedgerMQError
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 _FLUSH_S = 1.0
 _SNAPSHOT_S = 30.0
 _SNAPSHOT_ENTRIES = 200_000
-# While topics are deleted: a snapshot of 100,000 queues holds up the event loop for 0.2 s.
+# While topics are deleted: a snapshot of 100,000 queues takes 0.2 s of CPU time.
 _DELETED_S = 5.0
 # The first snapshot is early: a process that is killed soon after each start would otherwise have
 # more entries to dispatch at every start before it can lead.
@@ -139,17 +139,11 @@ class Keeper(KeeperBase):
         """A snapshot of the current state; the queue files are synced when this returns."""
         progress = replace(self._progress)
         slices = self._metadata.dump_slices()
-        rows = self._queues.rows()
+        with self._queues.frozen() as rows:
+            queues = await _joined(encode_queues(progress, rows))
         await self._queues.sync()
-        parts: list[bytes] = []
-        for part in slices:
-            parts.append(part)
-            await asyncio.sleep(0)
-        parts = [encode_head(b"".join(parts))]
-        for part in encode_queues(progress, rows):
-            parts.append(part)
-            await asyncio.sleep(0)
-        return Snapshot(progress.index, progress.term, b"".join(parts), complete=True)
+        head = encode_head(await _joined(slices))
+        return Snapshot(progress.index, progress.term, head + queues, complete=True)
 
     async def save(self) -> None:
         """Take a snapshot and write it to the disk."""
@@ -225,3 +219,14 @@ class Keeper(KeeperBase):
             log.warning("no room for a snapshot: the next start rebuilds all queues")
             self._mark.save(reliable=False)
             await self._drop(set(self.deleted))
+
+
+async def _joined(parts: Iterable[bytes]) -> bytes:
+    """Join the parts of `encode_array`; other tasks run after each value that it has encoded."""
+    made: list[bytes] = []
+    for part in parts:
+        if part:
+            made.append(part)
+        else:
+            await asyncio.sleep(0)
+    return b"".join(made)

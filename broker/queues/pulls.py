@@ -12,8 +12,8 @@ from .consume_queue import ConsumeQueue, Unit
 # A pull with a filter returns without messages if none of this many units matches. Source: upstream
 # scans 16,000 bytes of the consume queue, 20 bytes per unit.
 _SCAN_UNITS = 800
-# Limits of a pull with a SQL92 filter: bytes of messages, and comparisons.
-_SCAN_BYTES, _SCAN_COMPARISONS = 1 << 20, 10_000
+# Limits of a pull with a SQL92 filter: messages, their bytes, and comparisons.
+_SCAN_RECORDS, _SCAN_BYTES, _SCAN_COMPARISONS = 64, 1 << 20, 10_000
 # Records are read together if the gap between them is not larger than this.
 _MAX_GAP_BYTES = 64 << 10
 _size_of = itemgetter(1)
@@ -74,7 +74,7 @@ def sql_limits(comparisons: int) -> tuple[int, int]:
 
     `comparisons` are those of the filter.
     """
-    return min(_SCAN_UNITS, _SCAN_COMPARISONS // max(comparisons, 1)), _SCAN_BYTES
+    return min(_SCAN_RECORDS, _SCAN_COMPARISONS // max(comparisons, 1)), _SCAN_BYTES
 
 
 def select_matches(

@@ -5,8 +5,9 @@ then a MessagePack array of parts. Version 1 had no units: every queue was writt
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -14,7 +15,7 @@ import msgspec
 from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES
 from ledgermq.broker.queues.queue_table import QueueRow
-from ledgermq.broker.state.metadata_format import array_head
+from ledgermq.broker.state.metadata_format import encode_array
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.dledger.errors import REFILL
 
@@ -70,7 +71,6 @@ class _Queues(_Part, frozen=True, tag="queues"):
     rows: list[QueueRow]
 
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[_At | _Queues])
 
 
@@ -79,13 +79,10 @@ def encode_head(metadata: bytes) -> bytes:
     return _HEAD.pack(SNAPSHOT_VERSION, len(metadata)) + metadata
 
 
-def encode_queues(progress: Progress, rows: list[QueueRow]) -> Iterator[bytes]:
-    """Encode the queues, in pieces, so that the event loop can run other tasks in between."""
-    parts = list(slices(rows))
-    yield array_head(1 + len(parts))
-    yield _encoder.encode(_At(progress.end_pos, progress.store_ms))
-    for part in parts:
-        yield _encoder.encode(_Queues(part))
+def encode_queues(progress: Progress, rows: Iterable[QueueRow]) -> Iterator[bytes]:
+    """Encode the queues; see `encode_array`."""
+    at = _At(progress.end_pos, progress.store_ms)
+    return encode_array(chain([at], map(_Queues, slices(rows))))
 
 
 def decode_payload(payload: bytes) -> QueueSnapshot:

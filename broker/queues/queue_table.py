@@ -2,9 +2,9 @@
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Executor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -18,7 +18,7 @@ from .queue_files import QueueFiles, sync_paths
 
 # Queues processed before the event loop gets a turn.
 _SLICE = 50
-_FLUSH_SLICE = 20
+_FLUSH_SLICE = 5
 # Queues that one `flush_some` writes, unless more than `_MAX_WAITING_BYTES` are waiting.
 _SOME_QUEUES = 10
 _MAX_WAITING_BYTES = 16 << 20
@@ -26,6 +26,8 @@ _MAX_WAITING_BYTES = 16 << 20
 _MAX_NAME_BYTES = 255
 
 T = TypeVar("T")
+# The last three fields of a `QueueRow`.
+_State = tuple[int, int, bytes]
 # (topic, queue id, queue offset, its unit) -> whether the unit points to that message.
 VerifyUnit = Callable[[str, int, int, Unit], Awaitable[bool]]
 
@@ -66,10 +68,14 @@ class ConsumeQueues:
         self._disk = disk
         self._files = QueueFiles(segment_bytes, disk, threads)
         self.by_key: dict[tuple[str, int], ConsumeQueue] = {}
-        # Topic -> ids of its queues: a deletion must not look at the queues of all topics.
-        self._ids: dict[str, set[int]] = {}
+        # The same queues by topic and id: a deletion must not look at those of all topics.
+        self._by_topic: dict[str, dict[int, ConsumeQueue]] = {}
+        # For each `frozen`: the earlier state of the queues that have grown since it began.
+        self._frozen: list[dict[ConsumeQueue, _State]] = []
         # Dictionaries serve as ordered sets, so that the order of writes is deterministic.
         self.dirty: dict[ConsumeQueue, None] = {}
+        # The size of their units; it may be too high after a queue was reset.
+        self._waiting_bytes = 0
         self._unsynced: tuple[dict[Path, None], dict[Path, None]] = {}, {}
         # Why an earlier sync failed; "" if none did.
         self._sync_error = ""
@@ -86,7 +92,7 @@ class ConsumeQueues:
 
     def _add(self, topic: str, queue_id: int, queue: ConsumeQueue) -> None:
         self.by_key[topic, queue_id] = queue
-        self._ids.setdefault(topic, set()).add(queue_id)
+        self._by_topic.setdefault(topic, {})[queue_id] = queue
 
     def find(self, topic: str, queue_id: int) -> ConsumeQueue | None:
         """Return the queue, or None if there is none."""
@@ -94,7 +100,12 @@ class ConsumeQueues:
 
     def of_topic(self, topic: str) -> list[tuple[int, ConsumeQueue]]:
         """Return the queues of a topic, each with its id, in the order of the ids."""
-        return [(i, self.by_key[topic, i]) for i in sorted(self._ids.get(topic, ()))]
+        return sorted(self._by_topic.get(topic, {}).items())
+
+    def _each(self) -> Iterator[tuple[str, int, ConsumeQueue]]:
+        """Yield the queues of the topics that exist at this call; they may change meanwhile."""
+        topics = self._by_topic.copy()
+        return ((topic, *one) for topic, queues in topics.items() for one in list(queues.items()))
 
     def _folder_of(self, topic: str, queue_id: int) -> str:
         return f"{self.folder}/{folder_name(topic)}/{queue_id}"
@@ -104,11 +115,25 @@ class ConsumeQueues:
 
         These rows and the files after a `sync` contain all units.
         """
-        return [
-            QueueRow(topic, queue_id, q.min_offset, q.max_offset, q.waiting)
-            for (topic, queue_id), q in self.by_key.items()
-            if q.max_offset
-        ]
+        with self.frozen() as rows:
+            return list(rows)
+
+    @contextmanager
+    def frozen(self) -> Iterator[Iterator[QueueRow]]:
+        """A context with the `rows` of its beginning, to be read while messages are appended.
+
+        A queue's begin may be a later one. Call `sync` after the last row.
+        """
+        before: dict[ConsumeQueue, _State] = {}
+        self._frozen.append(before)
+        try:
+            yield (
+                QueueRow(topic, queue_id, *state)
+                for topic, queue_id, queue in self._each()
+                if (state := before.get(queue) or _state_of(queue))[1]
+            )
+        finally:
+            self._frozen = [other for other in self._frozen if other is not before]
 
     def restore(self, rows: Iterable[QueueRow]) -> None:
         """Add the queues of a snapshot."""
@@ -118,6 +143,7 @@ class ConsumeQueues:
             self._add(topic, queue_id, queue)
             if waiting:
                 self.dirty[queue] = None
+                self._waiting_bytes += len(waiting)
 
     async def in_thread(self, function: Callable[..., T], *args: object) -> T:
         """Call a function that may wait for the disk, in a thread."""
@@ -148,7 +174,11 @@ class ConsumeQueues:
 
     def append_packed(self, queue: ConsumeQueue, units: bytes, count: int) -> None:
         """Add `count` packed units; see `append`."""
+        for before in self._frozen:
+            if queue not in before:
+                before[queue] = _state_of(queue)
         self.dirty[queue] = None
+        self._waiting_bytes += len(units)
         if queue.append_packed(units, count):
             with suppress(DiskFullError):  # the queue stays dirty
                 self._write(queue)
@@ -171,13 +201,10 @@ class ConsumeQueues:
         Raises:
             DiskFullError: see `flush`.
         """
-        waiting_bytes = sum(queue.waiting_bytes for queue in self.dirty)
-        for count, queue in enumerate(list(self.dirty)):
-            if count >= _SOME_QUEUES and waiting_bytes <= _MAX_WAITING_BYTES:
+        for count in range(len(self.dirty)):
+            if count >= _SOME_QUEUES and self._waiting_bytes <= _MAX_WAITING_BYTES:
                 return
-            waiting_bytes -= queue.waiting_bytes
-            if queue in self.dirty:
-                self._write(queue)
+            self.flush(1)
             if count % _FLUSH_SLICE == 0:
                 await asyncio.sleep(0)
 
@@ -208,6 +235,7 @@ class ConsumeQueues:
 
     def _write(self, queue: ConsumeQueue) -> None:
         files, folders = self._unsynced
+        written_bytes = queue.waiting_bytes
         for path in queue.flush():
             files[path] = None
             if queue.is_first_write(path):
@@ -215,6 +243,7 @@ class ConsumeQueues:
                 # old folder back.
                 folders.update(dict.fromkeys(path.parents[:4]))
         self.dirty.pop(queue, None)
+        self._waiting_bytes = self._waiting_bytes - written_bytes if self.dirty else 0
 
     async def sync(self) -> None:
         """Sync, in a thread, everything written before this call.
@@ -249,7 +278,7 @@ class ConsumeQueues:
         Raises:
             StorageError: one of these units is wrong or missing.
         """
-        for count, ((topic, queue_id), queue) in enumerate(list(self.by_key.items())):
+        for count, (topic, queue_id, queue) in enumerate(self._each()):
             low = await queue.first_offset_from(begin_pos)
             for offset in (low - 1, low):
                 for unit in await queue.read_later(offset, 1):
@@ -268,7 +297,9 @@ class ConsumeQueues:
     async def files_below(self) -> list[tuple[ConsumeQueue, Path]]:
         """Return the files that `remove_below` removes, each with its queue."""
         found: list[tuple[ConsumeQueue, Path]] = []
-        for queue in list(self.by_key.values()):
+        for count, (_, _, queue) in enumerate(self._each(), 1):
+            if count % (20 * _SLICE) == 0:
+                await asyncio.sleep(0)
             if queue.min_offset * UNIT_BYTES >= self.segment_bytes and not queue.dropped:
                 paths = await self._files.in_thread(queue.files_below)
                 found += [(queue, path) for path in paths]
@@ -285,9 +316,10 @@ class ConsumeQueues:
 
     def detach(self, topic: str) -> None:
         """Drop the queues of a topic; `remove_topic` removes their files."""
-        for queue_id in self._ids.pop(topic, ()):
-            queue = self.by_key.pop((topic, queue_id))
+        for queue_id, queue in self._by_topic.pop(topic, {}).items():
+            del self.by_key[topic, queue_id]
             queue.dropped = True
+            self._waiting_bytes -= queue.waiting_bytes
             self.dirty.pop(queue, None)
 
     async def remove_topic(self, topic: str) -> None:
@@ -319,8 +351,9 @@ class ConsumeQueues:
         for queue in self.by_key.values():
             queue.dropped = True
         self.by_key.clear()
-        self._ids.clear()
+        self._by_topic.clear()
         self.dirty.clear()
+        self._waiting_bytes = 0
         self._unsynced = {}, {}
         self._files.close()
 
@@ -332,6 +365,10 @@ class ConsumeQueues:
     def close(self) -> None:
         """Close the files."""
         self._files.close()
+
+
+def _state_of(queue: ConsumeQueue) -> _State:
+    return queue.min_offset, queue.max_offset, queue.waiting
 
 
 def _first_problem(queues: list[ConsumeQueue], begin_pos: int, end_pos: int) -> str | None:

@@ -13,6 +13,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, FastPath, Handler, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
+from .consumers.offset_batcher import store_offsets
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
 from .pop.acknowledgements import acknowledge_frames
@@ -45,6 +46,7 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))
+    registry.add_batched(Code.UPDATE_CONSUMER_OFFSET, partial(store_offsets, broker, gate))
     return access.guarded(registry)
 
 

@@ -378,33 +378,39 @@ class ClientTable(Generic[C]):
         changed = [name for name in joined if self._drop_consumer(name, connection)]
         return HeartbeatChange(changed)
 
-    def expire(self, now_ms: int, timeout_ms: int) -> tuple[HeartbeatChange, list[C]]:
+    def expire(
+        self, now_ms: int, timeout_ms: int, groups: Iterable[str] | None = None
+    ) -> tuple[HeartbeatChange, list[C]]:
         """Remove members without a recent heartbeat.
 
         Args:
             now_ms: on the clock of the heartbeats.
             timeout_ms: longest time without a heartbeat.
+            groups: only from these of the `group_names`.
 
         Returns:
             What changed, and the connections of the removed members, which the caller closes.
         """
         limit_ms = now_ms - timeout_ms
-        change = HeartbeatChange()
+        changed: dict[str, None] = {}
         expired: dict[C, None] = {}
-        for name, connection in _expired(self._producers.items(), limit_ms):
-            expired[connection] = None
-            self._drop_producer(name, connection)
-        consumers = ((name, group.members) for name, group in self._consumers.items())
-        for name, connection in _expired(consumers, limit_ms):
-            expired[connection] = None
-            self._drop_consumer(name, connection)
-            if name not in change.changed_groups:
-                change.changed_groups.append(name)
-        inherited = ((name, group.members) for name, group in self.inherited.items())
-        for name, client_id in _expired(inherited, now_ms - INHERITED_MS):
-            self.disinherit(name, client_id)
-            change.changed_groups.append(name)
-        return change, list(expired)
+        for name in self.group_names() if groups is None else groups:
+            for connection in _expired(self._producers.get(name, {}), limit_ms):
+                expired[connection] = None
+                self._drop_producer(name, connection)
+            if known := self._consumers.get(name):
+                for connection in _expired(known.members, limit_ms):
+                    expired[connection] = changed[name] = None
+                    self._drop_consumer(name, connection)
+            if inherited := self.inherited.get(name):
+                for client_id in _expired(inherited.members, now_ms - INHERITED_MS):
+                    changed[name] = None
+                    self.disinherit(name, client_id)
+        return HeartbeatChange(list(changed)), list(expired)
+
+    def group_names(self) -> list[str]:
+        """The names of all producer and consumer groups; one may occur several times."""
+        return [*self._producers, *self._consumers, *self.inherited]
 
     def _drop_producer(self, name: str, connection: C) -> None:
         members = self._producers.get(name, {})
@@ -446,14 +452,9 @@ def _one_per_client(members: dict[C, Member]) -> dict[C, Member]:
     return {connection: members[connection] for connection in newest.values()}
 
 
-def _expired(groups: Iterable[tuple[str, dict[C, Member]]], limit_ms: int) -> list[tuple[str, C]]:
-    """Group and connection of each member without a recent heartbeat."""
-    return [
-        (name, connection)
-        for name, members in groups
-        for connection, member in members.items()
-        if member.last_seen_ms < limit_ms
-    ]
+def _expired(members: dict[C, Member], limit_ms: int) -> list[C]:
+    """The connections of the members without a recent heartbeat."""
+    return [connection for connection, member in members.items() if member.last_seen_ms < limit_ms]
 
 
 def _update_subscriptions(

@@ -8,7 +8,7 @@ upstream reads both.
 import codecs
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import cache
 from types import MappingProxyType
 from typing import Any, Final, cast
@@ -36,32 +36,41 @@ def pretty(value: object, more: Mapping[str, Any] = _NOTHING) -> bytes:
     """Encode structs, maps and single values; the keys of a map are strings, or all integers.
 
     Args:
-        value: the document.
+        value: the document. An iterator of pairs stands for a map.
         more: further fields of its structs, in objects named as in the document.
     """
-    return _pretty(value, "", more).encode()
+    return b"".join(pretty_parts(value, more))
 
 
-def _pretty(value: object, tabs: str, more: Mapping[str, Any]) -> str:
+def pretty_parts(value: object, more: Mapping[str, Any] = _NOTHING) -> Iterator[bytes]:
+    """`pretty`, with a part for each row of the document's tables."""
+    return map(str.encode, _parts(value, "", more))
+
+
+def _parts(value: object, tabs: str, more: Mapping[str, Any]) -> Iterator[str]:
     if isinstance(value, msgspec.Struct):
         value = _fields(value, more)
-    if isinstance(value, str | int):
-        return _scalar(value)
-    if not isinstance(value, dict):
+    if not isinstance(value, dict | Iterator):
+        yield _scalar(value)
+        return
+    inner, before = tabs + "\t", "{"
+    for key, item in value.items() if isinstance(value, dict) else value:
+        # Upstream writes the queues of a topic on one line.
+        lead = "" if isinstance(key, int) else f"\n{inner}"
+        head, before = f"{before}{lead}{_scalar(str(key))}:", ","
+        if isinstance(item, str | int):
+            yield head + _scalar(item)
+        elif tabs:
+            yield head + "".join(_parts(item, inner, more.get(key, _NOTHING)))
+        else:
+            yield head
+            yield from _parts(item, inner, more.get(key, _NOTHING))
+    yield "{}" if before == "{" else f"\n{tabs}}}"
+
+
+def _scalar(value: object) -> str:
+    if not isinstance(value, str | int):
         return json.dumps(plain(value), ensure_ascii=False)
-    if not value:
-        return "{}"
-    # Upstream writes the queues of a topic on one line.
-    inner = tabs + "\t"
-    lead = "" if isinstance(next(iter(value)), int) else f"\n{inner}"
-    items = ",".join(
-        f"{lead}{_scalar(str(key))}:" + _pretty(item, inner, more.get(key, _NOTHING))
-        for key, item in value.items()
-    )
-    return f"{{{items}\n{tabs}}}"
-
-
-def _scalar(value: str | int) -> str:
     # Five times as fast as `json.dumps`, and a table has hundreds of thousands.
     return msgspec.json.encode(value).decode()
 

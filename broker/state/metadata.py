@@ -7,6 +7,7 @@ numbers or this node's configuration. A broker without a group applies its own c
 
 import hashlib
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -127,7 +128,7 @@ class Metadata(State):
 
     def dump_slices(self) -> Iterator[bytes]:
         """`dump` in short parts; they hold the state at the time of this call."""
-        return encode_rows([row for part in PARTS for row in part.dump(self, SLICE)])
+        return encode_rows(chain(*(part.dump(self, SLICE) for part in PARTS)))
 
     def restore(self, data: bytes) -> None:
         """Replace the content by that of a `dump`.
@@ -202,12 +203,15 @@ class Metadata(State):
     def offset_table(self) -> ConsumerOffsetTable:
         """The offsets, as in consumerOffset.json; the queues of a topic must not be modified."""
         return ConsumerOffsetTable(
-            offset_table={
-                f"{topic}@{group}": queues
-                for group, topics in self.offsets.items()
-                for topic, queues in topics.items()
-            },
-            data_version=self.version_of(self.offset_version),
+            offset_table=dict(self.offset_rows()), data_version=self.version_of(self.offset_version)
+        )
+
+    def offset_rows(self) -> Iterator[tuple[str, dict[int, int]]]:
+        """The rows of `offset_table` at this call, however late they are read."""
+        return (
+            (f"{topic}@{group}", queues)
+            for group, topics in self.offsets.copy().items()
+            for topic, queues in topics.items()
         )
 
     def version_of(self, counter: int) -> DataVersion:

@@ -3,7 +3,7 @@
 A record is a version byte and one operation. A dump is a version byte and an array of rows.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import reduce
 from operator import or_
 from typing import Any, Final
@@ -77,10 +77,10 @@ def binds_stores(index: int, payload: bytes) -> bool:
     return isinstance(op, Noop) and op.stores is not None
 
 
-def encode_rows(rows: Sequence[Tagged]) -> Iterator[bytes]:
-    """Encode a dump row by row."""
-    yield bytes((DUMP_VERSION,)) + array_head(len(rows))
-    yield from map(_encoder.encode, rows)
+def encode_rows(rows: Iterable[Tagged]) -> Iterator[bytes]:
+    """Encode a dump; see `encode_array`."""
+    yield bytes((DUMP_VERSION,))
+    yield from encode_array(rows)
 
 
 def decode_rows(data: bytes) -> list[Tagged]:
@@ -103,9 +103,17 @@ def decode_rows(data: bytes) -> list[Tagged]:
     return rows
 
 
-def array_head(length: int) -> bytes:
-    """The first bytes of a MessagePack array of `length` values."""
-    return bytes((_ARRAY_32,)) + length.to_bytes(4)
+def encode_array(values: Iterable[object]) -> Iterator[bytes]:
+    """Encode a MessagePack array in parts; the work for each part is at most that of one value.
+
+    The array begins with its length, so the parts are empty until all values are encoded.
+    """
+    encoded: list[bytes] = []
+    for value in values:
+        encoded.append(_encoder.encode(value))
+        yield b""
+    yield bytes((_ARRAY_32,)) + len(encoded).to_bytes(4)
+    yield from encoded
 
 
 def _damaged(what: str) -> MetadataError:

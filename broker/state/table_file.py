@@ -7,9 +7,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.dledger.disk import Disk, ensure_folder, replace_file
 from ledgermq.dledger.store.segments import translated_error
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable
 
 from . import config_json
 from .metadata import Metadata
@@ -55,6 +57,7 @@ class TableFile:
         # The file is unreadable and must not replace the backup.
         self._is_broken = False
         self._saves = SingleFlight(self._save)
+        self._limit = IterationLimit()
 
     @property
     def backup(self) -> Path:
@@ -84,23 +87,22 @@ class TableFile:
         version = self._version()
         if version == self.saved:
             return
-        table, loop = self._table(), asyncio.get_running_loop()
-        self.size = await loop.run_in_executor(self._threads, self._write, table)
-        self.saved = version
+        # Not in the thread, which would hold the GIL.
+        data = await self._limit.join(config_json.pretty_parts(self._table(), self.more))
+        await asyncio.get_running_loop().run_in_executor(self._threads, self._write, data)
+        self.saved, self.size = version, len(data)
 
-    def _write(self, table: object) -> int:
+    def _write(self, data: bytes) -> None:
         fresh = self.path.with_name(self.path.name + ".new")
         try:
             if not self._disk.exists(self.path.parent):
                 ensure_folder(self._disk, self.path.parent)
-            data = config_json.pretty(table, self.more)
             replace_file(self._disk, fresh, data)
             if self._disk.exists(self.path) and not self._is_broken:
                 self._disk.rename(self.path, self.backup)
             self._disk.rename(fresh, self.path)
             self._is_broken = False
             self._disk.sync_folder(self.path.parent)
-            return len(data)
         except OSError as e:
             # The unfinished file would waste disk space.
             with suppress(OSError):
@@ -125,6 +127,10 @@ def metadata_files(
     def file(name: str, version: Callable[[], object], table: Callable[[], object]) -> TableFile:
         return TableFile(folder / name, disk, threads, version=version, table=table)
 
+    def offset_table() -> ConsumerOffsetTable:
+        rows: Any = m.offset_rows()  # `pretty` reads them one by one
+        return ConsumerOffsetTable(offset_table=rows, data_version=m.version_of(m.offset_version))
+
     return MetadataFiles(
         file("topics.json", lambda: m.topic_version, m.topic_table),
         file("subscriptionGroup.json", lambda: m.group_version, m.group_table),
@@ -132,6 +138,6 @@ def metadata_files(
             "consumerOffset.json",
             # Deleting a topic or a group removes its offsets too.
             lambda: (m.offset_version, m.topic_version, m.group_version),
-            m.offset_table,
+            offset_table,
         ),
     )

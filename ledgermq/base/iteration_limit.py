@@ -9,7 +9,7 @@ from .clock import mono_ms
 
 T = TypeVar("T")
 
-_ITERATION_MS = 10
+_ITERATION_MS = 4
 # Maximum number of changes that start in one loop iteration.
 _AT_ONCE = 100
 
@@ -38,15 +38,15 @@ class IterationLimit:
         # Held while a long response is built: an iteration has time for one part of one response.
         self._building = asyncio.Lock()
 
-    def is_over(self) -> bool:
-        """Whether this iteration's time is used up, so that other tasks must run first."""
+    def is_over(self, share: float = 1) -> bool:
+        """Whether a share of this iteration's time is used up, so that others must run first."""
         now_ms = mono_ms()
         if self._begin_ms is None:
             if now_ms - self._timed_ms < _ITERATION_MS // 4:
                 return False
             self._begin_ms = now_ms
             asyncio.get_running_loop().call_soon(self._end)
-        return now_ms - self._begin_ms >= _ITERATION_MS
+        return now_ms - self._begin_ms >= _ITERATION_MS * share
 
     def _end(self) -> None:
         if self._begin_ms is not None:
@@ -54,8 +54,8 @@ class IterationLimit:
         self._begin_ms = None
 
     async def pause(self) -> None:
-        """Let other tasks run if this iteration's time is used up."""
-        if self.is_over():
+        """For a long job: let other tasks run if half of this iteration's time is used up."""
+        if self.is_over(0.5):
             await asyncio.sleep(0)
 
     async def join(self, parts: Iterable[bytes]) -> bytes:

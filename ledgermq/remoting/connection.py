@@ -129,8 +129,8 @@ class Connection(asyncio.Protocol):
         # Frames to serve in a later loop iteration; reading is paused until then.
         self._deferred: list[bytes] = []
         self._calls = PendingCalls()
-        self._tasks = RequestTasks(self.reply, self._writable, self._apply_back_pressure)
-        self._rejected = RejectedOneways(self._run_again, self._apply_back_pressure)
+        self._tasks = RequestTasks(self._writable)
+        self._rejected = RejectedOneways()
         # While there is no room for one-way requests, later requests wait and nothing is read.
         self._is_congested = False
 
@@ -366,7 +366,7 @@ class Connection(asyncio.Protocol):
         """
         if to.flag & ONEWAY_FLAG:
             if answer.code != ResponseCode.SUCCESS:
-                self._rejected.add(to, answer)
+                self._rejected.add(to, answer, self._run_again, self._apply_back_pressure)
             return
         if self.closed:
             return
@@ -593,7 +593,7 @@ class Connection(asyncio.Protocol):
         if isinstance(result, RemotingCommand):
             self.reply(command, result)
         elif result is not None:
-            self._tasks.start(command, result)
+            self._tasks.start(command, result, self.reply, self._apply_back_pressure)
 
 
 def _address(name: tuple[str, int] | str | None) -> str:

@@ -26,22 +26,14 @@ class RejectedOneways:
     That code means that nothing was carried out. The connection serves no later request until the
     retry, so TCP slows the sender down.
 
-    Args:
-        run: runs the handler of a request again.
-        on_change: called when `waiting` may have become empty or non-empty.
-
     Attributes:
         remote: address of the other side.
         waiting: the requests to retry, in order.
     """
 
-    def __init__(
-        self, run: Callable[[RemotingCommand], None], on_change: Callable[[], None]
-    ) -> None:
+    def __init__(self) -> None:
         self.remote = "?"
         self.waiting: list[RemotingCommand] = []
-        self._run = run
-        self._on_change = on_change
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopped = False
         # Opaque -> time of the first rejection, oldest first.
@@ -49,8 +41,21 @@ class RejectedOneways:
         self._failed = 0
         self._log_after_ms = 0
 
-    def add(self, command: RemotingCommand, rejection: RemotingCommand) -> None:
-        """Retry a request if a queue was full; log any other rejection."""
+    def add(
+        self,
+        command: RemotingCommand,
+        rejection: RemotingCommand,
+        run: Callable[[RemotingCommand], None],
+        on_change: Callable[[], None],
+    ) -> None:
+        """Retry a request if a queue was full; log any other rejection.
+
+        Args:
+            command: the request.
+            rejection: its response.
+            run: runs the handler of a request again.
+            on_change: called when `waiting` may have become empty or non-empty.
+        """
         now_ms = mono_ms()
         if rejection.code != ResponseCode.SYSTEM_BUSY or self._is_stopped:
             self._log(command, rejection)
@@ -60,24 +65,25 @@ class RejectedOneways:
         else:
             self.waiting.append(command)
             if self._timer is None:
-                self._timer = asyncio.get_running_loop().call_later(_RETRY_S, self._retry)
-                self._on_change()
+                loop = asyncio.get_running_loop()
+                self._timer = loop.call_later(_RETRY_S, self._retry, run, on_change)
+                on_change()
 
     def stop(self) -> None:
         """Drop the waiting requests, and retry no later ones."""
         self._is_stopped = True
         self.waiting.clear()
 
-    def _retry(self) -> None:
+    def _retry(self, run: Callable[[RemotingCommand], None], on_change: Callable[[], None]) -> None:
         self._timer = None
         oldest_ms = mono_ms() - 2 * GIVE_UP_MS
         while self._first_ms and self._first_ms[opaque := next(iter(self._first_ms))] < oldest_ms:
             del self._first_ms[opaque]
         due, self.waiting = deque(self.waiting), []
         while due and not self.waiting:
-            self._run(due.popleft())
+            run(due.popleft())
         self.waiting += due
-        self._on_change()
+        on_change()
 
     def _log(self, command: RemotingCommand, rejection: RemotingCommand) -> None:
         self._failed += 1

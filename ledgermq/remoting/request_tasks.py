@@ -23,6 +23,8 @@ MAX_ONEWAY_TASKS = 1024
 # Maximum length of an error's remark, which may quote what the other side sent.
 MAX_REMARK_CHARS = 2000
 
+# Sends the response to a request.
+Reply = Callable[[RemotingCommand, RemotingCommand], None]
 # The tasks of the current request's connection, and the semaphore that the request holds.
 _request: ContextVar[tuple[Container[object], asyncio.Semaphore]] = ContextVar("request")
 
@@ -30,28 +32,17 @@ _request: ContextVar[tuple[Container[object], asyncio.Semaphore]] = ContextVar("
 class RequestTasks:
     """The tasks of one connection; `len` is their number.
 
+    Only a running task refers to the connection, so that an idle one is in no reference cycle.
+
     Attributes:
         remote: address of the other side.
         is_full: the connection must serve no more requests, because of its one-way tasks.
     """
 
-    def __init__(
-        self,
-        reply: Callable[[RemotingCommand, RemotingCommand], None],
-        writable: asyncio.Event,
-        on_change: Callable[[], None] = lambda: None,
-    ) -> None:
-        """No task runs yet.
-
-        Args:
-            reply: sends the response to a request.
-            writable: is set while the other side reads.
-            on_change: called when `is_full` has changed.
-        """
+    def __init__(self, writable: asyncio.Event) -> None:
+        """No task runs yet; `writable` is set while the other side reads."""
         self.remote = "?"
         self.is_full = False
-        self._on_change = on_change
-        self._reply = reply
         self._writable = writable
         self._tasks: set[asyncio.Task[None]] = set()
         self._running = asyncio.Semaphore(MAX_RUNNING)
@@ -61,19 +52,28 @@ class RequestTasks:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def start(self, command: RemotingCommand, result: Awaitable[RemotingCommand | None]) -> None:
-        """Send the reply once `result` has it; refuse the request if there are too many tasks."""
+    def start(
+        self,
+        command: RemotingCommand,
+        result: Awaitable[RemotingCommand | None],
+        reply: Reply,
+        on_change: Callable[[], None],
+    ) -> None:
+        """Send the reply once `result` has it; refuse the request if there are too many tasks.
+
+        `on_change` is called when the task's start or end has changed `is_full`.
+        """
         if not command.is_oneway and len(self._tasks) - self._oneways >= MAX_TASKS:
             if asyncio.iscoroutine(result):
                 result.close()
             remark = "[OVERLOAD]system busy, start flow control for a while"
-            self._reply(command, response(ResponseCode.SYSTEM_BUSY, remark))
+            reply(command, response(ResponseCode.SYSTEM_BUSY, remark))
             return
-        task = asyncio.get_running_loop().create_task(self._finish(command, result))
+        task = asyncio.get_running_loop().create_task(self._finish(command, result, reply))
         self._tasks.add(task)
-        task.add_done_callback(lambda t: self._finished(t, command, result))
+        task.add_done_callback(lambda t: self._finished(t, command, result, on_change))
         if command.is_oneway:
-            self._count_oneways(1)
+            self._count_oneways(1, on_change)
 
     def cancel(self) -> None:
         """Cancel all tasks."""
@@ -81,22 +81,26 @@ class RequestTasks:
             task.cancel()
 
     def _finished(
-        self, task: asyncio.Task[None], command: RemotingCommand, result: Awaitable[object]
+        self,
+        task: asyncio.Task[None],
+        command: RemotingCommand,
+        result: Awaitable[object],
+        on_change: Callable[[], None],
     ) -> None:
         self._tasks.discard(task)
         if asyncio.iscoroutine(result):
             result.close()  # the task may have been cancelled before it started
         if command.is_oneway:
-            self._count_oneways(-1)
+            self._count_oneways(-1, on_change)
 
-    def _count_oneways(self, change: int) -> None:
+    def _count_oneways(self, change: int, on_change: Callable[[], None]) -> None:
         self._oneways += change
         if self.is_full != (self._oneways >= MAX_ONEWAY_TASKS):
             self.is_full = not self.is_full
-            self._on_change()
+            on_change()
 
     async def _finish(
-        self, command: RemotingCommand, result: Awaitable[RemotingCommand | None]
+        self, command: RemotingCommand, result: Awaitable[RemotingCommand | None], reply: Reply
     ) -> None:
         running = self._running_oneways if command.is_oneway else self._running
         _request.set((self._tasks, running))
@@ -106,7 +110,7 @@ class RequestTasks:
             except Exception as e:  # noqa: BLE001 (one request must not end the connection)
                 answer = error_reply(command, self.remote, e)
             if answer is not None:
-                self._reply(command, answer)
+                reply(command, answer)
             if not command.is_oneway:
                 # The next task starts when the other side has read this response.
                 await self._writable.wait()

@@ -13,6 +13,7 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable, HeartbeatChange
+from ledgermq.broker.state.parts.base import SLICE
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Connection
@@ -49,8 +50,14 @@ class ClientManager:
 
     def expire(self) -> None:
         """Disconnect clients without a recent heartbeat; call it about every 10 s."""
+        self._expire(self.clients.group_names())
+
+    def _expire(self, groups: list[str]) -> None:
         timeout_ms = self.config.channel_expired_timeout_ms
-        change, silent = self.clients.expire(self.now_ms(), timeout_ms)
+        change, silent = self.clients.expire(self.now_ms(), timeout_ms, groups[-SLICE:])
+        del groups[-SLICE:]
+        if groups:
+            asyncio.get_running_loop().call_soon(self._expire, groups)
         for connection in silent:
             connection.close(f"no heartbeat from {connection.remote} for {timeout_ms} ms")
         self.notify(change)

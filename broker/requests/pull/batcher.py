@@ -2,19 +2,23 @@
 
 A batch is checked once. Without a filter, its pulls at the end of a queue are held here. Those
 whose records are in memory are read together and get their responses here, also when new messages
-wake them. Other accepted pulls continue as a `Pull`. Rejected pulls and unusual frames are left to
-the handler. Invariant: the response is the one that the handler would send.
+wake them or their time is over. Other accepted pulls continue as a `Pull`. Rejected pulls and
+unusual frames are left to the handler.
+
+Invariant: the response is the one that the handler would send.
 """
 
+from collections.abc import Callable, Collection
 from functools import partial
 
-from msgspec import UNSET
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.log.recent import BatchedPull
+from ledgermq.broker.log.recent import BatchedPull, Found
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
+from ledgermq.broker.queues.pulls import PullStatus
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.topics import find_group
 from ledgermq.remoting.acl.credentials import decode_head
@@ -22,10 +26,10 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.header_json import language_name
+from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .batch_frames import Request, read_batch, read_pull
-from .long_polling import HeldPull
 from .pulls import Pull
 from .response import send_found
 from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms, may_commit
@@ -51,7 +55,7 @@ def serve_pulls(
         return at
     end = at + (1 if checked.has_filter else _MAX_PULLS)  # a filter may take long
     pulls = read_batch(first, frames[at:end], checked.topic.read_queue_nums, admits, remote)
-    _Batch(broker, connection, first, checked).serve(pulls)
+    _Batch(broker, connection, first, first.extFields, checked).serve(pulls)
     return at + len(pulls)
 
 
@@ -66,28 +70,40 @@ def _check(broker: RequestContext, request: Request) -> CheckedPull | None:
         return None
 
 
-class _Batch:
+class _Held(Struct, eq=False, gc=False):
+    """A held pull of a batch. A broker may have 100,000, so the collector does not track them."""
+
+    batch: "_Batch"
+    pull: BatchedPull
+    deadline_ms: int
+    group: str
+    codes: Collection[int] | None = None
+    takes: int = 0
+    queue: tuple[str, int] | None = None
+
+    def wake(self, time_is_over: bool) -> None:
+        self.batch.wake(self.pull, time_is_over=time_is_over)
+
+    def is_closed(self) -> bool:
+        return self.batch.connection.closed
+
+    def request(self) -> tuple[Connection, RemotingCommand]:
+        return self.batch.connection, self.batch.command_of(self.pull)
+
+
+class _Batch(Struct, eq=False, gc=False):
     """Pulls that differ from `first` only in their queues and offsets."""
 
-    __slots__ = ("_broker", "_checked", "_connection", "_first", "_header", "_woken")
-
-    def __init__(
-        self,
-        broker: RequestContext,
-        connection: Connection,
-        first: Request,
-        checked: CheckedPull,
-    ) -> None:
-        self._broker = broker
-        self._connection = connection
-        self._first = first
-        self._header = first.extFields
-        self._checked = checked
-        self._woken: list[BatchedPull] = []
+    broker: RequestContext
+    connection: Connection
+    first: Request
+    header: PullMessageRequest
+    checked: CheckedPull
+    woken: list[BatchedPull] | None = None
 
     def serve(self, pulls: list[BatchedPull]) -> None:
         """Commit the offsets of the pulls; then hold each, respond to it, or pass it on."""
-        broker, header, topic = self._broker, self._header, self._header.topic
+        broker, header, topic = self.broker, self.header, self.header.topic
         queues = broker.reader.queues_of(topic, pulls)
         if header.sys_flag & COMMIT_BIT:
             offsets = {
@@ -99,55 +115,53 @@ class _Batch:
         if header.sys_flag & SUSPEND_BIT and self._are_plain(pulls):
             pulls = self._hold(pulls, queues)
         for pull in self._respond(pulls) if pulls else ():
-            command = self._request_of(pull)[1]
-            self._connection.serve(command, self._continued(pull, command).run)
+            command = self.command_of(pull)
+            self.connection.serve(command, self._continued(pull, command).run)
 
     def _are_plain(self, pulls: list[BatchedPull]) -> bool:
         """Whether they have no filter, none must stop at a cut, and this node does not stop."""
-        broker, group, name = self._broker, self._header.consumer_group, self._header.topic
-        if self._checked.has_filter or broker.node.service.refuses:
+        broker, group, name = self.broker, self.header.consumer_group, self.header.topic
+        if self.checked.has_filter or broker.node.service.refuses:
             return False
         # The layout may have changed while the pulls were held.
-        if broker.metadata.topics.get(name, self._checked.topic).stored_layout is UNSET:
+        if broker.metadata.topics.get(name, self.checked.topic).stored_layout is UNSET:
             return True
         limit_of = broker.layouts.pull_limit
         return all(limit_of(group, name, pull[0]) is None for pull in pulls)
 
     def _hold(self, pulls: list[BatchedPull], queues: list[ConsumeQueue]) -> list[BatchedPull]:
         """Hold the pulls that are at the ends of their queues; return the others."""
-        broker, group, topic = self._broker, self._header.consumer_group, self._header.topic
-        deadline_ms = mono_ms() + hold_ms(broker.config, self._header)
-        is_closed, wake, request_of = self._connection.lost.is_set, self._wake, self._request_of
-        waiting, others, offsets = [], [], {}
+        broker, group, topic = self.broker, self.header.consumer_group, self.header.topic
+        deadline_ms = mono_ms() + hold_ms(broker.config, self.header)
+        hold, others, offsets = broker.polling.hold, [], {}
         for pull, queue in zip(pulls, queues, strict=True):
-            if pull[1] == queue.max_offset:
+            is_at_end = pull[1] == queue.max_offset
+            if is_at_end and hold(topic, pull[0], _Held(self, pull, deadline_ms, group)):
                 offsets[pull[0]] = pull[1]
-                on_wake, request = partial(wake, pull), partial(request_of, pull)
-                held = HeldPull(deadline_ms, None, on_wake, is_closed, group, request)
-                waiting.append((held, (topic, pull[0])))
             else:
                 others.append(pull)
-        if not (waiting and broker.polling.hold_all(waiting)):
-            return pulls
         broker.clients.pulled(group, topic, offsets)
         return others
 
-    def _wake(self, pull: BatchedPull, _time_is_over: bool) -> None:
-        if not self._woken:
-            self._broker.polling.after_wakes(self._respond_to_woken)
-        self._woken.append(pull)
+    def wake(self, pull: BatchedPull, *, time_is_over: bool) -> None:
+        """Respond to a held pull, together with the others that are woken now."""
+        if self.woken is None:
+            self.woken = []
+            respond = self._respond_to_expired if time_is_over else self._respond
+            self.broker.polling.after_wakes(partial(self._respond_to_woken, respond))
+        self.woken.append(pull)
 
-    def _respond_to_woken(self) -> None:
-        pulls, self._woken = self._woken, []
-        for pull in self._respond(pulls):
+    def _respond_to_woken(self, respond: Callable[[list[BatchedPull]], list[BatchedPull]]) -> None:
+        pulls, self.woken = self.woken or [], None
+        for pull in respond(pulls):
             # Without a filter, no pull is held a second time.
-            self._continued(pull, self._request_of(pull)[1]).wake(time_is_over=True)
+            self._continued(pull, self.command_of(pull)).wake(time_is_over=True)
 
     def _respond(self, pulls: list[BatchedPull]) -> list[BatchedPull]:
         """Respond to the pulls whose next messages are in memory; return the others."""
-        broker, connection, header = self._broker, self._connection, self._header
-        if connection.closed or not connection.serves_now() or not self._are_plain(pulls):
+        if not self._may_respond(pulls):
             return pulls
+        broker, connection, header = self.broker, self.connection, self.header
         config = broker.config
         limits = (
             min(header.max_msg_nums, config.max_transfer_count_in_memory),
@@ -155,15 +169,35 @@ class _Batch:
             min(config.max_transfer_bytes_in_memory, SMALL_BYTES),
         )
         found, left = broker.reader.read_recent(header.topic, pulls, limits)
-        return left + send_found(broker, connection, header, self._checked, found)
+        return left + send_found(broker, connection, header, self.checked, found)
+
+    def _respond_to_expired(self, pulls: list[BatchedPull]) -> list[BatchedPull]:
+        """Respond to the pulls that are still at the ends of their queues; return the others."""
+        if not self._may_respond(pulls):
+            return pulls
+        broker, header, left = self.broker, self.header, []
+        at_end: dict[PullStatus, list[Found]] = {}
+        for pull, queue in zip(pulls, broker.reader.queues_of(header.topic, pulls), strict=True):
+            if (end := queue.max_offset) == pull[1]:
+                status = PullStatus.OFFSET_OVERFLOW_ONE if end else PullStatus.NO_MESSAGE_IN_QUEUE
+                at_end.setdefault(status, []).append((pull, end, queue.min_offset, end, b""))
+            else:
+                left.append(pull)
+        for status, found in at_end.items():
+            left += send_found(broker, self.connection, header, self.checked, found, status)
+        return left
+
+    def _may_respond(self, pulls: list[BatchedPull]) -> bool:
+        connection = self.connection
+        return not connection.closed and connection.serves_now() and self._are_plain(pulls)
 
     def _continued(self, pull: BatchedPull, command: RemotingCommand) -> Pull:
-        header = replace(self._header, queue_id=pull[0], queue_offset=pull[1])
-        return Pull(self._broker, self._connection, command, header, self._checked)
+        header = replace(self.header, queue_id=pull[0], queue_offset=pull[1])
+        return Pull(self.broker, self.connection, command, header, self.checked)
 
-    def _request_of(self, pull: BatchedPull) -> tuple[Connection, RemotingCommand]:
-        """Return the connection and the request; only a new check of its account needs fields."""
+    def command_of(self, pull: BatchedPull) -> RemotingCommand:
+        """Return the request of a pull; only a new check of its account needs fields."""
         *_, opaque, frame = pull
-        fields = decode_head(frame[4:]).extFields if self._broker.access.admits else None
-        code, language = self._first.code, language_name(self._first.language)
-        return self._connection, RemotingCommand(code, fields, opaque=opaque, language=language)
+        fields = decode_head(frame[4:]).extFields if self.broker.access.admits else None
+        code, language = self.first.code, language_name(self.first.language)
+        return RemotingCommand(code, fields, opaque=opaque, language=language)

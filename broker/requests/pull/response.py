@@ -70,8 +70,11 @@ def send_found(
     header: PullMessageRequest,
     checked: CheckedPull,
     found: list[Found],
+    status: PullStatus = PullStatus.FOUND,
 ) -> list[BatchedPull]:
     """`send_response` for pulls of one subscription, while the consumer reads its responses.
+
+    With another `status` they have no records, and are at the ends of their queues.
 
     Returns:
         The pulls that are left without a response.
@@ -81,8 +84,8 @@ def send_found(
         first_of = broker.reader.known_first_offset
         found = [(p, to, first_of(topic, p[0]), end, body) for p, to, _, end, body in found]
     template = _template(
-        ResponseCode.SUCCESS,
-        _FOUND,
+        ResponseCode.SUCCESS if status is PullStatus.FOUND else ResponseCode.PULL_NOT_FOUND,
+        status.value,
         _next_broker_id(broker, header, checked, ()),
         checked.topic.topic_sys_flag,
         checked.group.group_sys_flag,

@@ -71,4 +71,4 @@ class TopicCreation:
 
     async def _create(self, wanted: TopicConfig) -> None:
         await self._node.create_topic(wanted)
-        await self._registrar.announce()
+        await self._registrar.announce(wanted.topic_name)

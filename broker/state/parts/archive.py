@@ -1,6 +1,6 @@
 """How far the archive reaches, and which messages have expired."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import get_args
 
 from ledgermq.base.override import override
@@ -55,9 +55,8 @@ class ArchivePart(Part):
         return None if state.archive == before else Change(ChangeKind.ARCHIVE)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        if state.archive is not None:
-            yield _Archive(state.archive)
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        return [] if state.archive is None else [_Archive(state.archive)]
 
     @override
     def restore(self, state: State, rows: Sequence[_Archive]) -> None:
@@ -81,9 +80,8 @@ class ExpiryPart(Part):
         return Change(ChangeKind.TOPIC_EXPIRED, op.name)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        if state.expiry != Expiry():
-            yield _Expiry(state.expiry.copy())
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        return [] if state.expiry == Expiry() else [_Expiry(state.expiry.copy())]
 
     @override
     def restore(self, state: State, rows: Sequence[_Expiry]) -> None:

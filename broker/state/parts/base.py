@@ -1,9 +1,10 @@
 """What the parts of the metadata share: the state, and the interface of a part. No I/O."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from itertools import islice
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -143,14 +144,16 @@ class Part(ABC):
         """Apply one of `OPS`, without a clock or configuration; None: it has no effect."""
 
     @abstractmethod
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        """Yield rows of up to `size` items; later changes must not modify them."""
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        """Return rows of up to `size` items; changes after this call must not affect them."""
 
     @abstractmethod
     def restore(self, state: State, rows: Sequence[Any]) -> None:
         """Replace this part's share of the state by its rows of a dump, which may be none."""
 
 
-def slices(items: list[T], size: int = SLICE) -> Iterator[list[T]]:
-    """Split a long list."""
-    return (items[at : at + size] for at in range(0, len(items), size))
+def slices(items: Iterable[T], size: int = SLICE) -> Iterator[list[T]]:
+    """Split many items."""
+    rest = iter(items)
+    while some := list(islice(rest, size)):
+        yield some

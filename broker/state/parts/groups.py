@@ -1,7 +1,6 @@
 """The consumer groups and their offsets."""
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Sequence
 
 from ledgermq.base.override import override
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -72,7 +71,7 @@ class GroupPart(Part):
         return Change(ChangeKind.GROUP_PUT, name)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
         return map(_Groups, slices(list(state.groups.values()), size))
 
     @override
@@ -115,11 +114,12 @@ class OffsetPart(Part):
         return Change(ChangeKind.OFFSETS)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        for group, topics in state.offsets.items():
-            rest = iter(topics.items())
-            while some := dict(islice(rest, size)):
-                yield _Offsets(group, some)
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        return (
+            _Offsets(group, dict(some))
+            for group, topics in state.offsets.copy().items()
+            for some in slices(topics.items(), size)
+        )
 
     @override
     def restore(self, state: State, rows: Sequence[_Offsets]) -> None:

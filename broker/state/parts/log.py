@@ -1,6 +1,6 @@
 """The log itself: its leader, its begin and its members."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from ledgermq.base.override import override
 from ledgermq.dledger.errors import REFILL
@@ -100,12 +100,11 @@ class LogPart(Part):
         return Change(ChangeKind.LOG_BEGIN)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
         versions = state.topic_version, state.group_version, state.offset_version
         leader = _joined(state.leader, state.stores)
-        yield Head(versions, (state.applied_index, state.applied_term), leader, state.log_begin)
-        if state.members is not None:
-            yield _Members(state.members)
+        head = Head(versions, (state.applied_index, state.applied_term), leader, state.log_begin)
+        return [head] if state.members is None else [head, _Members(state.members)]
 
     @override
     def restore(self, state: State, rows: Sequence[Head | _Members]) -> None:

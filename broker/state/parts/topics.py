@@ -1,6 +1,6 @@
 """The topics."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from ledgermq.base.override import override
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -71,8 +71,9 @@ class TopicPart(Part):
         return Change(ChangeKind.TOPIC_CREATED if is_new else ChangeKind.TOPIC_UPDATED, name)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        topics = [(state.created_at[name], config) for name, config in state.topics.items()]
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        created_at = state.created_at.copy()
+        topics = ((created_at[name], config) for name, config in state.topics.copy().items())
         return map(_Topics, slices(topics, size))
 
     @override

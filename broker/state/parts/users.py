@@ -1,6 +1,7 @@
 """The users."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from itertools import chain
 
 from ledgermq.base.override import override
 from ledgermq.broker.state.user_records import UserRecord
@@ -66,9 +67,9 @@ class UserPart(Part):
         return Change(ChangeKind.USER, name)
 
     @override
-    def dump(self, state: State, size: int) -> Iterator[Tagged]:
-        yield from map(_Users, slices(state.user_store.unversioned(), size))
-        yield from map(_UserRecords, slices(list(state.user_store.records.values()), size))
+    def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        users, records = state.user_store.unversioned(), list(state.user_store.records.values())
+        return chain(map(_Users, slices(users, size)), map(_UserRecords, slices(records, size)))
 
     @override
     def restore(self, state: State, rows: Sequence[_Users | _UserRecords]) -> None:

@@ -11,12 +11,13 @@ from .open_files import max_connections
 
 log = get_logger(__name__)
 
-_MAX_OPENING = 1024
+# Accepted connections that are not served yet; each is a tenth of a millisecond of work.
+_MAX_OPENING = 32
 _PAUSE_S = 0.5
 
 
 class Acceptor:
-    """Accepts the connections of listening sockets, all waiting ones in one loop iteration.
+    """Accepts the connections of listening sockets, many in one loop iteration.
 
     uvloop's own servers accept one connection per iteration. While a server is busy, the last
     client of a wave would wait for seconds.

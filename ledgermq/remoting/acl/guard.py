@@ -36,6 +36,7 @@ _BATCHED = frozenset(
         RequestCode.PULL_MESSAGE,
         RequestCode.LITE_PULL_MESSAGE,
         RequestCode.ACK_MESSAGE,
+        RequestCode.UPDATE_CONSUMER_OFFSET,
     }
 )
 # Action -> a request that needs it. Its row says which accounts of plain_acl.yml are allowed.

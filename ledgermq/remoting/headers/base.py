@@ -23,7 +23,7 @@ _BOOLEANS = (bool, bool | None)
 _QUOTED_CHARS = 100
 
 
-class Header(msgspec.Struct, kw_only=True, rename="camel"):
+class Header(msgspec.Struct, kw_only=True, rename="camel", gc=False):
     """Ext fields of one kind of request or reply; subclasses name them.
 
     Python names are snake_case, wire names camelCase; None means absent.

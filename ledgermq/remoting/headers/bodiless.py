@@ -1,4 +1,4 @@
-"""Decodes a request without a body in one step, for the batched paths of pulls and acks."""
+"""Decodes a request without a body in one step, for the batched paths."""
 
 from collections.abc import Callable
 from typing import Generic, TypeVar
@@ -12,7 +12,7 @@ _MAX_FRAME_BYTES = 4096
 H = TypeVar("H", bound=Header)
 
 
-class Bodiless(msgspec.Struct, Generic[H]):
+class Bodiless(msgspec.Struct, Generic[H], gc=False):
     """The JSON header of a request, with its fields decoded."""
 
     code: int
@@ -28,12 +28,14 @@ def decoder_of(fields: type[H]) -> Callable[[bytes], Bodiless[H]]:
     return msgspec.json.Decoder(Bodiless[fields], strict=False).decode  # type: ignore[valid-type]
 
 
-def read_bodiless(decode: Callable[[bytes], Bodiless[H]], frame: bytes) -> Bodiless[H] | None:
-    """Decode a request that has a JSON header and no body, and expects a response; else None."""
+def read_bodiless(
+    decode: Callable[[bytes], Bodiless[H]], frame: bytes, flag: int = 0
+) -> Bodiless[H] | None:
+    """Decode a request that has a JSON header with this flag, and no body; else None."""
     if len(frame) > _MAX_FRAME_BYTES or int.from_bytes(frame[:4]) != len(frame) - 4:
         return None
     try:
         request = decode(frame[4:])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
-    return None if request.flag else request
+    return request if request.flag == flag else None

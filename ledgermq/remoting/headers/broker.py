@@ -14,6 +14,8 @@ class RegisterBrokerRequest(Header):
         lmq_node: of a group's node that accepts sends for the leader: its id.
         lmq_nodes: ids of all nodes of that group, joined by ";".
         lmq_group_address: that node's groupAddress.
+        lmq_part_may_differ: with any value, the body has only some topics; false: the broker has
+            registered them in this form before. Only after `lmq_takes_parts`.
     """
 
     broker_name: str
@@ -28,6 +30,7 @@ class RegisterBrokerRequest(Header):
     lmq_node: str | None = None
     lmq_nodes: str | None = None
     lmq_group_address: str | None = None
+    lmq_part_may_differ: bool | None = None
 
 
 class RegisterBrokerResponse(Header):
@@ -36,11 +39,13 @@ class RegisterBrokerResponse(Header):
     Attributes:
         ha_server_addr: only for a follower whose leader is registered; so is `master_addr`.
         lmq_group_address: the group address, if the name server's routes have it.
+        lmq_takes_parts: the next registration on this connection may have only some topics.
     """
 
     ha_server_addr: str | None = None
     master_addr: str | None = None
     lmq_group_address: str | None = None
+    lmq_takes_parts: bool | None = None
 
 
 class UnregisterBrokerRequest(Header):

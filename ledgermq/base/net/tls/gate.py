@@ -34,6 +34,8 @@ class Gate(ABC):
         self._opening: dict[asyncio.Task[None], None] = {}
         self._max_unserved = max(max_connections() // 4, 16)
         self._once = LogOnce(log)
+        # Lets one handshake begin in each loop iteration: its signature takes up to a millisecond.
+        self._turn = asyncio.Lock()
 
     def __call__(self) -> asyncio.Protocol:
         """Return the protocol of an accepted connection."""
@@ -86,6 +88,8 @@ class Gate(ABC):
         loop = asyncio.get_running_loop()
         try:
             if tls and first == HANDSHAKE:
+                async with self._turn:
+                    await asyncio.sleep(0)
                 await loop.connect_accepted_socket(
                     serve,
                     opened,

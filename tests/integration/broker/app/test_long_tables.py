@@ -3,11 +3,12 @@
 import asyncio
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from ledgermq.base import iteration_limit
+from ledgermq.broker.due_topics import DueTopics
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies import base
@@ -115,6 +116,6 @@ async def test_others_are_served_between_the_parts_of_a_long_table(
             for commands, body_bytes in ((LONG_ANSWERS, ROWS), (LONG_CHANGES, 0))
             for command in commands
         }
-        registration = cast(Awaitable[RemotingCommand], app.registrar._request(0))
+        registration = app.registrar._request(0, DueTopics(), takes_parts=False)
         turns["registration"] = await turns_of(registration)
     assert {name: n for name, n in turns.items() if n < ROWS // PART_ROWS} == {}

@@ -100,7 +100,7 @@ async def test_no_send_overtakes_one_that_waits_for_the_route(tmp_path, monkeypa
     """The second code takes the batched path."""
     async with Brokers(tmp_path) as group:
         app, has_route = await group.leader(), asyncio.Event()
-        monkeypatch.setattr(app.registrar, "announce", has_route.wait)
+        monkeypatch.setattr(app.registrar, "announce", lambda _topic: has_route.wait())
         first = asyncio.create_task(group.ask(app, send_request("Fresh")))
         await until(lambda: "Fresh" in app.engine.metadata.topics)
         later = send_request("Fresh")

@@ -10,7 +10,7 @@ import pytest
 from ledgermq.broker.requests.pull import batcher as pull_batcher
 from ledgermq.dledger.disk import OsDisk, gather_cached
 from ledgermq.remoting import frame
-from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from tests.support import until
 from tests.support.brokers import Brokers
@@ -103,3 +103,41 @@ async def test_usual_pulls_are_served_held_and_counted_without_the_handler(
     await group.ask(app, send_request("T", b"new"))
     assert [m.body for m in decode_records((await held).body)] == [b"new"]
     assert app.requests.stats.got.total == got + 11
+
+
+async def test_expired_pulls_get_the_response_of_the_handler_without_it(group, monkeypatch):
+    app, outcomes = await group.leader(), []
+    for body in (b"the handler gets every pull with a body", b""):
+        commands = [
+            pull_request("T", offset, queue_id=queue_id, sys_flag=WAIT, suspend_timeout_millis=1)
+            for queue_id, offset in ((0, 70), (1, 0))
+        ]
+        for command in commands:
+            command.body = body
+        replies = await asyncio.gather(*(group.ask(app, command) for command in commands))
+        outcomes.append([(r.code, r.remark, r.ext, r.body) for r in replies])
+        monkeypatch.setattr(pull_batcher, "Pull", None)
+    assert outcomes[0] == outcomes[1]
+    assert app.stats.missed.total == 4
+
+
+async def test_one_way_offsets_are_stored_without_the_handler(group):
+    app = await group.leader()
+    consumer = Served(app).client()
+
+    def offer(*offsets):
+        fields = {"consumerGroup": "CG", "topic": "T"}
+        commands = [
+            request(15, fields | {"queueId": str(queue_id), "commitOffset": str(offset)})
+            for queue_id, offset in offsets
+        ]
+        for command in commands:
+            command.flag = ONEWAY_FLAG
+        return consumer.offer(*(frame.encode(command)[4:] for command in commands))
+
+    assert offer((0, 68), (1, 5), (2, 0), (0, 69)) == 2, "the handler rejects an unknown queue"
+    assert [app.node.query_offset("CG", "T", queue_id) for queue_id in (0, 1)] == [68, None]
+    await until(lambda: app.metadata.offset("CG", "T", 0) == 68)
+    assert offer((0, 68)) == 1
+    assert not list(app.node._offsets), "an offset that has not moved is not written again"
+    consumer.connection_lost(None)

@@ -188,3 +188,18 @@ async def test_many_changes_of_topics_leave_turns_for_others(
     await replica.follow()
     assert len(replica.arrived) == 6
     assert replica.metadata.topics.keys() >= set("UVWXYZ")
+
+
+async def test_frozen_rows_ignore_what_happens_while_they_are_read(queues: ConsumeQueues) -> None:
+    for name in "ABCD":
+        add(queues, name, 2)
+    before = queues.rows()
+    with queues.frozen() as rows:
+        first = next(rows)
+        add(queues, "B")
+        queues.flush(2)
+        queues.detach("C")
+        add(queues, "C", 5)
+        queues.append(queues.get("D", 1), 48, 100, 7)
+        add(queues, "E")
+        assert [first, *rows] == before

@@ -153,10 +153,10 @@ async def test_many_are_rejected_in_several_loop_iterations_unless_they_have_run
     connection = SimpleNamespace(reply=lambda name, _: rejected.append(name))
     for n in range(1000):
         held = HeldPull(FAR_MS, None, runs.append, lambda: False, "", lambda n=n: (connection, n))
-        polling.hold("T", min(n, 1), held)
+        polling.hold("T", int(n < 999), held)
     polling.reject(lambda *_: "denied")
     assert 0 < len(rejected) < 500
     polling.arrived({("T", 0): [0]})
     await until(lambda: not waiting(polling))
-    assert (runs, sorted(rejected)) == ([False], list(range(1, 1000)))
+    assert (runs, sorted(rejected)) == ([False], list(range(999)))
     polling.close()

@@ -1,0 +1,78 @@
+"""Decides which topics a broker registers next at one name server. No I/O."""
+
+from collections.abc import Collection, Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from ledgermq.remoting.bodies.registration import DataVersion
+
+# Most topics in a part: a millisecond of work for the broker, and for the name server.
+PART_TOPICS: Final = 200
+
+
+class Part(NamedTuple):
+    """Some topics; unless they `may_differ`, the name server only adds those that it lacks."""
+
+    names: list[str]
+    may_differ: bool
+
+
+class DueTopics:
+    """A name server that takes parts gets a changed topic by itself, and all topics part by part.
+
+    Attributes:
+        parts_on: the connection on which the name server has offered to take parts, else None.
+    """
+
+    def __init__(self) -> None:
+        self.parts_on: object = None
+        self._changed: dict[str, None] = {}
+        self._needs_all = True
+        # The rest of the present pass through all topics, its version, and whether that is new.
+        self._rest: Iterator[str] | None = None
+        self._version: DataVersion | None = None
+        self._may_differ = True
+
+    @property
+    def is_in_pass(self) -> bool:
+        """Whether further parts must follow the last one."""
+        return self.parts_on is not None and bool(self._needs_all or self._changed or self._rest)
+
+    @property
+    def has_many_changes(self) -> bool:
+        """Whether the next registration may lack a topic of `add`."""
+        return self.parts_on is not None and len(self._changed) > PART_TOPICS
+
+    def add(self, topic: str) -> None:
+        """Note that a topic is new or has changed."""
+        self._changed[topic] = None
+
+    def add_all(self) -> None:
+        """Begin a pass through all topics."""
+        self._needs_all = True
+
+    def reset(self) -> None:
+        """Register the whole table next, because a registration has failed or was not needed."""
+        self.take_all(None)
+        self.parts_on, self._needs_all = None, True
+
+    def take_all(self, version: DataVersion | None) -> None:
+        """Note that the whole table of this version is registered now."""
+        self._changed.clear()
+        self._needs_all, self._rest, self._version = False, None, version
+
+    def take_part(self, topics: Collection[str], version: DataVersion) -> Part:
+        """Return what to register now, of these topics; it may be none of them."""
+        if self._changed:
+            names = list(islice(self._changed, PART_TOPICS))
+            for name in names:
+                del self._changed[name]
+            return Part(names, may_differ=True)
+        if self._needs_all:
+            # A pass that was interrupted has not registered its version everywhere.
+            self._may_differ = version != self._version or (bool(self._rest) and self._may_differ)
+            self._needs_all, self._rest, self._version = False, iter(list(topics)), version
+        names = list(islice(self._rest or (), PART_TOPICS))
+        if len(names) < PART_TOPICS:
+            self._rest = None
+        return Part(names, self._may_differ)

@@ -1,0 +1,178 @@
+"""No step of the event loop grows with the state. The work is counted in lines of Python."""
+
+import asyncio
+import gc
+import sys
+import weakref
+
+import pytest
+
+from ledgermq.base import iteration_limit
+from ledgermq.base.clock import mono_ms
+from ledgermq.broker.group.exports import Exports
+from ledgermq.broker.requests.pull import long_polling
+from ledgermq.broker.requests.pull.long_polling import HeldPull
+from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
+from ledgermq.broker.state.parts.topics import TopicPut
+from ledgermq.remoting import frame
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from tests.support import until
+from tests.support.brokers import HOST, Brokers, service_of
+from tests.support.requests import pull_request
+from tests.unit.broker.fakes import client, topic
+
+SIZES = 600, 1800
+
+
+def grow(app, first, end):
+    """Add topics, each with a queue, a consumer group, its offset, its client and a held pull."""
+    for name in (f"N{n}" for n in range(first, end)):
+        for row in (
+            TopicPut(config=topic(name, 1)),
+            GroupPut(config=SubscriptionGroupConfig(group_name=name)),
+            OffsetsPut(offsets={name: {name: {0: 1}}}),
+        ):
+            app.metadata._change(row, 0, 0)
+        queues = app.dispatcher.queues
+        queues.append(queues.get(name, 0), 0, 100, 0)
+        app.stats.on_put(name, 1, 100)
+        beat = HeartbeatData(client_id=name, consumer_data_set=[ConsumerData(group_name=name)])
+        app.clients.heartbeat(
+            client(), beat, address="a:1", language="JAVA", version=400, now_ms=2**60
+        )
+        held = HeldPull(mono_ms() + 600_000, None, lambda _: None, lambda: False)
+        app.requests.polling.hold(name, 0, held)
+
+
+async def lines_of(work):
+    """Return the most lines that one iteration of the loop runs during the work."""
+    lines = [0]
+
+    def trace(_frame, _event, _argument):
+        lines[-1] += 1
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        task = asyncio.ensure_future(work())
+        while not task.done():
+            lines.append(0)
+            await asyncio.sleep(0)
+        await task
+    finally:
+        sys.settrace(before)
+    return max(lines)
+
+
+def jobs_of(group, app):
+    table = group.name_servers[0].server.table
+
+    async def register():
+        app.registrar.changed()
+        last = next(reversed(app.metadata.topics))
+        await until(lambda: table.route(last))
+
+    async def called(function, *arguments):
+        function(*arguments)
+        await asyncio.sleep(0.01)
+
+    async def scrape():
+        await app._metrics._make_text()
+
+    return {
+        "registration": register,
+        "snapshot": app.dispatcher._keeper.take,
+        "queue files": app.dispatcher.queues.flush_some,
+        "exports": service_of(app, Exports).write,
+        "scrape": scrape,
+        "silent clients": lambda: called(app.requests.manager.expire),
+        "held pulls": lambda: asyncio.sleep(0.25),
+        "changed topic": lambda: called(app.requests.polling.wake_topic, "Other"),
+    }
+
+
+@pytest.mark.thorough
+async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, monkeypatch):
+    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+    async with Brokers(tmp_path, name_servers=1) as group:
+        app, longest = await group.leader(), {}
+        await until(lambda: all(due.parts_on for due in app.registrar._due.values()))
+        await app._metrics._make_text()  # it imports a library
+        # Other jobs must not share an iteration with the one that is counted.
+        app.dispatcher._keeper.active = False
+        app.dispatcher._keeper.stop()
+        await app.dispatcher._flush_task
+        for running in (service_of(app, Exports)._task, *app._timers.values()):
+            running.cancel()
+        monkeypatch.setattr(long_polling, "_MAX_CHECKED", 50)
+        for first, end in zip((0, *SIZES), SIZES, strict=False):
+            grow(app, first, end)
+            for name, job in jobs_of(group, app).items():
+                # During its long wait, other timers of the broker may run too.
+                tries = [await lines_of(job) for _ in range(3 if name == "held pulls" else 1)]
+                longest.setdefault(name, []).append(min(tries))
+        app.dispatcher.serving = False  # its units are made up
+    # A heartbeat or a timer may add a few hundred lines.
+    assert {job: n for job, n in longest.items() if n[1] > 1.2 * n[0] + 1000} == {}
+
+
+async def test_a_new_topic_is_registered_by_itself(tmp_path, monkeypatch):
+    async with Brokers(tmp_path, name_servers=1) as group:
+        app, table = await group.leader(), group.name_servers[0].server.table
+        await until(lambda: all(due.parts_on for due in app.registrar._due.values()))
+        for n in range(450):
+            app.metadata._change(TopicPut(config=topic(f"N{n}", 1)), 0, 0)
+        sizes, register = [], table.register
+        monkeypatch.setattr(
+            table,
+            "register",
+            lambda r, *a, **k: sizes.append(len(r.topics)) or register(r, *a, **k),
+        )
+        app.registrar.changed()
+        await until(lambda: table.route("N449"))
+        assert max(sizes) <= 200
+        sizes.clear()
+        await group.create_topic("N7", 5)
+        await group.create_topic("New", 2)
+        await until(lambda: table.route("New"))
+        assert sum(sizes) == 2
+        assert [table.route(n).queue_datas[0].write_queue_nums for n in ("N7", "New")] == [5, 2]
+
+
+async def test_a_name_server_that_drops_missing_topics_gets_all(tmp_path):
+    async with Brokers(tmp_path, name_servers=1) as group:
+        app, server = await group.leader(), group.name_servers[0].server
+        for n in range(450):
+            app.metadata._change(TopicPut(config=topic(f"N{n}", 1)), 0, 0)
+        app.registrar.changed()
+        await until(lambda: server.table.route("N449"))
+        object.__setattr__(server.config, "delete_topic_with_broker_registration", True)
+        await group.create_topic("First")
+        await group.delete_topic("N1")
+        await group.create_topic("Second")
+        await until(lambda: server.table.route("Second") and not server.table.route("N1"))
+        assert server.table.route("N0")
+
+
+async def test_a_closed_connection_is_freed_without_the_collector(tmp_path):
+    async with Brokers(tmp_path) as group:
+        app = await group.leader()
+        await group.create_topic("T")
+        beat = HeartbeatData(client_id="c", consumer_data_set=[ConsumerData(group_name="CG")])
+        commands = [request(RequestCode.HEART_BEAT, body=beat.encode())] + [
+            pull_request("T", 0, sys_flag=2 | 4, subscription=tags) for tags in ("*", "A")
+        ]
+        gc.disable()
+        try:
+            _, writer = await asyncio.open_connection(HOST, app.config.listen_port)
+            writer.writelines(map(frame.encode, commands))
+            await until(lambda: len(app.requests.polling) == 2 and app.clients.connections())
+            connection = weakref.ref(app.clients.connections()[0])
+            writer.close()
+            await until(lambda: connection() is None, what="a freed connection")
+        finally:
+            gc.enable()
