@@ -177,7 +177,8 @@ def scale_command(out: Path, quick: bool, archive: bool) -> None:
 @click.option("--scenario", "names", multiple=True, default=["steady"], help="A name, or all.")
 @click.option(
     "--side", "sides", multiple=True, default=["ledgermq"],
-    type=click.Choice(["ledgermq", "secured", "java", "kafka"]), help="secured: users and TLS.",
+    type=click.Choice(list(tail.SIDES)),
+    help="; ".join(f"{name}: {what}" for name, what in tail.SIDES.items()),
 )  # fmt: skip
 @click.option("--rate", default=2000, show_default=True, help="Messages of 1 KiB per second.")
 @click.option("--seconds", default=60.0, show_default=True, help="Of steady and of churn.")

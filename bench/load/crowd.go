@@ -66,12 +66,16 @@ func crowd(o *options) (*result, error) {
 	body := randomBody(o.size)
 	mark := uint64(origin.UnixNano()) // tells this run's messages from older ones
 	binary.BigEndian.PutUint64(body, mark)
-	err = system.join(func(got []byte) {
+	arrived := func(got []byte) {
 		if len(got) == len(body) && binary.BigEndian.Uint64(got) == mark {
 			r.note(r.arrived, int(binary.BigEndian.Uint64(got[8:])))
 		}
-	})
-	if err != nil {
+	}
+	if o.pause { // the caller starts consumers of its own, which this program does not see
+		r.arrived = r.acknowledged
+		fmt.Println("created")
+		bufio.NewScanner(os.Stdin).Scan()
+	} else if err := system.join(arrived); err != nil {
 		return nil, err
 	}
 	r.begin = time.Now()

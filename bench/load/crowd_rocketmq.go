@@ -134,6 +134,9 @@ func (r *rocketCrowd) resumptions() (pauses []time.Duration) {
 
 // join gives each consumer group the same number of members.
 func (r *rocketCrowd) join(arrived func([]byte)) error {
+	if r.o.address != "" {
+		return joinByGrpc(r.o, arrived)
+	}
 	members := r.o.connections / r.o.groups
 	return each(members*r.o.groups, 32, func(n int) error {
 		group := n / members

@@ -9,6 +9,15 @@ The load is `load crowd`, and the work beside it `load chore`. Compare only rows
 
 from typing import NamedTuple
 
+SIDES = {
+    "ledgermq": "consumers that make the requests of Java's",
+    "secured": "the same with users and TLS",
+    "grpc": "simple consumers through mqproxy",
+    "java-consumers": "Java's push consumers, with a tag",
+    "java": "Java's DLedger group",
+    "kafka": "three nodes of Kafka",
+}
+
 
 class Size(NamedTuple):
     """A cluster's size. Each topic has 8 queues; only those with a consumer group get the load.

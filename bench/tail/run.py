@@ -3,11 +3,12 @@
 import json
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from bench import proc
-from bench.programs import Program
+from bench.programs import Program, flags, python
 from ledgermq.base.net.open_files import raise_file_limit
 from ledgermq.remoting.bodies.route import TERM
 
@@ -22,6 +23,8 @@ HEAD = (
 )
 _SHORTEST_S = 6
 _START_S = 900
+# A client for each consumer would need 20,000 threads.
+_JAVA_CLIENTS = 20
 # The load ends by itself after this time, and the scenarios' own.
 _LONGEST_S = 1800
 
@@ -37,25 +40,47 @@ def measure(
     with started(side, SIZES[size], folder / f"{side}-{size}", load, seconds) as site:
         command = site.command(
             "crowd", topics=topics, groups=groups, connections=connections, size=MESSAGE_BYTES,
-            rate=rate, seconds=_LONGEST_S + 2 * seconds,
+            rate=rate, seconds=_LONGEST_S + 2 * seconds, pause=side == "java-consumers",
+            address=side == "grpc" and site.peer.proxy_address,
         )  # fmt: skip
-        with Program(command) as crowd:
+        with Program(command) as crowd, _java_consumers(site, crowd, side) as java:
             crowd.await_word("ready", _START_S)
-            time.sleep(WARM_UP_S[side] + connections / 500)
+            time.sleep(WARM_UP_S.get(side, _SHORTEST_S) + connections / 500)
             for name in (name for name in names if backlog or name in AT_EVERY_SIZE):
-                yield {"side": side, "size": size, "scenario": name} | _window(site, crowd, name)
+                row = _window(site, crowd, java, name)
+                yield {"side": side, "size": size, "scenario": name} | row
 
 
-def _window(site: Site, crowd: Program, name: str) -> Row:
+@contextmanager
+def _java_consumers(site: Site, crowd: Program, side: str) -> Iterator[Program | None]:
+    if side != "java-consumers":
+        yield None
+        return
+    crowd.await_word("created", _START_S)
+    given = flags(name_server=site.peer.name_server, groups=site.size.groups, clients=_JAVA_CLIENTS)
+    with Program(python("bench.java_load", "crowd", *given)) as java:
+        java.await_word("ready", _START_S)
+        crowd.proceed()
+        yield java
+
+
+def _window(site: Site, crowd: Program, java: Program | None, name: str) -> Row:
     steps = SCENARIOS[name](site)
     next(steps)
     term, end_s = _term(site), time.monotonic() + _SHORTEST_S
-    with proc.usage({**site.peer.processes, "load": crowd.pid}) as used:
-        crowd.proceed()
+    loads = {"load": crowd} | ({"java": java} if java else {})
+    with proc.usage({**site.peer.processes, **{n: p.pid for n, p in loads.items()}}) as used:
+        for load in loads.values():
+            load.proceed()
         notes = dict(next(steps) or {})
         time.sleep(max(end_s - time.monotonic(), 0))
-        crowd.proceed()
+    for load in loads.values():
+        load.proceed()
     row: Row = json.loads(crowd.next_line(_START_S))
+    if java:
+        seen = json.loads(java.next_line(_START_S))
+        row["end_to_end_ms"] = [seen[f"{at}_us"] / 1000 for at in ("p50", "p99", "p999", "max")]
+        notes["consumed %"] = round(100 * seen["messages"] / row["messages"])
     next(steps, None)
     cores = {name: round(cpu_s / used.seconds, 2) for name, cpu_s in used.cpu_s.items()}
     others_s = used.machine_cpu_s - sum(used.cpu_s.values())
@@ -63,6 +88,8 @@ def _window(site: Site, crowd: Program, name: str) -> Row:
     if row["resumed"]:
         notes["ms until 99 % of the consumers resume"] = row["resume_ms"][1]
     leader = site.peer.leader() if hasattr(site.peer, "leader") else ""
+    if "proxy" in cores:
+        notes["proxy, cores"] = cores["proxy"]
     if leader:
         notes["leader's MB"] = round(proc.pss_bytes(site.peer.processes[leader]) / 1e6)
     return row | {

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from bench import programs
-from bench.peers import HOST, java, kafka, ours, secured
+from bench.peers import HOST, java, kafka, ours, proxies, secured
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from tests.support.certificates import Authority
@@ -20,7 +20,7 @@ from tests.support.ports import reserve_port
 from . import Size
 
 # Seconds of load before the first sample: a JVM compiles for minutes.
-WARM_UP_S = {"ledgermq": 6, "secured": 6, "java": 90, "kafka": 240}
+WARM_UP_S = {"java-consumers": 60, "java": 90, "kafka": 240}
 MESSAGE_BYTES = 1024
 _CHORE_S = 900
 _HTTP_S = 60
@@ -118,6 +118,8 @@ def _peer(side: str, folder: Path, authority: Authority) -> Any:
         return kafka.KafkaGroup(folder)
     if side == "java":
         return java.group(folder)
+    if side == "grpc":
+        return proxies.mqproxy(folder, programs.ROOT)
     if side == "secured":
         return secured.group(folder, ours.InstalledLauncher(pure=False), tls=True)
     # Files expire only on request.

@@ -32,6 +32,7 @@ import org.apache.rocketmq.remoting.exception.RemotingException;
  *   Load send    --name-server H:P --topic T [--threads N | --async-in-flight N] [--batch M]
  *                [--size B] [--topics N] [--seconds S] [--warm-up S]
  *   Load consume --name-server H:P --topic T --count M [--seconds S] [--group G]
+ *   Load crowd   --name-server H:P --groups N --clients M
  * </pre>
  *
  * <p>The client has its default settings, except that bodies are never compressed, because all their
@@ -68,8 +69,11 @@ public final class Load {
                 case "consume":
                     load.consume();
                     break;
+                case "crowd":
+                    load.crowd();
+                    break;
                 default:
-                    throw new IllegalArgumentException("send or consume?");
+                    throw new IllegalArgumentException("send, consume or crowd?");
             }
         } catch (Exception e) {
             e.printStackTrace();
@@ -212,6 +216,33 @@ public final class Load {
         long from = first.get() == 0 ? begin : first.get();
         print(Math.min(messages.get(), count), (end - from) / 1e9,
             String.format(Locale.ROOT, ",\"first_s\":%.3f", (from - begin) / 1e9));
+    }
+
+    /** Runs the consumers of `load crowd`, two for each group, until a line of input; M clients share them. */
+    private void crowd() throws Exception {
+        int clients = number("--clients", 2);
+        for (int n = 0; n < 2 * number("--groups", 1); n++) {
+            DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(String.format("group%05d", n / 2));
+            consumer.setNamesrvAddr(text("--name-server"));
+            consumer.setInstanceName("client" + n % clients);
+            consumer.setConsumeThreadMin(1);
+            consumer.subscribe(String.format("Topic%05d", n / 2), "paid");
+            consumer.registerMessageListener((MessageListenerConcurrently) (some, context) -> {
+                for (MessageExt message : some) {
+                    if (begin > 0) {
+                        latencies.add((System.currentTimeMillis() - message.getBornTimestamp()) * 1000);
+                        messages.incrementAndGet();
+                    }
+                }
+                return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+            });
+            consumer.start();
+        }
+        System.out.println("ready");
+        System.in.read();
+        begin = System.nanoTime();
+        System.in.read();
+        print(messages.get(), (System.nanoTime() - begin) / 1e9, ",\"p999_us\":" + latencies.at(0.999));
     }
 
     private void answered(long called, int count, SendResult result) {
