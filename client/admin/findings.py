@@ -1,5 +1,6 @@
 """The health of a consumer group as programs and operators read it. No I/O."""
 
+import shlex
 from dataclasses import dataclass
 from typing import Final
 
@@ -180,7 +181,8 @@ def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupH
 
 def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     problem, why, repair = _TEXTS.get(cause.kind, _NEWER)
-    client = next(iter(cause.clients), "<client id>")
+    # A client chooses its id, and an operator may paste the command into a shell.
+    client = shlex.quote(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
     return GroupFinding(

@@ -5,6 +5,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Iterable, Iterator
+from itertools import dropwhile
 from types import FrameType
 
 from ledgermq.remoting.bodies.consumer import HandlerInfo, ProcessQueueInfo
@@ -53,13 +54,19 @@ def handler_info(received: Received, running_s: float = 0, *, failed: bool = Fal
 
 
 def stack_of(owner: object) -> str:
-    """Return the stack of a task, or of the thread with this id."""
+    """Return the stack of a task, or of the thread with this id, from the handler on."""
     frames = []
     if isinstance(owner, asyncio.Task):
         frames = list(_awaiting(owner.get_coro()))
     elif isinstance(owner, int) and (frame := sys._current_frames().get(owner)):
         frames = list(traceback.walk_stack(frame))[::-1]
+    frames = list(dropwhile(_calls_handlers, frames)) or frames
     return "".join(traceback.StackSummary.extract(iter(frames[-_MAX_FRAMES:])).format())
+
+
+def _calls_handlers(place: tuple[FrameType, int]) -> bool:
+    package = str(place[0].f_globals.get("__name__")).partition(".")[0]
+    return package in ("ledgermq", "threading", "concurrent")
 
 
 def _awaiting(coroutine: object) -> Iterator[tuple[FrameType, int]]:

@@ -32,7 +32,7 @@ from tests.support.releases import ReleaseLauncher, ReleaseMissingError
 pytestmark = pytest.mark.interop
 
 WITHIN_S = 90
-HEALTHY_S = 150
+HEALTHY_S = 120
 BLOCKED = "is stuck on {topic}: a message blocks its queue"
 RETRIED = "retries a message of {topic} again and again"
 MESSAGE = rf"the message \w+ with the key {BAD_KEY} .*is \d+ (s|min) old"
@@ -158,22 +158,25 @@ def set_clocks(cluster: Cluster, error_ms: int) -> None:
 
 
 class Site(NamedTuple):
+    """The cluster with all causes; they have lasted since `since_s`."""
+
     cluster: Cluster
     admin: sync.Admin
     producer: sync.Producer
     stack: ExitStack
+    since_s: float = 0
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory, jdk: None) -> Iterator[Site]:
     cluster = Cluster(tmp_path_factory.mktemp("stuck"), launcher=MachineLauncher())
-    set_clocks(cluster, -50 * 60_000)
+    set_clocks(cluster, -46 * 60_000)
     with cluster, ExitStack() as stack:
         where = cluster.name_server
         admin = stack.enter_context(sync.Admin(where, timeout=20))
         producer = stack.enter_context(sync.Producer("shop", where, timeout=20))
         admin.create_topic("Old", queues=1, attributes={"reserve.time": "1"})
-        producer.send("Old", "50 minutes old")
+        producer.send("Old", "in the last quarter of its hour")
         set_clocks(cluster, 0)
         for topic, queues in {"Orders": 4, "Live": 2, "Cut": 2, "Single": 1}.items():
             admin.create_topic(topic, queues=queues)
@@ -197,7 +200,11 @@ def site(tmp_path_factory: pytest.TempPathFactory, jdk: None) -> Iterator[Site]:
         send_orders(admin, producer, "Cut", 8)
         typed(f"mqadmin spreadTopic -t Cut -w 3 -n {where}")
         send_orders(admin, producer, "Cut", 3)
-        yield Site(cluster, admin, producer, stack)
+        running = Site(cluster, admin, producer, stack)
+        freeze(running, "frozen")
+        since_s = time.monotonic()
+        send_orders(admin, producer, "Orders", 80)
+        yield running._replace(since_s=since_s)
 
 
 def freeze(site: Site, group: str) -> None:
@@ -229,17 +236,14 @@ def expect(site: Site, expected: list[Expected], since_s: float) -> None:
     assert [f.kind for f in site.admin.health("py-spare").findings] == ["idle_members"]
 
 
+@pytest.mark.timeout(480)  # with the start of all clients
 def test_doctor_names_each_cause(site: Site) -> None:
-    freeze(site, "frozen")
-    since_s = time.monotonic()
-    send_orders(site.admin, site.producer, "Orders", 80)
-    expect(site, [*EXPECTED, vanished("frozen")], since_s)
+    expect(site, [*EXPECTED, vanished("frozen")], site.since_s)
     slow = site.admin.health("fine-slow")
     assert (slow.state, slow.time_left is not None) == ("catching_up", True)
 
 
 def test_a_new_leader_names_them_too(site: Site) -> None:
-    """Continues the previous test."""
     leader = site.cluster.leader()
     assert leader is not None
     site.cluster.kill9(leader)
@@ -247,7 +251,8 @@ def test_a_new_leader_names_them_too(site: Site) -> None:
     site.cluster.wait_ready()
     freeze(site, "frozen-later")
     expect(site, [*EXPECTED, vanished("frozen-later")], since_s)
-    site.stack.close()
+    site.stack.close()  # the following tests need the CPU time
+    site.cluster.stop()
 
 
 def test_a_healthy_load_raises_no_finding(tmp_path: Path, jdk: None) -> None:

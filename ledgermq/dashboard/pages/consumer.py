@@ -61,7 +61,7 @@ async def consumer(ask: Ask) -> Page:
     mode = mode_of(ask, members.consume_type, members.message_model) if members else (NOTHING, "")
     state = state_badge(ask, health)
     figures = [
-        Figure(t("state"), state, tone=state.tone),
+        Figure(t("state"), state.text, tone=state.tone),
         Figure(t("behind"), lag, t("lag_hint")),
         Figure(t("lag_time"), lag_time(health), t("lag_time_hint")),
         Figure(t("in_flight"), sum(queue.in_flight for queue in queues), t("in_flight_hint")),

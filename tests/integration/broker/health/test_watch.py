@@ -51,13 +51,17 @@ async def test_four_views_name_the_message_that_blocks_a_queue(tmp_path) -> None
         admin = await stack.enter_async_context(Admin(where))
         async with Producer("shop", where) as producer:
             sent = await producer.send("Orders", "1", keys=MARKUP)
+        await admin.create_group("mail")
+        await admin.reset("mail", "Orders", "earliest")
+        await finding(admin, "mail", "no_members")
         await hanging(stack, where, "mail")
+        assert "no_members" not in [found.kind for found in (await admin.health("mail")).findings]
 
         found = await finding(admin, "mail", "blocking_message")
         [member] = await admin.members("mail")
         assert (found.message_id, found.keys) == (sent.msg_id, MARKUP)
         assert found.clients == (member.client_id,)
-        assert "in wait_for_database" in found.stack
+        assert "in wait_for_database" in found.stack.splitlines()[0]
         assert (await admin.health_of_all())["mail"].state == "stuck"
 
         done = await mqadmin("doctor", "-n", where)

@@ -221,6 +221,12 @@ def test_each_kind_and_state_has_its_texts() -> None:
     assert [finding.cause for finding in known].count(newer.cause) == 0
 
 
+def test_a_client_id_is_one_word_of_the_command_in_a_repair() -> None:
+    cause = Cause(kind=Kind.BLOCKING_MESSAGE, clients=["a; reboot"])
+    [finding] = health_of("g", GroupReport(causes=[cause]), {}).findings
+    assert finding.repair.endswith("-i 'a; reboot' -s")
+
+
 def test_rejections_are_bounded_and_end_after_a_pause() -> None:
     rejections = Rejections()
     for number in range(MAX_GROUPS + 1):
