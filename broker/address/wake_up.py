@@ -12,6 +12,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 
 from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.requests.context import RequestContext
@@ -57,6 +58,7 @@ class WakeUp:
         self._held = SingleFlight(self._held_pulls)
         self._reports = asyncio.Semaphore(_MAX_REPORTS)
         self._watching = Tasks()
+        self._limit = IterationLimit()
         # A new watch does not interrupt these: their consumers may be without queues.
         self._waking: dict[tuple[str, str], asyncio.Task[None]] = {}
 
@@ -65,10 +67,7 @@ class WakeUp:
         for task in self._watching:
             task.cancel()
         self._spawn(self._notify_all())
-        for name, group in self._clients.known_groups().items():
-            for client_id, member in group.members.items():
-                if may_wake(group, member) and self._broker.manager.may_notify(name):
-                    self._spawn(self._watch_consumer(name, client_id))
+        self._spawn(self._watch_all())
 
     def stop(self) -> list[asyncio.Task[None]]:
         """Cancel all work and return its tasks."""
@@ -83,8 +82,16 @@ class WakeUp:
     async def _notify_all(self) -> None:
         for pause_s in _NOTIFY_PAUSES_S:
             await asyncio.sleep(pause_s)
-            for group in self._clients.known_groups():
+            for group, _ in self._clients.known_groups():
                 await self._notify(group)
+                await self._limit.pause()
+
+    async def _watch_all(self) -> None:
+        for name, group in self._clients.known_groups():
+            for client_id, member in group.members.items():
+                if may_wake(group, member) and self._broker.manager.may_notify(name):
+                    self._spawn(self._watch_consumer(name, client_id))
+            await self._limit.pause()
 
     async def _watch_consumer(self, group: str, client_id: str) -> None:
         key, name = (group, client_id), self._broker.config.broker_name
@@ -95,7 +102,9 @@ class WakeUp:
                 verdict, before = Verdict.BUSY, await self._report(*key)
                 while verdict is Verdict.BUSY:
                     await asyncio.sleep(REPORT_INTERVAL_S)
-                    held = (await self._held.run()).get(group, set())
+                    queues = [(q.topic, q.queue_id) for q in (before.mq_table if before else ())]
+                    held = {q for q in queues if self._broker.polling.holds(group, *q)}
+                    held |= (await self._held.run()).get(group, set())
                     after = await self._report(*key)
                     if before and after:
                         verdict, lost = judge(before, after, name, held)
@@ -168,8 +177,8 @@ class WakeUp:
         return None
 
     async def _held_pulls(self) -> _Held:
-        """Return the queues for which any node holds a pull, by consumer group."""
-        pulls = self._broker.polling.pulls()
+        """Return the queues for which another node holds a pull, by consumer group."""
+        pulls: list[tuple[str, str, int]] = []
         for body in await self._others.ask_all(RequestCode.GET_HELD_PULLS):
             with suppress(LedgerMQError):
                 pulls += HeldPulls.decode(body).pulls

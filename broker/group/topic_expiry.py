@@ -15,6 +15,7 @@ from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.queues.queue_batches import QueueKey
+from ledgermq.broker.state.parts.base import SLICE, slices
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
 from ledgermq.remoting.message.record import peek_record
@@ -61,7 +62,7 @@ class TopicExpirer:
             StorageError: the log or a queue cannot be read.
         """
         if self._ignored is None:
-            self._ignored = self._find_ignored()
+            self._ignored = await self._find_ignored()
         is_due, self._checks = not self._checks, (self._checks + 1) % _CHECKS_PER_ROUND
         if is_due and self._metadata.expiry.topics:
             try:
@@ -69,9 +70,13 @@ class TopicExpirer:
             except PeerError as e:
                 log.info("messages expire by %s in a later round: %s", RESERVE_TIME, e.remark)
 
-    def _find_ignored(self) -> list[str]:
-        metadata = self._metadata
-        if names := [name for name, t in metadata.topics.items() if metadata.expiry.ignores(t)]:
+    async def _find_ignored(self) -> list[str]:
+        names: list[str] = []
+        for topics in slices(list(self._metadata.topics.values())):
+            names += [t.topic_name for t in topics if self._metadata.expiry.ignores(t)]
+            if len(topics) == SLICE:
+                await asyncio.sleep(0)
+        if names:
             log.warning(
                 "%d topics have a %s from a Java broker or an older release, which has no effect:"
                 " %s. To apply it, set it again: mqadmin updateTopic -a +%s=HOURS",

@@ -1,8 +1,9 @@
 """The layouts of a broker's topics, as its request handlers use them."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
+from itertools import islice
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.config.fields import BrokerConfig
@@ -11,6 +12,7 @@ from ledgermq.broker.state import layouts
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.offset_keys import FlatOffsets, nested
 from ledgermq.broker.state.order_locks import OrderLocks
+from ledgermq.broker.state.parts.base import SLICE
 from ledgermq.broker.state.topics import is_system
 from ledgermq.remoting.bodies.layout import Hold, TopicLayout
 from ledgermq.remoting.connection import Connection
@@ -60,6 +62,8 @@ class Layouts:
         self._keepers: dict[str, tuple[TopicKeeper, asyncio.Task[None]]] = {}
         # Since when this node leads, on the clock of `mono_ms`.
         self._leads_ms: int | None = None
+        # The topics that this leader has not looked at yet.
+        self._unchecked: Iterator[str] = iter(())
 
     def lead(self, ready: bool) -> None:
         """Start when this node accepts messages, and stop when it no longer does."""
@@ -68,8 +72,15 @@ class Layouts:
         self._keepers.clear()
         self._discovery.stop()
         self._leads_ms = mono_ms() if ready else None
-        for topic in self._node.metadata.topics if ready else ():
+        self._unchecked = iter(list(self._node.metadata.topics) if ready else ())
+        self._check_topics()
+
+    def _check_topics(self) -> None:
+        topics = list(islice(self._unchecked, SLICE))
+        for topic in topics:
             self.topic_changed(topic)
+        if len(topics) == SLICE:
+            asyncio.get_running_loop().call_soon(self._check_topics)
 
     def topic_changed(self, topic: str) -> None:
         """Start, wake or stop the work for a topic that was created, changed or deleted."""

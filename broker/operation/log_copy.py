@@ -131,7 +131,7 @@ class LogCopy:
         for java in files:
             queue = self._queues.get(java.topic, java.queue_id)
             if not queue.max_offset:
-                queue.reset(java.end)
+                self._queues.reset(queue, java.end)
 
     async def finish_queues(self) -> list[QueueRow]:
         """Flush all queues to disk; return their bounds."""

@@ -70,11 +70,11 @@ class ConsumeQueues:
         self.by_key: dict[tuple[str, int], ConsumeQueue] = {}
         # The same queues by topic and id: a deletion must not look at those of all topics.
         self._by_topic: dict[str, dict[int, ConsumeQueue]] = {}
-        # For each `frozen`: the earlier state of the queues that have grown since it began.
+        # For each `frozen`: the earlier state of the queues that have changed since it began.
         self._frozen: list[dict[ConsumeQueue, _State]] = []
         # Dictionaries serve as ordered sets, so that the order of writes is deterministic.
         self.dirty: dict[ConsumeQueue, None] = {}
-        # The size of their units; it may be too high after a queue was reset.
+        # The size of their units.
         self._waiting_bytes = 0
         self._unsynced: tuple[dict[Path, None], dict[Path, None]] = {}, {}
         # Why an earlier sync failed; "" if none did.
@@ -174,14 +174,24 @@ class ConsumeQueues:
 
     def append_packed(self, queue: ConsumeQueue, units: bytes, count: int) -> None:
         """Add `count` packed units; see `append`."""
-        for before in self._frozen:
-            if queue not in before:
-                before[queue] = _state_of(queue)
+        if self._frozen:
+            self._freeze(queue)
         self.dirty[queue] = None
         self._waiting_bytes += len(units)
         if queue.append_packed(units, count):
             with suppress(DiskFullError):  # the queue stays dirty
                 self._write(queue)
+
+    def reset(self, queue: ConsumeQueue, offset: int) -> None:
+        """Remove all units of a queue; its next message gets `offset`."""
+        self._freeze(queue)
+        self._waiting_bytes -= queue.waiting_bytes
+        queue.reset(offset)
+
+    def _freeze(self, queue: ConsumeQueue) -> None:
+        for before in self._frozen:
+            if queue not in before:
+                before[queue] = _state_of(queue)
 
     def flush(self, limit: int) -> None:
         """Write the waiting units of up to `limit` queues.
@@ -243,7 +253,7 @@ class ConsumeQueues:
                 # old folder back.
                 folders.update(dict.fromkeys(path.parents[:4]))
         self.dirty.pop(queue, None)
-        self._waiting_bytes = self._waiting_bytes - written_bytes if self.dirty else 0
+        self._waiting_bytes -= written_bytes
 
     async def sync(self) -> None:
         """Sync, in a thread, everything written before this call.
@@ -337,7 +347,7 @@ class ConsumeQueues:
             # wait in between: the queue may begin again meanwhile.
             first = queue.read(queue.min_offset, 1)
             if first and first[0].physical_offset < pos:
-                queue.reset(0)
+                self.reset(queue, 0)
 
     async def remove_unknown(self, topics: set[str]) -> None:
         """Remove the files of all other topics, which a crash may have left after a deletion."""

@@ -271,7 +271,7 @@ class StandaloneDispatcher(Dispatched):
             log.error("%s: messages are missing, and the ones before them cannot be read", what)
         else:
             raise WrongQueuesError(what)
-        queue.reset(offset)
+        self.queues.reset(queue, offset)
 
     def dropped(self, end: int) -> None:
         """The records staged after byte `end` were not written."""

@@ -235,7 +235,7 @@ class Startup:
         for row in (*self._rows_at_begin, *self._known_rows()):
             queue = self._queues.get(row.topic, row.queue_id)
             if queue.min_offset == queue.max_offset < row.max_offset:
-                queue.reset(row.max_offset)
+                self._queues.reset(queue, row.max_offset)
 
     def _apply(self, op: Op) -> None:
         self._metadata.apply(self._metadata.applied_index + 1, 0, encode_op(op))

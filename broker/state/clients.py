@@ -5,7 +5,7 @@ its own table, because clients send heartbeats to every broker that they know. S
 ConsumerManager and ProducerManager of RocketMQ.
 """
 
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
 
@@ -132,19 +132,21 @@ class ClientTable(Generic[C]):
         """CLUSTERING or BROADCASTING; None when the group has no member."""
         return next((part.message_model for part in self._parts(group)), None)
 
-    def known_groups(self) -> dict[str, ConsumerGroup[str]]:
-        """Every consumer group with its connected and inherited members, by client id."""
-        known: dict[str, ConsumerGroup[str]] = {}
+    def known_groups(self) -> Iterator[tuple[str, ConsumerGroup[str]]]:
+        """Yield each consumer group with its connected and inherited members, by client id.
+
+        The table may change between two groups.
+        """
         for name in {**self._consumers, **self.inherited}:
-            parts = self._parts(name)
-            topics = {topic for part in parts for topic in part.subscriptions}
-            known[name] = ConsumerGroup(
-                members={m.client_id: m for part in parts for m in part.clients().values()},
-                subscriptions={t: s for t in topics if (s := self.subscription(name, t))},
-                consume_type=parts[0].consume_type,
-                message_model=parts[0].message_model,
-            )
-        return known
+            if parts := self._parts(name):
+                topics = {topic for part in parts for topic in part.subscriptions}
+                known = ConsumerGroup(
+                    members={m.client_id: m for part in parts for m in part.clients().values()},
+                    subscriptions={t: s for t in topics if (s := self.subscription(name, t))},
+                    consume_type=parts[0].consume_type,
+                    message_model=parts[0].message_model,
+                )
+                yield name, known
 
     def _parts(self, group: str) -> list[ConsumerGroup[C] | ConsumerGroup[str]]:
         """The connected and the inherited part of a group, if it has them."""
@@ -297,12 +299,12 @@ class ClientTable(Generic[C]):
 
     # --- consumers of other nodes -------------------------------------------------------------
 
-    def export(self, now_ms: int) -> KnownConsumers:
-        """Return the consumers for another node's `inherit`.
+    def export(self, now_ms: int) -> Iterator[KnownGroup]:
+        """Yield the consumers for another node's `inherit`.
 
         ledgermq's own clients are left out: they send a heartbeat to a new leader at once.
         """
-        groups = [
+        groups = (
             KnownGroup(
                 group_name=name,
                 consume_type=group.consume_type,
@@ -320,9 +322,9 @@ class ClientTable(Generic[C]):
                     if m.language != OWN_LANGUAGE
                 ],
             )
-            for name, group in self.known_groups().items()
-        ]
-        return KnownConsumers(groups=[group for group in groups if group.members])
+            for name, group in self.known_groups()
+        )
+        return (group for group in groups if group.members)
 
     def inherit(self, known: KnownConsumers, now_ms: int) -> None:
         """Replace the inherited consumers by those of the leader that are not connected here."""

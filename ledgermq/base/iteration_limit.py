@@ -58,14 +58,18 @@ class IterationLimit:
         if self.is_over(0.5):
             await asyncio.sleep(0)
 
-    async def join(self, parts: Iterable[bytes]) -> bytes:
-        """Join parts that take time to make; others are served between two of them."""
+    async def gather(self, items: Iterable[T]) -> list[T]:
+        """List items that take time to make; others are served between two of them."""
         async with self._building:
-            made: list[bytes] = []
-            for part in parts:
-                made.append(part)
+            made: list[T] = []
+            for item in items:
+                made.append(item)
                 await self.pause()
-        return b"".join(made)
+        return made
+
+    async def join(self, parts: Iterable[bytes]) -> bytes:
+        """`gather` parts, and join them."""
+        return b"".join(await self.gather(parts))
 
     def put_off(self, work: Callable[[], None], *, is_single: bool = False) -> None:
         """Run `work`, which should be short, in a later loop iteration.

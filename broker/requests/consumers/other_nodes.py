@@ -3,10 +3,10 @@
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.clients import HeartbeatChange
-from ledgermq.remoting.bodies.known_consumers import HeldPulls
+from ledgermq.remoting.bodies.known_consumers import HeldPulls, KnownConsumers
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
-from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.client import NotifyConsumerIdsChangedRequest
 
 
@@ -22,16 +22,20 @@ def notify(
 
 
 @serves(RequestCode.GET_KNOWN_CONSUMERS)
-def consumers(
+async def consumers(
     broker: RequestContext, connection: Connection, _command: RemotingCommand
-) -> HandlerResult:
+) -> RemotingCommand:
     """The consumers that this node knows."""
-    return connection.answer(lambda: broker.clients.export(broker.manager.now_ms()))
+    groups = await connection.limits.iteration.gather(
+        broker.clients.export(broker.manager.now_ms())
+    )
+    return await connection.answer_parts(KnownConsumers(groups=groups).encode_parts())
 
 
 @serves(RequestCode.GET_HELD_PULLS)
-def held_pulls(
+async def held_pulls(
     broker: RequestContext, connection: Connection, _command: RemotingCommand
-) -> HandlerResult:
+) -> RemotingCommand:
     """The pulls that wait for messages at this node."""
-    return connection.answer(lambda: HeldPulls(pulls=broker.polling.pulls()))
+    pulls = await connection.limits.iteration.gather(broker.polling.pulls())
+    return await connection.answer_parts(HeldPulls(pulls=pulls).encode_parts())

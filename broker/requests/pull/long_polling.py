@@ -136,9 +136,14 @@ class LongPolling:
         """Number of pulls that are held for the queue."""
         return len(self.held.get(topic, {}).get(queue_id, ()))
 
-    def pulls(self) -> list[tuple[str, str, int]]:
-        """Return consumer group, topic and queue id of each held pull of an open connection."""
-        return [(p.group, *p.queue) for p in self._all() if p.queue and not p.is_closed()]
+    def holds(self, group: str, topic: str, queue_id: int) -> bool:
+        """Whether a consumer group waits for the queue on an open connection."""
+        pulls = self.held.get(topic, {}).get(queue_id, ())
+        return any(pull.group == group and not pull.is_closed() for pull in pulls)
+
+    def pulls(self) -> Iterator[tuple[str, str, int]]:
+        """Yield consumer group, topic and queue id of each held pull of an open connection."""
+        return ((p.group, *p.queue) for p in self._all() if p.queue and not p.is_closed())
 
     def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> Held | None:
         """Run and return the pull that waits longest and accepts a message, if there is one.

@@ -50,7 +50,7 @@ async def join(group):
 
 
 def held(group):
-    return sum(len(app.requests.polling.pulls()) for app in group.apps.values())
+    return sum(len([*app.requests.polling.pulls()]) for app in group.apps.values())
 
 
 async def kill_leader(group):
@@ -120,7 +120,7 @@ async def test_a_node_that_leads_soon_after_its_start_knows_and_wakes_the_consum
     await group.followers()
     await until(lambda: old.log.transfer(name) or young.node.ready, what="the young leader")
     await group.crash(old.config.dleger_self_id)
-    await until(lambda: len(young.requests.polling.pulls()) == QUEUES, what="new pulls")
+    await until(lambda: len([*young.requests.polling.pulls()]) == QUEUES, what="new pulls")
     assert young.clients.consumer_group("CG") is None
     assert (sorted(first.queues), sorted(second.queues)) == ([0, 2], [1, 3])
     leaving = {"clientID": "client-1", "consumerGroup": "CG"}

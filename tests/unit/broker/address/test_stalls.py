@@ -6,6 +6,7 @@ from ledgermq.broker.address.stalls import Verdict, judge, may_wake
 from ledgermq.broker.state.clients import INHERITED_MS, ClientTable, ConsumerGroup, Member
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
+from ledgermq.remoting.bodies.known_consumers import KnownConsumers
 from ledgermq.remoting.bodies.stats import MessageQueue
 
 ZERO, ONE = (MessageQueue(topic="T", broker_name="g", queue_id=n) for n in range(2))
@@ -70,8 +71,8 @@ def test_inherited_consumers_last_until_their_heartbeat_or_its_absence():
     leader, young, younger = ClientTable(), ClientTable(), ClientTable()
     for client_id, language in (("a", "GO"), ("b", "JAVA"), ("own", "PYTHON")):
         join(leader, client_id, 1000, language, version=2)
-    young.inherit(leader.export(6000), 0)
-    younger.inherit(young.export(0), 0)
+    young.inherit(KnownConsumers(groups=list(leader.export(6000))), 0)
+    younger.inherit(KnownConsumers(groups=list(young.export(0))), 0)
     join(younger, "a", 0)
     assert younger.consumer_ids("CG") == ["a", "b"]
     assert younger.subscription("CG", "T").sub_version == 2
