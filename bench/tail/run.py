@@ -72,7 +72,8 @@ def _window(site: Site, crowd: Program, java: Program | None, name: str) -> Row:
     with proc.usage({**site.peer.processes, **{n: p.pid for n, p in loads.items()}}) as used:
         for load in loads.values():
             load.proceed()
-        notes = dict(next(steps) or {})
+        own = next(steps)
+        notes = dict(own or {})
         time.sleep(max(end_s - time.monotonic(), 0))
     for load in loads.values():
         load.proceed()

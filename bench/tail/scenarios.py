@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
 from bench import proc, programs
-from bench.peers import listens, secured
+from bench.peers import PeerError, listens, secured
 from tests.support import wait_until
 from tests.support.ports import reserve_port
 
@@ -26,7 +26,10 @@ _POLL_S = 0.5
 def _until(is_met: Callable[[], bool], what: str) -> dict[str, float]:
     """Wait, and ask seldom: each question is work for a broker."""
     begin = time.monotonic()
-    wait_until(lambda: time.sleep(_POLL_S) or is_met(), _PATIENCE_S, what)
+    while not is_met():
+        if time.monotonic() > begin + _PATIENCE_S:
+            raise PeerError(f"waited {_PATIENCE_S} s for {what}")
+        time.sleep(_POLL_S)
     return {"seconds": round(time.monotonic() - begin, 1)}
 
 
@@ -38,7 +41,7 @@ def _catch_up(site: Site, name: str) -> dict[str, float]:
     """Start a node, and wait until it has nearly the leader's log."""
     site.peer.restart(name)
     address = site.peer._node(name).address
-    return _until(lambda: _log_end(site) - _log_end(site, address) < 5e6, f"{name} has caught up")
+    return _until(lambda: _log_end(site) - _log_end(site, address) < 5e6, f"the log of {name}")
 
 
 def _admin(site: Site, *words: str) -> dict[str, float]:

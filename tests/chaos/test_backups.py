@@ -86,6 +86,7 @@ def test_an_old_copy_of_a_store_elects_no_leader(tmp_path: Path) -> None:
     """Only the leader and the original of the copy have the last messages."""
     with three_nodes(tmp_path / "cluster") as cluster:
         leader = cluster.leader()
+        assert leader is not None
         copied, behind = (node for node in cluster.nodes if node is not leader)
         cluster.kill9(copied)
         shutil.copytree(copied.folder / "store", tmp_path / "copy")
