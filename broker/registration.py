@@ -46,8 +46,8 @@ from ledgermq.remoting.names import INTERNAL_TOPIC, PERM_INHERIT, PERM_READ, PER
 
 from .config.fields import BrokerConfig
 from .config.own_address import has_ip
-from .due_topics import PART_TOPICS, DueTopics
 from .log.engine import Engine
+from .state.due_topics import PART_TOPICS, DueTopics
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ledgermq.base import iteration_limit
-from ledgermq.broker.due_topics import DueTopics
+from ledgermq.broker.state.due_topics import DueTopics
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.remoting.bodies import base
