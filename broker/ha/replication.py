@@ -56,7 +56,7 @@ class Replication(BrokerService):
             return
         slaves = await self._registrar.slaves()
         committed = await committed_at(slaves, self._sign, self._security.client)
-        own = from_table(engine.node.offset_table().offset_table)
+        own = from_table(dict(engine.node.offset_rows()))
         moved = {
             # A slave may have messages that this master has lost.
             key: min(offset, engine.reader.max_offset(*key[1:]))

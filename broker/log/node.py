@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.fields import BrokerConfig
@@ -311,13 +311,17 @@ class BrokerNode(ABC):
         buffered = self._offsets.get(group, topic, queue_id)
         return buffered if buffered is not None else self.metadata.offset(group, topic, queue_id)
 
-    def offset_table(self) -> ConsumerOffsetTable:
-        """The offsets of all consumer groups, including buffered ones."""
-        table = self.metadata.offset_table()
+    def offset_rows(self) -> Iterator[tuple[str, dict[int, int]]]:
+        """The offsets of all consumer groups by "topic@group", including buffered ones."""
         moved = to_table({(group, topic, q): offset for group, topic, q, offset in self._offsets})
-        for name, queues in moved.items():
-            table.offset_table[name] = table.offset_table.get(name, {}) | queues
-        return table
+        for name, queues in self.metadata.offset_rows():
+            yield name, queues | moved.pop(name, {})
+        yield from moved.items()
+
+    def empty_offset_table(self) -> ConsumerOffsetTable:
+        """The table for `offset_rows`, without them."""
+        version = self.metadata.version_of(self.metadata.offset_version)
+        return ConsumerOffsetTable(data_version=version)
 
     def flush_offsets(self) -> None:
         """Write changed consumer offsets now, not at the next interval."""

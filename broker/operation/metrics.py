@@ -73,7 +73,7 @@ class BrokerMetrics:
         figures = Figures(
             cluster=config.broker_cluster_name, node_type="broker", node_id=config.broker_name
         )
-        self._add_messages(figures)
+        await self._add_messages(figures)
         self._add_latencies(figures)
         await asyncio.sleep(0)  # thousands of topics or clients take some time
         await self._add_clients(figures)
@@ -87,7 +87,7 @@ class BrokerMetrics:
             await add_consumer_groups(figures, config, self.consumer_watch)
         return figures
 
-    def _add_messages(self, figures: Figures) -> None:
+    async def _add_messages(self, figures: Figures) -> None:
         stats = self.engine.stats
         stored = stats.topic_puts.totals()
         figures.counter(
@@ -112,11 +112,11 @@ class BrokerMetrics:
             _samples(stats.group_get_bytes.totals().items(), self._group_of),
         )
         # 0 for the others: Prometheus sees no growth in the first value of a counter.
-        given_up = dict.fromkeys(self.clients.consumer_groups(), 0) | {
-            topic.removeprefix(DLQ_PREFIX): count
-            for topic, count in stored.items()
-            if topic.startswith(DLQ_PREFIX)
-        }
+        given_up = dict.fromkeys(self.clients.consumer_groups(), 0)
+        for topic, count in stored.items():
+            if topic.startswith(DLQ_PREFIX):
+                given_up[topic.removeprefix(DLQ_PREFIX)] = count
+            await self.iteration.pause()
         figures.counter(
             "rocketmq_send_to_dlq_messages_total",
             "Messages given up after their last delivery",
@@ -233,7 +233,7 @@ class BrokerMetrics:
 
     async def _add_lags(self, figures: Figures) -> None:
         lags: dict[str, list[tuple[str, int]]] = {"lag": [], "inflight": [], "ready": []}
-        for name, offsets in self.engine.node.offset_table().offset_table.items():
+        for name, offsets in self.engine.node.offset_rows():
             lag, inflight = await self._lag(name, offsets)
             for kind, value in (("lag", lag), ("inflight", inflight), ("ready", lag - inflight)):
                 lags[kind].append((name, value))

@@ -57,9 +57,9 @@ class SlaveNode(StandaloneNode):
         await self._saved(self._tables.save_offsets())
 
     @override
-    def offset_table(self) -> ConsumerOffsetTable:
-        """The offsets of all groups; a master that starts takes `for_master`."""
-        table = super().offset_table()
+    def empty_offset_table(self) -> ConsumerOffsetTable:
+        """A master that starts takes `for_master`."""
+        table = super().empty_offset_table()
         table.for_master = to_table(self.for_master) or None
         return table
 

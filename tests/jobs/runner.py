@@ -17,6 +17,8 @@ from .results import Outcome
 
 # Three times a job's normal maximum, because the machine may be busy.
 HANG_S = 1800
+# A job of low priority gets almost no CPU time while the machine is busy.
+_STARVED = 5
 _CLEAN_UP_S = 30
 _POLL_S = 0.1
 # In a command: the file for pytest's report.
@@ -57,7 +59,7 @@ class _Process:
     def poll(self) -> Ended | None:
         """Return the outcome once the job has ended or hangs."""
         code, seconds = self._process.poll(), time.monotonic() - self._started_s
-        if code is None and seconds < HANG_S:
+        if code is None and seconds < HANG_S * (_STARVED if self.job.load is Load.COMPUTES else 1):
             return None
         self.stop()
         if code == EXIT_NOT_RUN:

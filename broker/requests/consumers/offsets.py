@@ -1,6 +1,7 @@
 """Consumer offsets."""
 
 import asyncio
+from collections.abc import Iterator
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
@@ -102,11 +103,19 @@ async def _answer_to_go() -> RemotingCommand:
 
 
 @serves(RequestCode.GET_ALL_CONSUMER_OFFSET)
-def all_offsets(
+async def all_offsets(
     broker: RequestContext, connection: Connection, command: RemotingCommand
-) -> HandlerResult:
+) -> RemotingCommand:
     """The offsets of all groups."""
-    return connection.answer(broker.node.offset_table, standard=command.reads_standard_json)
+
+    def parts() -> Iterator[bytes]:
+        table = broker.node.empty_offset_table()
+        for name, queues in broker.node.offset_rows():
+            table.offset_table[name] = queues
+            yield b""  # other requests may run
+        yield from table.encode_parts(standard=command.reads_standard_json)
+
+    return await connection.answer_parts(() if connection.closed else parts())
 
 
 @serves(RequestCode.GET_ALL_DELAY_OFFSET)

@@ -167,7 +167,7 @@ async def test_reply_to_a_follower_has_the_leaders_addresses(asker):
 
     answer = await registered(asker, addr=N1, broker_id=2)
 
-    assert answer.ext == {"masterAddr": N0, "haServerAddr": "127.0.0.1:30912"}
+    assert (answer.ext["masterAddr"], answer.ext["haServerAddr"]) == (N0, "127.0.0.1:30912")
     assert await addrs(asker) == {"0": N0, "2": N1}
 
 

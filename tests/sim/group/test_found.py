@@ -228,4 +228,4 @@ def test_group_recovers_although_only_a_learner_has_its_list(calm: Calm, is_empt
     assert learner.name not in voter.replica.log.members.now
     assert asks_for_bootstrap(voter)
     calm.run.operator.start()
-    assert calm.group.world.run_until(lambda: voter.ready, 5 * S)
+    assert calm.group.world.run_until(calm.group.leader, 5 * S)

@@ -145,7 +145,9 @@ async def test_a_slow_fsync_shows_in_all_histograms(tmp_path, in_group, send) ->
         disk.is_slow = True
         await ask(topic_request("T", 1))
         before = await scrape(port)
-        await asyncio.gather(*(ask(send("T")) for _ in range(5)))
+        # One by one: an fsync may cover the next write too, whose own fsync then takes no time.
+        for _ in range(2):
+            await ask(send("T"))
         after = await scrape(port)
     finally:
         disk.is_slow = False
@@ -156,7 +158,7 @@ async def test_a_slow_fsync_shows_in_all_histograms(tmp_path, in_group, send) ->
         old, new = ({s.get("le"): value for s, value in m[name]}[le] for m in (before, after))
         return new - old
 
-    assert growth(f"{SEND}_count") == 5
+    assert growth(f"{SEND}_count") == 2
     for name, per_s in ((SEND, 1000), (COMMIT, 1), (FSYNC, 1)):
         count = growth(f"{name}_count")
         assert count == growth(f"{name}_bucket", "+Inf") >= 1

@@ -10,6 +10,7 @@ import pytest
 from ledgermq.base import iteration_limit
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.group.exports import Exports
+from ledgermq.broker.requests.consumers.offsets import all_offsets
 from ledgermq.broker.requests.pull import long_polling
 from ledgermq.broker.requests.pull.long_polling import HeldPull
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
@@ -78,7 +79,8 @@ def jobs_of(group, app):
 
     async def called(function, *arguments):
         function(*arguments)
-        await asyncio.sleep(0.01)
+        for _ in range(30):
+            await asyncio.sleep(0)
 
     async def scrape():
         await app._metrics._make_text()
@@ -89,6 +91,8 @@ def jobs_of(group, app):
         "queue files": app.dispatcher.queues.flush_some,
         "exports": service_of(app, Exports).write,
         "scrape": scrape,
+        "all offsets": lambda: all_offsets(app.requests, client(), request(43)),
+        "new leader": lambda: called(app.requests.layouts.lead, True),
         "silent clients": lambda: called(app.requests.manager.expire),
         "held pulls": lambda: asyncio.sleep(0.25),
         "changed topic": lambda: called(app.requests.polling.wake_topic, "Other"),
@@ -108,6 +112,7 @@ async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, 
         await app.dispatcher._flush_task
         for running in (service_of(app, Exports)._task, *app._timers.values()):
             running.cancel()
+        app.requests.consumer_watch.lead(False)
         monkeypatch.setattr(long_polling, "_MAX_CHECKED", 50)
         for first, end in zip((0, *SIZES), SIZES, strict=False):
             grow(app, first, end)

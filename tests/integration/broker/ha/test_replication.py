@@ -386,7 +386,7 @@ async def test_a_slave_takes_no_offsets_that_are_ahead_of_its_log(pair: Pair) ->
     await pair.master.commit(1)
     for _ in range(2):
         await pair.tables()
-        assert pair.slave.app.node.offset_table().offset_table == {"T@CG": {0: 0}}
+        assert dict(pair.slave.app.node.offset_rows()) == {"T@CG": {0: 0}}
     await pair.slave.restart()
     await pair.same()
     await pair.tables()

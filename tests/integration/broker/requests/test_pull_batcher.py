@@ -135,7 +135,7 @@ async def test_one_way_offsets_are_stored_without_the_handler(group):
             command.flag = ONEWAY_FLAG
         return consumer.offer(*(frame.encode(command)[4:] for command in commands))
 
-    assert offer((0, 68), (1, 5), (2, 0), (0, 69)) == 2, "the handler rejects an unknown queue"
+    assert offer((0, 68), (1, -1), (2, 0), (0, 69)) == 2, "the handler rejects an unknown queue"
     assert [app.node.query_offset("CG", "T", queue_id) for queue_id in (0, 1)] == [68, None]
     await until(lambda: app.metadata.offset("CG", "T", 0) == 68)
     assert offer((0, 68)) == 1

@@ -121,7 +121,7 @@ async def test_the_table_of_offsets_shows_unsaved_ones_without_applying_them(
         node = broker.app.node
         await node.put_offsets({("CG", "T", 0): 1})
         await broker.commit(3)
-        assert node.offset_table().offset_table["T@CG"] == {0: 3}
+        assert dict(node.offset_rows())["T@CG"] == {0: 3}
         assert node.metadata.offset("CG", "T", 0) == 1
 
 
