@@ -4,6 +4,7 @@ import asyncio
 import gc
 import sys
 import weakref
+from contextvars import ContextVar, copy_context
 
 import pytest
 
@@ -26,6 +27,12 @@ from tests.support.requests import pull_request
 from tests.unit.broker.fakes import client, topic
 
 SIZES = 600, 1800
+IS_COUNTED = ContextVar("is_counted", default=False)
+# These jobs run in tasks and timers that the broker has started earlier.
+FILES = {
+    "registration": ("registration.py", "due_topics.py", "route_table.py", "bodies/base.py"),
+    "held pulls": ("long_polling.py",),
+}
 
 
 def grow(app, first, end):
@@ -48,18 +55,23 @@ def grow(app, first, end):
         app.requests.polling.hold(name, 0, held)
 
 
-async def lines_of(work):
-    """Return the most lines that one iteration of the loop runs during the work."""
-    lines = [0]
+async def lines_of(work, files):
+    """Return the most lines that the work, or code in these files, runs in one loop iteration."""
+    lines, context = [0], copy_context()
+    context.run(IS_COUNTED.set, True)
 
-    def trace(_frame, _event, _argument):
+    def count(_frame, _event, _argument):
         lines[-1] += 1
-        return trace
+        return count
+
+    def trace(frame, _event, _argument):
+        is_counted = IS_COUNTED.get() or any(part in frame.f_code.co_filename for part in files)
+        return count if is_counted else None
 
     before = sys.gettrace()
     sys.settrace(trace)
     try:
-        task = asyncio.ensure_future(work())
+        task = asyncio.create_task(work(), context=context)
         while not task.done():
             lines.append(0)
             await asyncio.sleep(0)
@@ -106,22 +118,16 @@ async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, 
         app, longest = await group.leader(), {}
         await until(lambda: all(due.parts_on for due in app.registrar._due.values()))
         await app._metrics._make_text()  # it imports a library
-        # Other jobs must not share an iteration with the one that is counted.
+        # The broker must not do these jobs by itself before they are counted.
         app.dispatcher._keeper.active = False
-        app.dispatcher._keeper.stop()
-        await app.dispatcher._flush_task
-        for running in (service_of(app, Exports)._task, *app._timers.values()):
-            running.cancel()
-        app.requests.consumer_watch.lead(False)
+        service_of(app, Exports)._task.cancel()
         monkeypatch.setattr(long_polling, "_MAX_CHECKED", 50)
         for first, end in zip((0, *SIZES), SIZES, strict=False):
             grow(app, first, end)
             for name, job in jobs_of(group, app).items():
-                # During its long wait, other timers of the broker may run too.
-                tries = [await lines_of(job) for _ in range(3 if name == "held pulls" else 1)]
-                longest.setdefault(name, []).append(min(tries))
+                longest.setdefault(name, []).append(await lines_of(job, FILES.get(name, ())))
         app.dispatcher.serving = False  # its units are made up
-    # A heartbeat or a timer may add a few hundred lines.
+    assert min(min(lines) for lines in longest.values()) > 10
     assert {job: n for job, n in longest.items() if n[1] > 1.2 * n[0] + 1000} == {}
 
 
