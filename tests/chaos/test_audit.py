@@ -1,5 +1,6 @@
 """The audit and the faults on a real cluster; the tests take the watch's samples themselves."""
 
+import tracemalloc
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
@@ -11,6 +12,7 @@ from ledgermq import sync, testing
 from ledgermq.local.chaos.audit import read_audit
 from ledgermq.local.chaos.faults_program import program_faults
 from ledgermq.local.chaos.record import Audit
+from ledgermq.local.chaos.redelivery import store_twice
 from ledgermq.local.chaos.traffic import Traffic
 from ledgermq.local.chaos.watch import Watch
 from ledgermq.local.cluster import wait_for
@@ -63,21 +65,46 @@ def test_filtered_messages_are_not_left(shop: Shop, subscription: dict[str, Any]
     assert [group.left for group in shop.audit().groups] == [1]
 
 
+def test_filtered_messages_are_no_backlog(shop: Shop) -> None:
+    with sync.PullConsumer("stock", {"Orders": "paid"}):
+        shop.look("stock")
+    for tag, backlog in [("new", 0), ("paid", 1), ("new", 1), ("paid", 2)]:
+        shop.send("Orders", "order", tag=tag)
+        with sync.PullConsumer("stock", {"Orders": "paid"}):
+            shop.look("stock")
+        assert shop.watch.groups["stock"].audit.backlog[-1][1] == backlog
+
+
+def test_the_audit_holds_one_decompressed_body_at_a_time(shop: Shop) -> None:
+    for _ in range(32):
+        shop.send("Orders", bytes(4 << 20))
+    tracemalloc.start()
+    try:
+        assert [topic.sent_twice for topic in shop.audit().topics] == [31]
+        assert len(list(store_twice(shop.traffic, "Orders", 1))) == 1
+        assert tracemalloc.get_traced_memory()[1] < 32 << 20
+    finally:
+        tracemalloc.stop()
+
+
 def test_the_same_body_for_another_ordering_key_is_not_a_duplicate(shop: Shop) -> None:
     for customer in ("Ann", "Bob", "Cleo", "Ann"):
         shop.send("Orders", "open", key=customer)
     assert [topic.sent_twice for topic in shop.audit().topics] == [1]
 
 
-@pytest.mark.parametrize("is_created_again", [False, True])
-def test_a_deleted_topic_makes_the_audit_incomplete(shop: Shop, is_created_again: bool) -> None:
+@pytest.mark.parametrize("sent_afterwards", [None, 0, 3])
+def test_a_deleted_topic_makes_the_audit_incomplete(
+    shop: Shop, sent_afterwards: int | None
+) -> None:
     shop.send("Orders", "order 1")
     shop.send("Orders", "order 2")
-    with sync.PullConsumer("stock", "Orders", start="earliest"):
-        shop.look("stock")
+    assert wait_for(lambda: shop.watch.look(shop.traffic) or shop.watch.witnesses or None, 60)
     shop.admin.delete_topic("Orders")
-    if is_created_again:
+    if sent_afterwards is not None:
         shop.admin.create_topic("Orders", queues=1)
+        for number in range(sent_afterwards):
+            shop.send("Orders", f"order {number}")
     assert shop.audit().incomplete == [
         "cannot count the deleted messages of Orders; do not delete the topic during the run"
     ]
@@ -101,6 +128,49 @@ def test_deliver_again_spares_what_a_simple_consumer_skipped_at_its_start(shop: 
         [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
         with kind.bring(NO_FIELD, Random(1)) as victims:
             assert victims == ()
+
+
+def consume(shop: Shop, consumer: sync.PullConsumer, count: int) -> None:
+    """Send, poll and commit messages one by one, with a sample after each."""
+    for _ in range(count):
+        shop.send("Orders", "wanted")
+        assert [m.body for m in consumer.poll(timeout=60)] == [b"wanted"]
+        consumer.commit()
+        shop.look("stock")
+
+
+def deliver_again(shop: Shop) -> tuple[str, ...]:
+    [kind] = program_faults(shop.traffic, shop.watch, 1, ["deliver again"])
+    with kind.bring(NO_FIELD, Random(1)) as victims:
+        return victims
+
+
+def test_deliver_again_does_not_undo_a_seek_forward(shop: Shop) -> None:
+    with sync.PullConsumer("stock", "Orders", start="earliest") as consumer:
+        consume(shop, consumer, 2)
+        for _ in range(5):
+            shop.send("Orders", "skipped")
+        consumer.seek(consumer.assigned()[0], "latest")
+        consumer.commit()
+        assert deliver_again(shop) == ()
+        consume(shop, consumer, 3)
+        assert deliver_again(shop) == ("stock",)
+        assert {m.body for m in consumer.poll(timeout=60)} == {b"wanted"}
+
+
+def test_deliver_again_does_not_undo_an_uncommitted_seek_backwards(shop: Shop) -> None:
+    with sync.PullConsumer("stock", "Orders", start="earliest") as consumer:
+        consume(shop, consumer, 4)
+        consumer.seek(consumer.assigned()[0], 0)
+        assert deliver_again(shop) == ()
+        assert consumer.poll(max=1, timeout=60)[0].queue_offset == 0
+
+
+def test_deliver_again_does_not_hide_what_a_killed_worker_lost(shop: Shop) -> None:
+    with sync.PullConsumer("stock", "Orders", start="earliest") as consumer:
+        consume(shop, consumer, 4)
+        shop.watch.protect_stored()
+        assert deliver_again(shop) == ()
 
 
 def test_deliver_again_passes_over_a_topic_without_a_victim(shop: Shop) -> None:

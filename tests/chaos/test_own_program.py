@@ -144,6 +144,24 @@ def test_a_program_that_stops_halfway_fails_only_with_expect(shop: Path) -> None
     assert "WARNING: the fault 'kill the proxy' found no victim" in done.stderr
 
 
+@pytest.mark.parametrize("has_toxiproxy", [False, True])
+def test_the_repeat_of_a_stored_send_that_failed_is_once(shop: Path, has_toxiproxy: bool) -> None:
+    option = f"--toxiproxy {toxiproxy()}" * has_toxiproxy
+    only = "--only 'lose responses' --faults 1 --expect once"
+    done = run(shop, f"ledgermq chaos {option} {only} -- python orders.py")
+    assert done.returncode == 0, done.stderr
+    assert " again: " in done.stdout
+    topic = audit(shop)["topics"]["Orders"]
+    assert topic["after_failed_send"] == 1, done.stderr
+    assert topic["messages"] == 300 + topic["duplicates"]
+
+
+def test_the_time_limit_fails_a_program_without_a_check(shop: Path) -> None:
+    done = run(shop, f"{CALM} --time-limit 1 -- sleep 600")
+    assert done.returncode == 1
+    assert "FAILED: the program did not end within 1 s" in done.stderr
+
+
 def test_the_audit_finds_what_offsets_do_not_show(shop: Path) -> None:
     (shop / "careless.py").write_text(CARELESS)
     done = run(shop, f"{CALM} --expect consumed --expect once -- python careless.py")
@@ -186,6 +204,7 @@ def test_the_page_lists_every_fault() -> None:
     # In a process of its own: other tests add their faults to the catalogue.
     code = "from ledgermq.local.chaos.command import _POSSIBLE; print(*_POSSIBLE, sep='\\n')"
     possible = subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()
+    table = table.partition("\n- ")[0]
     assert set(re.findall(r"(?<= )`(\w[^`]+)`", table)) == set(possible)
 
 

@@ -26,6 +26,7 @@ _ALONE = {"tests/interop/test_java_failover.py", "tests/chaos/test_silent_hosts.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
     "tests/chaos/test_payments.py": 3,
+    "tests/chaos/test_orders.py": 10,
     "tests/drill/test_celery_control.py": 2,
 }
 

@@ -1,9 +1,8 @@
 """Reads what the brokers have stored about a user's program, after it has ended."""
 
-import time
 from array import array
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
@@ -11,47 +10,60 @@ import msgspec
 
 from ledgermq import MessageExt, MessageQueue, QueueLag
 from ledgermq.broker.delivery.invisible import Ended, GroupQueue, Handle, Note
-from ledgermq.broker.filter.sql import compile_filter
 from ledgermq.local.cluster import wait_for
 from ledgermq.remoting import names
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.message import PropertyName
 
+from .backlog import filter_of
+from .duplicates import Duplicates
 from .figures import MS
-from .record import Audit, GroupAudit, Place, Span, TopicAudit
+from .record import Audit, GroupAudit, Place, Span, TopicAudit, clock_shift_ns
 from .traffic import Traffic, Unanswered, is_own_topic
-from .watch import MAX_GROUPS, Progress, Watch
+from .watch import MAX_GROUPS, Progress, Watch, witness_of
 
 # The audit keeps about 200 bytes for each message of the topic that it reads.
 MAX_MESSAGES = 500_000
 PATIENCE_S = 60
 _TIMEOUT_S = 10.0
+# Resolution of `Audit.active_ns`.
+_ACTIVE_MS = 100
 
 
-def read_audit(name_servers: str, watch: Watch, limit: int = MAX_MESSAGES) -> Audit:
-    """Return the audit; it reads `limit` messages of the program and as many internal ones."""
+def read_audit(
+    name_servers: str, watch: Watch, limit: int = MAX_MESSAGES, unconfirmed: Sequence[Span] = ()
+) -> Audit:
+    """Return the audit; it reads `limit` messages of the program and as many internal ones.
+
+    For `unconfirmed` see `Duplicates`.
+    """
+    return _persist(
+        name_servers, lambda traffic: _Reading(traffic, watch, limit).audit(unconfirmed)
+    )
+
+
+def read_backlog(name_servers: str, watch: Watch) -> Audit:
+    """Return the part of the audit that says what consumers will still get."""
+    present = watch.without_history()
+    return _persist(
+        name_servers, lambda traffic: _Reading(traffic, present, MAX_MESSAGES).backlog()
+    )
+
+
+def _persist(name_servers: str, read: Callable[[Traffic], Audit]) -> Audit:
     problem = ""
 
     def attempt() -> Audit | None:
         nonlocal problem
         try:
             with Traffic(name_servers, _TIMEOUT_S) as traffic:
-                return _Reading(traffic, watch, limit).audit()
+                return read(traffic)
         except Unanswered as e:
             problem = str(e)
             return None
 
     found = wait_for(attempt, PATIENCE_S)
     return found or Audit(incomplete=[f"could not read the brokers for {PATIENCE_S} s: {problem}"])
-
-
-def _filter_of(subscription: SubscriptionData) -> Callable[[MessageExt], bool] | None:
-    """Return the predicate of a subscription; None if it takes all messages."""
-    if subscription.expression_type == "SQL92":
-        sql = compile_filter(subscription.sub_string)
-        return lambda message: sql.matches(message.properties)
-    tags = {tag.strip() for tag in subscription.sub_string.split("||")} - {""}
-    return None if not tags or "*" in tags else lambda message: message.tag in tags
 
 
 class _Reading:
@@ -67,8 +79,10 @@ class _Reading:
         self._read_so_far = Counter[bool]()
         # The offset after the newest popped message; the watch's samples may be older.
         self._popped_until = Counter[GroupQueue]()
+        self._shift_ns = clock_shift_ns()
+        self._active_ms: set[int] = set()
 
-    def audit(self) -> Audit:
+    def backlog(self) -> Audit:
         found = self._found
         # In the order in which messages move: a message may count twice, but none is missed.
         found.open_transactions = self._open_transactions()
@@ -83,18 +97,30 @@ class _Reading:
         found.groups.sort(key=lambda group: group.name)
         if not self._watch.has_all_groups:
             found.incomplete.append(f"stopped counting after {MAX_GROUPS} consumer groups")
-        seen = Counter[str]()
-        for queue, end in self._watch.ends.items():
-            seen[queue.topic] += end
-        for topic in sorted(filter(is_own_topic, {*self._topics, *seen})):
+        return found
+
+    def audit(self, unconfirmed: Sequence[Span]) -> Audit:
+        found = self.backlog()
+        for topic in sorted(filter(is_own_topic, {*self._topics, *self._watch.witnesses})):
             if any((ends := self._ends(topic)).values()):
-                found.topics.append(self._topic(topic, ends))
-            if sum(ends.values()) < seen[topic]:
+                found.topics.append(self._topic(topic, ends, unconfirmed))
+            witness = self._watch.witnesses.get(topic)
+            if witness and not (
+                ends.get(witness.queue) and witness_of(self._traffic, witness.queue) == witness
+            ):
                 found.incomplete.append(
                     f"cannot count the deleted messages of {topic}; do not delete the topic during"
                     " the run"
                 )
+        busy_ns = [at_ns for each in self._watch.groups.values() for at_ns in each.busy_ns]
+        found.active_ns = sorted([*busy_ns, *map(self._run_time, self._active_ms)])
         return found
+
+    def _run_time(self, wall_ms: int) -> int:
+        return wall_ms * MS + self._shift_ns
+
+    def _note_active(self, message: MessageExt) -> None:
+        self._active_ms.add(message.store_timestamp_ms // _ACTIVE_MS * _ACTIVE_MS)
 
     def _ends(self, topic: str) -> dict[MessageQueue, int]:
         """Return the next offset of each queue; nothing if there is no such topic."""
@@ -116,30 +142,24 @@ class _Reading:
                     self._found.incomplete.append(text)
                 return
 
-    def _topic(self, name: str, ends: Mapping[MessageQueue, int]) -> TopicAudit:
+    def _topic(
+        self, name: str, ends: Mapping[MessageQueue, int], unconfirmed: Sequence[Span]
+    ) -> TopicAudit:
         found = TopicAudit(name, sum(ends.values()))
         found.injected = sum(place.topic == name for place in self._watch.copies)
-        ids: set[int] = set()
-        contents: set[int] = set()
+        duplicates = Duplicates(unconfirmed, self._shift_ns)
         times_ms = array("q")
         for message in self._read(ends):
             if Place(name, message.queue_id, message.queue_offset) in self._watch.copies:
                 continue
             times_ms.append(message.store_timestamp_ms)
-            # Hashes of 64 bits: a false duplicate among MAX_MESSAGES has a chance of 10^-8.
-            own_id = hash(message.msg_id)
-            content = hash((message.key, *message.keys, message.tag, message.body))
-            if own_id in ids:
-                # A program may change one message object and send it again, with the same id.
-                found.retried += content in contents
-            else:
-                found.sent_twice += content in contents
-            ids.add(own_id)
-            contents.add(content)
+            self._note_active(message)
+            duplicates.add(message)
+        duplicates.count_into(found)
         if len(times_ms) > 1:
-            shift_ns, ordered = time.monotonic_ns() - time.time_ns(), sorted(times_ms)
+            ordered = sorted(times_ms)
             longest = max(pairwise(ordered), key=lambda pair: pair[1] - pair[0])
-            found.gap = Span(*(ms * MS + shift_ns for ms in longest))
+            found.gap = Span(*map(self._run_time, longest))
             gaps = sorted(later - earlier for earlier, later in pairwise(ordered))
             found.usual_gap_ns = gaps[(len(gaps) - 1) // 2] * MS
         return found
@@ -156,7 +176,7 @@ class _Reading:
         found.left = unacknowledged
         for topic in sorted(found.topics | retries):
             lags = self._lags(found.name, topic)
-            progress.note_highest(lags)
+            progress.note_offsets(lags)
             for lag in lags:
                 key = topic, lag.queue.queue_id
                 highest = max(
@@ -180,7 +200,7 @@ class _Reading:
         """Count the subscribed messages from an offset on, without the injected copies."""
         queue, copies = lag.queue, self._watch.copies
         offsets: Iterable[int] = range(start, lag.end)
-        if subscription and (wants := _filter_of(subscription)):
+        if wants := filter_of(subscription):
             offsets = (
                 m.queue_offset for m in self._traffic.read(queue, start, lag.end) if wants(m)
             )
@@ -203,7 +223,9 @@ class _Reading:
         for topic in (names.SCHEDULE_TOPIC, names.WHEEL_TOPIC):
             lags = [lag for lag in self._lags(names.SCHEDULE_GROUP, topic) if lag.lag]
             ends, starts = {q.queue: q.end for q in lags}, {q.queue: q.committed for q in lags}
-            found.update(m.properties[PropertyName.REAL_TOPIC] for m in self._read(ends, starts))
+            for message in self._read(ends, starts):
+                found[message.properties[PropertyName.REAL_TOPIC]] += 1
+                self._note_active(message)
         return found
 
     def _unacknowledged(self) -> Counter[str]:

@@ -6,6 +6,7 @@ import shlex
 import shutil
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -13,18 +14,20 @@ import click
 from ledgermq.local.errors import TrialError, WrongArgumentError
 from ledgermq.local.typed import program as typed
 
-from . import faults_network
+from . import faults_network, verdict
 from .faults import KINDS
 from .figures import many
-from .findings import CONSUMED, ONCE, summary
-from .record import FOR_PROGRAMS
+from .findings import CONSUMED, ONCE, hits, summary
+from .plan import SERVICE_TIME_LIMIT_S, Plan
+from .record import FOR_PROGRAMS, FOR_SERVICES, INTERRUPTED, OF_WORKERS, ProgramRecord, RunRecord
+from .shrink import MAX_RUNS, Kinds, fails_alike, shrink
 from .toxiproxy_program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
 CATALOGUE = (faults_network,)
 # The group has three brokers.
 _OF_CLUSTER = tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
-_POSSIBLE = [*FOR_PROGRAMS, *_OF_CLUSTER]
+_POSSIBLE = [*FOR_PROGRAMS, *FOR_SERVICES, *_OF_CLUSTER]
 
 
 def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
@@ -36,19 +39,40 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 
 @click.command(context_settings={"allow_interspersed_args": False})
 @click.option(
+    "--worker", "workers", multiple=True, metavar="COMMAND",
+    help="A shell command that runs until it is stopped; may be repeated. It starts before the"
+    " program. Faults end its process group by SIGKILL or SIGTERM, and start it again.",
+)  # fmt: skip
+@click.option(
+    "--check", metavar="COMMAND",
+    help="A shell command that gives the verdict by its exit code. It runs when the program and the"
+    " faults have ended, and the backlog is consumed.",
+)  # fmt: skip
+@click.option(
+    "--time-limit", type=click.IntRange(1), metavar="SECONDS",
+    help="End the program after this time, which fails a run without --check. The backlog and the"
+    f" check each get the same time. By default {SERVICE_TIME_LIMIT_S} with --worker or --check,"
+    " else no limit.",
+)  # fmt: skip
+@click.option(
+    "--shrink", "shrinks", is_flag=True,
+    help=f"After a failure, repeat the run up to {MAX_RUNS} times with fewer kinds of faults, and"
+    " name the smallest set that still fails.",
+)  # fmt: skip
+@click.option(
     "--only", "kinds", multiple=True, type=click.Choice(_POSSIBLE), metavar="FAULT",
     help="Inject only this kind of fault, such as 'deliver again' or 'kill the leader'; may be"
     " repeated. An unknown name lists all.",
 )  # fmt: skip
 @click.option(
     "--no-program-faults", is_flag=True,
-    help="Leave out 'deliver again', 'store twice', 'rebalance' and 'kill the proxy'.",
+    help="Leave out the faults for programs and for services, such as 'deliver again'.",
 )  # fmt: skip
 @click.option(
     "--expect", "expected", multiple=True, type=click.Choice([CONSUMED, ONCE]),
     help="Exit with 1 unless the audit confirms this; may be repeated. consumed: no consumer group"
     " leaves messages or dead letters. once: the program never sends the same keys, tag and body"
-    " again as a new message. A run without messages fails both.",
+    " again as a new message, except after a failed send. A run without messages fails both.",
 )  # fmt: skip
 @click.option(
     "--faults", type=click.IntRange(1), metavar="NUMBER",
@@ -70,6 +94,10 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def chaos(
     *,
+    workers: tuple[str, ...],
+    check: str | None,
+    time_limit: int | None,
+    shrinks: bool,
     kinds: tuple[str, ...],
     no_program_faults: bool,
     expected: tuple[str, ...],
@@ -82,12 +110,11 @@ def chaos(
     """Run a program on a fresh cluster, inject faults, and audit its traffic.
 
     The program finds the name servers in NAMESRV_ADDR, and the endpoint for gRPC clients in
-    ROCKETMQ_ENDPOINT. The exit code is the program's; it is 1 instead of 0 if an --expect fails, or
-    if the brokers do not recover from a fault within 60 s.
+    ROCKETMQ_ENDPOINT. The exit code is the program's, else that of the check. It is 1 instead of 0
+    if an --expect fails, if the brokers do not recover from a fault within 60 s, or if no fault hit
+    the traffic of a run with --worker or --check.
     """
-    # Slow to import, and only needed here.
-    from .program import Plan, run  # noqa: PLC0415
-    from .report import write_report  # noqa: PLC0415
+    from .report import write_report  # noqa: PLC0415 (slow to import)
 
     if not shutil.which(command[0]):
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
@@ -95,28 +122,97 @@ def chaos(
         raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
     if toxiproxy and not os.access(toxiproxy, os.X_OK):
         raise WrongArgumentError(f"--toxiproxy {toxiproxy} is not executable. Run chmod +x on it.")
+    if not all(line.strip() for line in (*workers, "true" if check is None else check)):
+        raise WrongArgumentError("--worker or --check is empty. Give a command line, in quotes.")
+    if not workers and (needing := [kind for kind in kinds if kind in OF_WORKERS]):
+        raise WrongArgumentError(f"--only '{needing[0]}' has no victim. Name one with --worker.")
     server = _toxiproxy_for(kinds, toxiproxy)
     _prepare_folder(out)
-    options = [word for kind in kinds for word in ("--only", kind)]
-    options += ["--no-program-faults"] if no_program_faults else []
-    options += [word for name in expected for word in ("--expect", name)]
-    options += ["--faults", str(faults)] if faults else []
-    options += ["--toxiproxy", str(toxiproxy)] if toxiproxy else []
-    again = shlex.join(["chaos", "--seed", f"{seed:#x}", *options, "--", *command])
-    _tell(f"Starting two name servers, three brokers and mqproxy; seed {seed:#x} ...")
     chosen = _OF_CLUSTER if no_program_faults else kinds or None
-    plan = Plan(command, seed, faults, chosen, server, f"{typed('ledgermq')} {again}", expected)
+    plan = Plan(command, seed, faults, chosen, server, expected, workers, check, time_limit)
+    _tell(f"Starting two name servers, three brokers and mqproxy; seed {seed:#x} ...")
+    record, program = _run(plan, toxiproxy)
+    _tell_result(record, program)
+    page = write_report(out, [record])
+    if shrinks and record.violations:
+        program.shrunk = _shrink(plan, toxiproxy, record, program, out / "shrunk")
+        _tell(program.shrunk)
+        write_report(out, [record])
+    code = verdict.exit_code(record, program)
+    _tell(f"Exit code {code}, {many(len(record.faults), 'fault')}: {page}")
+    sys.exit(code)
+
+
+def _run(plan: Plan, toxiproxy: Path | None) -> tuple[RunRecord, ProgramRecord]:
+    from .program import run  # noqa: PLC0415 (slow to import)
+
     record = run(plan, _tell)
+    record.again = _command_line(plan, toxiproxy)
     assert record.program
-    for line in summary(record, record.program.audit):
+    return record, record.program
+
+
+def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
+    """Return the command that repeats the faults of a plan; `toxiproxy` as the user named it."""
+    is_cluster_only = plan.kinds == _OF_CLUSTER
+    values = {
+        "--seed": [f"{plan.seed:#x}"],
+        "--only": () if is_cluster_only else plan.kinds or (),
+        "--expect": plan.expected,
+        "--faults": [plan.faults],
+        "--toxiproxy": [toxiproxy],
+        "--worker": plan.workers,
+        "--check": [plan.check],
+        "--time-limit": [plan.time_limit_s],
+    }
+    options = [word for name, each in values.items() for v in each if v for word in (name, str(v))]
+    options += ["--no-program-faults"] if is_cluster_only else []
+    return f"{typed('ledgermq')} {shlex.join(['chaos', *options, '--', *plan.command])}"
+
+
+def _tell_result(record: RunRecord, program: ProgramRecord) -> None:
+    for line in summary(record, program.audit):
         _tell(line)
-    for warning in record.program.warnings:
+    for warning in program.warnings:
         _tell(f"WARNING: {warning}")
     for violation in record.violations:
         _tell(f"FAILED: {violation}")
-    code = record.program.exit_code or int(bool(record.violations))
-    _tell(f"Exit code {code}, {many(len(record.faults), 'fault')}: {write_report(out, [record])}")
-    sys.exit(code)
+    if failure := verdict.failure(record, program):
+        _tell(verdict.faults_text(record, failure))
+    if verdict.verdict(record, program) == verdict.NOT_TESTED:
+        _tell(f"NOT TESTED: {verdict.NO_HIT}")
+
+
+def _shrink(
+    plan: Plan, toxiproxy: Path | None, failed: RunRecord, program: ProgramRecord, out: Path
+) -> str:
+    """Repeat a failed run with fewer kinds of faults; return the result in a sentence."""
+    from .report import write_report  # noqa: PLC0415 (slow to import)
+
+    failure = verdict.failure(failed, program)
+    assert failure
+    suspects = [*failure.faults, *hits(failed, program.audit), *failed.faults]
+    smallest = failed
+
+    def fails(kinds: Kinds) -> bool:
+        nonlocal smallest
+        _tell(f"Repeating the run with {', '.join(kinds) or 'no faults'} ...")
+        count = sum(fault.kind in kinds for fault in failed.faults)
+        record, repeated = _run(replace(plan, kinds=kinds, faults=count), toxiproxy)
+        if repeated.own_exit_code == INTERRUPTED:
+            raise KeyboardInterrupt
+        if is_alike := fails_alike(failed, record):
+            smallest = record
+            write_report(out, [record])
+        _tell("That run fails too." if is_alike else "That run does not have the failure.")
+        return is_alike
+
+    kinds, is_minimal = shrink(list(dict.fromkeys(fault.kind for fault in suspects)), fails)
+    if not kinds:
+        return "The run also fails without any fault."
+    limit = "" if is_minimal else f" after {MAX_RUNS} runs"
+    names = ", ".join(kinds)
+    return f"Smallest set of faults that still fails{limit}: {names}. Again: {smallest.again}"
 
 
 def _prepare_folder(out: Path) -> None:

@@ -10,14 +10,16 @@ from functools import partial
 from http.client import HTTPConnection, HTTPException
 from random import Random
 
+from ledgermq import QueueLag
 from ledgermq.local.layout import Node
 from ledgermq.local.settings import LOCAL_HOST
+from ledgermq.remoting.bodies.consumer import ConsumerConnection
 
 from . import redelivery
 from .faults import Kind, Victims
 from .field import Field
 from .record import DELIVER_AGAIN, KILL_PROXY, REBALANCE, STORE_TWICE
-from .traffic import Traffic, Unanswered
+from .traffic import Traffic, Unanswered, is_own_topic
 from .watch import Progress, Watch
 
 _MOST_BACK_S = 3.0
@@ -58,21 +60,36 @@ def _deliver_again(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -
         with suppress(*Unanswered):
             connected = traffic.connected(group)
             with watch.lock:
-                floors = progress.floors.copy()
+                topics = sorted(filter(is_own_topic, progress.floors))
             if not connected or progress.audit.broadcasts:
                 continue
-            has_read_all = connected.consume_from_where == "CONSUME_FROM_FIRST_OFFSET"
-            for topic in rng.sample(sorted(floors), len(floors)):
+            for topic in rng.sample(topics, len(topics)):
                 lags = traffic.admin.lag(group, topic)
                 with watch.lock:
-                    progress.note_highest(lags)
-                floor = None if has_read_all else floors[topic]
+                    progress.note_offsets(lags)
+                    floor = max(progress.floors[topic], watch.floor)
+                if _has_moved_back(traffic, group, connected, lags):
+                    continue
                 with suppress(redelivery.NoVictimError):
                     if count := redelivery.deliver_again(traffic, group, lags, seconds, floor):
                         progress.audit.delivered_again += count
                         victims.append(group)
                         break
     yield tuple(sorted(victims))
+
+
+def _has_moved_back(
+    traffic: Traffic, group: str, connected: ConsumerConnection, lags: list[QueueLag]
+) -> bool:
+    """Whether a pull consumer has an uncommitted seek backwards, which a reset would undo."""
+    if connected.consume_type != "CONSUME_ACTIVELY":
+        return False
+    committed = {(lag.queue.topic, lag.queue.queue_id): lag.committed for lag in lags}
+    return any(
+        0 <= info.commit_offset < committed.get((queue.topic, queue.queue_id), 0)
+        for member in connected.connection_set
+        for queue, info in traffic.running_info(group, member.client_id).mq_table.items()
+    )
 
 
 def _store_twice(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:

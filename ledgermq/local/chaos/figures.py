@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from itertools import pairwise
 
-from .record import FOR_PROGRAMS, Fault, RunRecord
+from .record import FOR_PROGRAMS, OF_WORKERS, Fault, RunRecord
 
 MS = 1_000_000
 S = 1000 * MS
@@ -95,7 +95,7 @@ def outage_ms(record: RunRecord, fault: Fault) -> float:
     Times that begin within RECOVERY_NS after the repair count too, except if the next fault begins
     in them, and except for the time after the last answer, when the clients had stopped.
     """
-    if fault.kind in FOR_PROGRAMS:  # these do not affect the probe
+    if fault.kind in FOR_PROGRAMS + OF_WORKERS:  # these do not affect the probe
         return 0.0
     next_faults_ns = (f.begun_ns for f in record.faults if f.begun_ns > fault.healed_ns)
     own_until_ns = min([*next_faults_ns, *record.answers_ns[-1:]], default=0)

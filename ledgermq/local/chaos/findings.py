@@ -1,11 +1,16 @@
 """Interprets the audit of a user's program: causes, lines for the terminal, verdict. No I/O."""
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Sequence
 
 from .figures import MS, RECOVERY_NS, S, many
 from .record import (
     DUPLICATES,
     FOR_PROGRAMS,
+    FOR_SERVICES,
+    KILL_WORKER,
+    MAIN_FAULTS,
+    REBALANCE,
     Audit,
     Fault,
     GroupAudit,
@@ -24,6 +29,8 @@ NO_TRAFFIC = (
 _NOTICEABLE_NS, _TIMES_USUAL = 200 * MS, 2
 # A pause starts at the last message or sample before the fault.
 _EARLY_NS = S
+# A fault in which nothing moved has hit the traffic if messages moved this soon before and after.
+_BEFORE_NS, _AFTER_NS = 2 * S, 10 * S
 
 
 def causes(faults: Sequence[Fault], span: Span, usual_ns: int = 0) -> list[str]:
@@ -61,12 +68,45 @@ def has_traffic(audit: Audit) -> bool:
     return bool(audit.topics or audit.open_transactions or audit.delayed)
 
 
+def hits(record: RunRecord, audit: Audit) -> list[Fault]:
+    """Return the faults that hit the program's traffic."""
+
+    def is_active(from_ns: int, to_ns: int) -> bool:
+        return bisect_left(audit.active_ns, from_ns) < bisect_right(audit.active_ns, to_ns)
+
+    return [
+        fault
+        for fault in record.faults
+        if fault.kind in DUPLICATES
+        or is_active(fault.begun_ns, fault.healed_ns)
+        or (
+            is_active(fault.begun_ns - _BEFORE_NS, fault.begun_ns)
+            and is_active(fault.healed_ns, fault.healed_ns + _AFTER_NS)
+        )
+    ]
+
+
+def unconfirmed(record: RunRecord) -> list[Span]:
+    """Return the times in which a send could be stored without its sender learning that."""
+
+    def recovered_ns(fault: Fault) -> int:
+        at = bisect_right(record.answers_ns, fault.healed_ns)
+        return min(record.answers_ns[at : at + 1], default=record.ended_ns)
+
+    return [
+        Span(fault.begun_ns - _EARLY_NS, recovered_ns(fault))
+        for fault in record.faults
+        if fault.kind not in {*DUPLICATES, REBALANCE}
+    ]
+
+
 def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
     """Yield a line for each topic and consumer group, and for what still waits."""
     for topic in audit.topics:
         kinds = {
             "by store twice": topic.injected,
             "by a client's retry": topic.retried,
+            "repeated after a failed send": topic.resent,
             "sent twice by the program": topic.sent_twice,
         }
         which = ", ".join(f"{count:,} {kind}" for kind, count in kinds.items() if count)
@@ -96,9 +136,9 @@ def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> 
     """Return why a run proves little; `kinds` are the faults that the user chose, None for all."""
     found = [f"the audit {text}" for text in audit.incomplete]
     if not found and not has_traffic(audit):
-        return [NO_TRAFFIC]
+        return [_why_no_traffic(record, audit)]
     injected = {fault.kind for fault in record.faults}
-    if missed := sorted(set(kinds or ()).intersection(FOR_PROGRAMS) - injected):
+    if missed := sorted(set(kinds or ()).intersection(FOR_PROGRAMS + FOR_SERVICES) - injected):
         found += [
             f"the fault '{kind}' found no victim, or the run was too short" for kind in missed
         ]
@@ -106,7 +146,37 @@ def warnings(record: RunRecord, audit: Audit, kinds: Collection[str] | None) -> 
         found.append("no fault was injected; let the program run longer")
     elif kinds is None and audit.groups and injected.isdisjoint(DUPLICATES):
         found.append("no duplicate was injected; let the program send and consume for longer")
+    if record.program and record.program.is_service:
+        found += _untested(record, record.program, kinds)
     return found
+
+
+def _why_no_traffic(record: RunRecord, audit: Audit) -> str:
+    program = record.program
+    if program and (program.own_exit_code or any(each.has_failed for each in program.workers)):
+        return "the run ended before the program had stored a message; its output may say why"
+    return (
+        "the program's consumers connected, but it sent no message" if audit.groups else NO_TRAFFIC
+    )
+
+
+def _untested(
+    record: RunRecord, program: ProgramRecord, kinds: Collection[str] | None
+) -> Iterator[str]:
+    """Yield what the run of a service has left out."""
+    audit, hit = program.audit, {fault.kind for fault in hits(record, program.audit)}
+    wanted = [
+        k for k in MAIN_FAULTS if k not in DUPLICATES and (program.workers or k != KILL_WORKER)
+    ]
+    if kinds is None and (missed := [f"'{kind}'" for kind in wanted if kind not in hit]):
+        yield f"not tested: {', '.join(missed)}; let the program send for longer"
+    spared = [worker.name for worker in program.workers if not worker.times_ended]
+    if KILL_WORKER in hit and spared:
+        yield f"not tested: no fault ended {', '.join(spared)}; let the program send for longer"
+    if program.check is None:
+        yield "no command checked the workers' results; name one with --check"
+    elif program.check.exits and (audit.open_transactions or audit.delayed):
+        yield "the check ran while transactions were open, or delayed messages were not due"
 
 
 def unchecked(audit: Audit, expected: Collection[str]) -> list[str]:

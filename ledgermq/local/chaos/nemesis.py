@@ -12,7 +12,7 @@ from ledgermq.local.layout import Node
 
 from .faults import KINDS, Kind
 from .field import Field
-from .record import DUPLICATES, CatchUp, Fault, RunRecord
+from .record import DUPLICATES, FAILING_SENDS, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
 # Number of answers after which the group counts as recovered.
@@ -32,6 +32,8 @@ class Nemesis:
         kinds: names of faults; by default all that are possible with this number of brokers.
         for_program: faults for a user's program. They come in this order, one before each fault of
             the others; one without a victim is tried again at the next turn.
+        await_traffic: waits until a fault would hit the program's traffic, or for its argument.
+            With it, each fault for the program comes once before the first of the others.
 
     Attributes:
         halt: set it to repair the present fault and inject no more.
@@ -44,6 +46,7 @@ class Nemesis:
         record: RunRecord,
         kinds: Sequence[str] | None = None,
         for_program: Sequence[Kind] = (),
+        await_traffic: Callable[[threading.Event], None] | None = None,
     ) -> None:
         self._field = field
         self._rng = rng
@@ -53,6 +56,7 @@ class Nemesis:
         self._kinds = [KINDS[n] for n in KINDS if n in names and self._suits(KINDS[n])]
         self._deck: list[Kind] = []
         self._for_program = list(for_program)
+        self._await_traffic = await_traffic
         self.halt = threading.Event()
 
     def _suits(self, kind: Kind) -> bool:
@@ -75,6 +79,9 @@ class Nemesis:
         def goes_on() -> bool:
             return not self.halt.is_set() and (count is None or len(self._record.faults) < count)
 
+        unused = self._for_program.copy() if self._await_traffic else []
+        while unused and goes_on() and (kind := self._bring_for_program(unused, numbered)):
+            unused.remove(kind)
         while goes_on():
             if not self._kinds and not self._for_program:
                 raise TrialError("None of these faults is possible here.")
@@ -92,8 +99,14 @@ class Nemesis:
                 # Never two of a kind at once: two killed leaders would be a majority of three.
                 self.bring(list(dict.fromkeys(kinds)), numbered)
 
-    def _bring_for_program(self, kinds: Sequence[Kind], tell: Callable[[int, str], None]) -> None:
-        """Inject the first of these faults that has a victim; it then comes last."""
+    def _bring_for_program(
+        self, kinds: Sequence[Kind], tell: Callable[[int, str], None]
+    ) -> Kind | None:
+        """Inject the first of these faults that has a victim, and return it; it then comes last."""
+        if kinds and self._await_traffic:
+            self._await_traffic(self.halt)
+            if self.halt.is_set():
+                return None
         for kind in kinds:
             # Not `_rng`: a seed brings the same other faults with and without these.
             turn = sum(fault.kind == kind.name for fault in self._record.faults)
@@ -109,7 +122,10 @@ class Nemesis:
             self._record.faults.append(Fault(kind.name, victims, begun_ns, _now()))
             self._for_program.remove(kind)
             self._for_program.append(kind)
-            return
+            if kind.name in FAILING_SENDS and not self.halt.is_set():
+                self._recover([kind])
+            return kind
+        return None
 
     def _draw(self) -> Kind:
         """Draw a kind; none is repeated before all others were drawn."""

@@ -3,68 +3,52 @@
 import logging
 import os
 import shlex
-import subprocess
-import sys
 import tempfile
-import threading
 import time
-from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from ledgermq import ClientError, sync
 from ledgermq.local.cluster import wait_for
 from ledgermq.local.errors import TrialError
 from ledgermq.local.keeper import temporary
-from ledgermq.remoting.message.ids import parse_offset_msg_id
 
 from . import findings
 from .audit import read_audit
+from .children import Child
 from .faults_program import program_faults
+from .faults_service import service_faults
 from .field import CLIENTS, Field
 from .nemesis import RECOVERY_S, Nemesis
-from .record import Audit, Printed, ProgramRecord, RunRecord
+from .plan import Plan
+from .probe import probing
+from .record import (
+    DUPLICATES,
+    FOR_SERVICES,
+    INTERRUPTED,
+    MAIN_FAULTS,
+    Audit,
+    CommandRecord,
+    ProgramRecord,
+    RunRecord,
+)
+from .service import Service
 from .toxiproxy import ToxiproxyServer, without_http_proxy
-from .traffic import PROBE_TOPIC, Traffic
+from .traffic import Traffic
 from .watch import Watch, watching
+from .workers import Worker
 
-INTERRUPTED = 130
 _CALM_S = 1.0
-_PROBE_PAUSE_S = 0.01
-_GRACE_S = 5.0
-_POLL_S = 0.05
-_CHUNK_BYTES = 1 << 16
-_LONGEST_LINE = 1000
+# The probe causes most of a run's CPU time, and a service has several processes that need it.
+_PROBE_PAUSE_S, _SERVICE_PROBE_PAUSE_S = 0.01, 0.04
+_INTERRUPT_S = 5.0
 _AUDIT_INTERRUPTED = "was interrupted"
+# Ten times as many transaction checks in the same time, so that the check need not wait 30 s.
+_SERVICE_CONF = "transactionCheckInterval=3000\ntransactionCheckMax=150"
 
 _now = time.monotonic_ns
-
-
-@dataclass(frozen=True, slots=True)
-class Plan:
-    """Settings of a run.
-
-    Attributes:
-        command: program and arguments.
-        seed: random seed of the faults and their times.
-        faults: number of faults; None: until the program ends.
-        kinds: names of the faults; None: all that are possible.
-        toxiproxy: the server's program; None: no faults of links.
-        again: the command that repeats the same faults.
-        expected: the values of `--expect`.
-    """
-
-    command: tuple[str, ...]
-    seed: int
-    faults: int | None
-    kinds: tuple[str, ...] | None
-    toxiproxy: Path | None
-    again: str
-    expected: tuple[str, ...] = ()
 
 
 def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
@@ -81,33 +65,127 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
     with ExitStack() as stack:
         stack.enter_context(temporary(folder))
         server = plan.toxiproxy and stack.enter_context(ToxiproxyServer(plan.toxiproxy, folder))
-        field = stack.enter_context(Field(folder, server or None, grpc=True))
+        conf = _SERVICE_CONF if plan.is_service else ""
+        field = stack.enter_context(Field(folder, server or None, extra_conf=conf, grpc=True))
         name_servers = field.name_servers_for(CLIENTS)
         traffic = stack.enter_context(Traffic(name_servers))
-        record = RunRecord(plan.seed, tuple(field.names), _now(), again=plan.again)
-        record.program = program = ProgramRecord(shlex.join(plan.command), _now())
-        with _probing(field, record):
-            with (
-                watching(name_servers, record.answers_ns) as watch,
-                _started(plan.command, field, program) as child,
-                ThreadPoolExecutor(1) as thread,
-            ):
-                own = program_faults(traffic, watch, plan.seed, plan.kinds)
-                nemesis = Nemesis(field, Random(plan.seed), record, plan.kinds, own)
+        record = RunRecord(plan.seed, tuple(field.names), _now())
+        record.program = program = _program_record(plan)
+        env = _environment(field, folder / "program")
+        workers = [Worker(each, env) for each in program.workers]
+        service = Service(workers, record)
+        pause_s = _SERVICE_PROBE_PAUSE_S if plan.is_service else _PROBE_PAUSE_S
+        with probing(field, record, pause_s), ExitStack() as running:
+            for worker in workers:
+                running.enter_context(worker)
+            watch = running.enter_context(watching(name_servers, record.answers_ns))
+            service.await_workers(traffic)
+            nemesis = _nemesis(plan, field, traffic, watch, workers, record)
+            with ThreadPoolExecutor(1) as thread:
                 faults = thread.submit(nemesis.run, plan.faults, _CALM_S, tell)
                 try:
-                    program.exit_code = _wait(child, faults)
-                    program.ended_ns = _now()
+                    _run_program(plan, env, service, program, faults)
                 finally:
                     nemesis.halt.set()
+            if not plan.is_service:
+                running.close()  # a backlog that the program has left is not a stall
             problem = _await_recovery(record, faults)
+            record.violations += _violations(plan, program, faults)
+            if plan.is_service and not (problem or record.violations or program.own_exit_code):
+                _finish_service(plan, env, service, watch, program, tell)
         record.ended_ns = _now()
-        record.violations += _violations(program, faults)
-        program.audit = Audit(incomplete=[problem]) if problem else _audit(name_servers, watch)
+        program.audit = Audit(incomplete=[problem]) if problem else _audit(env, watch, record)
     program.warnings = findings.warnings(record, program.audit, plan.kinds)
+    program.warnings += [text for worker in workers for text in sorted(worker.warnings)]
     program.warnings += findings.unchecked(program.audit, plan.expected)
     record.violations += findings.unmet(record, program, plan.expected)
     return record
+
+
+def _program_record(plan: Plan) -> ProgramRecord:
+    return ProgramRecord(
+        shlex.join(plan.command),
+        _now(),
+        workers=[CommandRecord(f"worker {n}", line) for n, line in enumerate(plan.workers, 1)],
+        check=CommandRecord("check", plan.check) if plan.check else None,
+    )
+
+
+def _environment(field: Field, folder: Path) -> dict[str, str]:
+    """Create the folder for the user's commands; return their environment."""
+    folder.mkdir()
+    return {
+        # Python would keep its output until the end.
+        "PYTHONUNBUFFERED": "1",
+        **os.environ,
+        "NAMESRV_ADDR": field.name_servers_for(CLIENTS),
+        "ROCKETMQ_ENDPOINT": field.endpoint,
+        "LEDGERMQ_CHAOS_FOLDER": str(folder),
+        **without_http_proxy(os.environ, field.endpoint.rpartition(":")[0]),
+    }
+
+
+def _nemesis(
+    plan: Plan,
+    field: Field,
+    traffic: Traffic,
+    watch: Watch,
+    workers: Sequence[Worker],
+    record: RunRecord,
+) -> Nemesis:
+    names = plan.kinds if plan.kinds is not None else FOR_SERVICES if plan.is_service else ()
+    added = service_faults(workers, watch, plan.seed, names)
+    own = program_faults(traffic, watch, plan.seed, plan.kinds) + added
+    own.sort(key=lambda kind: (kind.name not in DUPLICATES, kind.name not in MAIN_FAULTS))
+    await_traffic = watch.await_traffic if added or plan.is_service else None
+    return Nemesis(field, Random(plan.seed), record, plan.kinds, own, await_traffic)
+
+
+def _run_program(
+    plan: Plan,
+    env: Mapping[str, str],
+    service: Service,
+    program: ProgramRecord,
+    faults: "Future[None]",
+) -> None:
+    """Run the program; end it at the time limit, after Ctrl-C, and when the run has failed."""
+    own_group = plan.is_service or plan.time_limit_s is not None
+    program.begun_ns = _now()
+    with Child(plan.command, env, program.printed, own_group=own_group) as child:
+
+        def is_over() -> bool | None:
+            is_broken = faults.done() and faults.exception() is not None
+            return is_broken or child.exit_code() is not None or None
+
+        try:
+            program.was_stopped = not service.wait(is_over, plan.limit_s)
+        except KeyboardInterrupt:
+            program.exit_code = INTERRUPTED
+            if not own_group:  # the terminal has sent it to the program too
+                child.wait(_INTERRUPT_S)
+        if child.exit_code() is None:
+            child.terminate()
+        program.exit_code = program.exit_code or child.exit_code()
+        program.ended_ns = _now()
+
+
+def _finish_service(
+    plan: Plan,
+    env: Mapping[str, str],
+    service: Service,
+    watch: Watch,
+    program: ProgramRecord,
+    tell: Callable[[str], None],
+) -> None:
+    """Wait until the backlog is consumed, and run the check."""
+    if program.was_stopped:
+        tell(f"The time limit of {plan.limit_s:.0f} s has ended the program.")
+    tell("The faults have ended; waiting until the backlog is consumed ...")
+    try:
+        if service.await_backlog(env["NAMESRV_ADDR"], watch, plan.limit_s) and program.check:
+            service.check(program.check, env, plan.limit_s)
+    except KeyboardInterrupt:
+        program.exit_code, program.was_stopped = INTERRUPTED, False
 
 
 def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
@@ -122,132 +200,30 @@ def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
                 f"the group: No sends after the last fault within {RECOVERY_S} s"
             )
     except KeyboardInterrupt:
+        if record.program and record.program.is_service:  # its check has not run
+            record.program.exit_code, record.program.was_stopped = INTERRUPTED, False
         return _AUDIT_INTERRUPTED
     return "was not possible, because the broker group did not recover"
 
 
-def _audit(name_servers: str, watch: Watch) -> Audit:
+def _audit(env: Mapping[str, str], watch: Watch, record: RunRecord) -> Audit:
     try:
-        return read_audit(name_servers, watch)
+        return read_audit(env["NAMESRV_ADDR"], watch, unconfirmed=findings.unconfirmed(record))
     except KeyboardInterrupt:
         return Audit(incomplete=[_AUDIT_INTERRUPTED])
 
 
-def _wait(child: "subprocess.Popen[bytes]", faults: "Future[None]") -> int:
-    """Return the exit code of the program; end it after Ctrl-C, and when the group is broken."""
-    interrupted = False
-    try:
-        while child.poll() is None and not (faults.done() and faults.exception()):
-            time.sleep(_POLL_S)
-    except KeyboardInterrupt:
-        # The terminal has sent it to the program too.
-        interrupted = True
-        with suppress(subprocess.TimeoutExpired):
-            child.wait(_GRACE_S)
-    if child.poll() is None:
-        child.terminate()
-    try:
-        status = child.wait(_GRACE_S)
-    except subprocess.TimeoutExpired:
-        child.kill()
-        status = child.wait()
-    return INTERRUPTED if interrupted else status if status >= 0 else 128 - status
-
-
-def _violations(program: ProgramRecord, faults: "Future[None]") -> list[str]:
+def _violations(plan: Plan, program: ProgramRecord, faults: "Future[None]") -> list[str]:
     """Return what was wrong at the end; the program was ended if it was the group."""
     try:
         faults.result()
     except TrialError as e:
         return [f"the group: {e}"]
-    if program.exit_code in {0, INTERRUPTED}:
+    if program.was_stopped and not (plan.check or any(w.has_failed for w in program.workers)):
+        return [
+            f"the program did not end within {plan.limit_s:.0f} s; raise --time-limit, or give the"
+            " verdict with --check"
+        ]
+    if program.own_exit_code in {0, INTERRUPTED}:
         return []
     return [f"the program ended with exit code {program.exit_code}"]
-
-
-# --- the program ------------------------------------------------------------------------------
-
-
-@contextmanager
-def _started(
-    command: Sequence[str], field: Field, program: ProgramRecord
-) -> "Iterator[subprocess.Popen[bytes]]":
-    """Start the program, and note what it prints; kill it if the block fails.
-
-    Raises:
-        TrialError: it cannot be started.
-    """
-    env = {
-        # Python would keep its output until the end.
-        "PYTHONUNBUFFERED": "1",
-        **os.environ,
-        "NAMESRV_ADDR": field.name_servers_for(CLIENTS),
-        "ROCKETMQ_ENDPOINT": field.endpoint,
-        **without_http_proxy(os.environ, field.endpoint.rpartition(":")[0]),
-    }
-    try:
-        child = subprocess.Popen(
-            command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, bufsize=0
-        )
-    except OSError as e:
-        raise TrialError(f"Cannot start {command[0]}: {e.strerror}") from e
-    # As a daemon: a process that the program leaves behind may keep its output open.
-    reader = threading.Thread(target=_read, args=(child, program.printed), daemon=True)
-    reader.start()
-    try:
-        yield child
-    finally:
-        if child.poll() is None:
-            child.kill()
-            child.wait()
-        reader.join(_GRACE_S)
-        # What such a process prints later is not part of the run.
-        program.printed = program.printed.copy()
-
-
-def _read(child: "subprocess.Popen[bytes]", printed: deque[Printed]) -> None:
-    """Pass on what the program prints, and note each line."""
-    assert child.stdout
-    rest = b""
-    with child.stdout as output:
-        while chunk := output.read(_CHUNK_BYTES):
-            with suppress(BrokenPipeError):  # for example `| head`
-                sys.stdout.buffer.write(chunk)
-                sys.stdout.buffer.flush()
-            *lines, rest = (rest + chunk).split(b"\n")
-            if len(rest) > _CHUNK_BYTES:
-                lines, rest = [*lines, rest], b""
-            printed.extend(map(_printed, lines))
-    if rest:
-        printed.append(_printed(rest))
-
-
-def _printed(line: bytes) -> Printed:
-    return Printed(_now(), line[:_LONGEST_LINE].decode(errors="replace").rstrip())
-
-
-# --- the probe --------------------------------------------------------------------------------
-
-
-@contextmanager
-def _probing(field: Field, record: RunRecord) -> Iterator[None]:
-    """Send small messages while the block runs, to see when the group acknowledges none."""
-    names = {node.port: node.name for node in field.brokers}
-    ended = threading.Event()
-
-    def probe() -> None:
-        with sync.Producer("ledgermq-chaos", field.name_servers_for(CLIENTS)) as producer:
-            while not ended.wait(_PROBE_PAUSE_S):
-                with suppress(ClientError):
-                    sent = producer.send(PROBE_TOPIC, "probe")
-                    record.answers_ns.append(_now())
-                    port = parse_offset_msg_id(sent.offset_msg_id.partition(",")[0]).port
-                    record.note_leader(names[port], _now())
-
-    with ThreadPoolExecutor(1) as thread:
-        done = thread.submit(probe)
-        try:
-            yield
-        finally:
-            ended.set()
-    done.result()

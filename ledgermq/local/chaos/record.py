@@ -3,16 +3,31 @@
 Times are in ns, from the same monotonic clock as those of the history.
 """
 
+import time
 from collections import deque
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 LINES_KEPT = 2000
+INTERRUPTED = 130
 # The faults of `faults_program`. They need a user's program, so the catalogue does not have them.
 DELIVER_AGAIN, STORE_TWICE = "deliver again", "store twice"
 REBALANCE, KILL_PROXY = "rebalance", "kill the proxy"
 DUPLICATES = (DELIVER_AGAIN, STORE_TWICE)
 FOR_PROGRAMS = (*DUPLICATES, REBALANCE, KILL_PROXY)
+# The faults of `faults_service`. In the catalogue they would change the faults of every seed.
+KILL_WORKER, STOP_WORKER = "kill a worker", "SIGTERM of a worker"
+LONG_OUTAGE, LOSE_RESPONSES = "long outage", "lose responses"
+OF_WORKERS = (KILL_WORKER, STOP_WORKER)
+FAILING_SENDS = (LONG_OUTAGE, LOSE_RESPONSES)
+FOR_SERVICES = (*OF_WORKERS, *FAILING_SENDS)
+# These find the common bugs of a service, so they come first.
+MAIN_FAULTS = (*DUPLICATES, KILL_WORKER, *FAILING_SENDS)
+
+
+def clock_shift_ns() -> int:
+    """Return what to add to a time of the wall clock to get that of the monotonic clock."""
+    return time.monotonic_ns() - time.time_ns()
 
 
 class Fault(NamedTuple):
@@ -60,6 +75,13 @@ class Printed(NamedTuple):
     text: str
 
 
+class Exit(NamedTuple):
+    """A command ended by itself."""
+
+    at_ns: int
+    code: int
+
+
 class Place(NamedTuple):
     """Where a message is stored."""
 
@@ -88,7 +110,8 @@ class TopicAudit:
         messages: all of them, with the duplicates.
         injected: copies that the fault "store twice" made.
         retried: further messages with the id of another: a client has repeated a send.
-        sent_twice: messages with the keys, tag and body of another, but with an id of their own.
+        resent: messages by which the program repeated a send that a fault may have made fail.
+        sent_twice: other messages with the keys, tag and body of another, and an id of their own.
         gap: the longest time between two messages.
         usual_gap_ns: the median of these times.
     """
@@ -100,11 +123,12 @@ class TopicAudit:
     sent_twice: int = 0
     gap: Span = field(default_factory=Span)
     usual_gap_ns: int = 0
+    resent: int = 0
 
     @property
     def duplicates(self) -> int:
         """The number of messages that repeat another."""
-        return self.injected + self.retried + self.sent_twice
+        return self.injected + self.retried + self.resent + self.sent_twice
 
 
 @dataclass(slots=True)
@@ -142,6 +166,7 @@ class Audit:
         open_transactions: without a commit or rollback, also those that the brokers gave up.
         delayed: delayed messages that are not due yet.
         incomplete: why some figures may be too low; empty if all was counted.
+        active_ns: times at which the program stored or consumed messages, ascending.
     """
 
     topics: list[TopicAudit] = field(default_factory=list)
@@ -149,6 +174,33 @@ class Audit:
     open_transactions: int = 0
     delayed: int = 0
     incomplete: list[str] = field(default_factory=list)
+    active_ns: list[int] = field(default_factory=list)
+
+    @property
+    def redeliveries(self) -> int:
+        """The minimum number of messages that consumers got again."""
+        return sum(group.delivered_again + group.retries for group in self.groups)
+
+
+@dataclass(slots=True)
+class CommandRecord:
+    """What a worker or the check did during a run.
+
+    Attributes:
+        name: "worker 1" or "check".
+        command: its command line.
+        printed: its last lines.
+        exits: when it ended by itself.
+        times_ended: number of faults that ended it.
+        has_failed: it has failed the run.
+    """
+
+    name: str
+    command: str
+    printed: deque[Printed] = field(default_factory=lambda: deque(maxlen=LINES_KEPT))
+    exits: list[Exit] = field(default_factory=list)
+    times_ended: int = 0
+    has_failed: bool = False
 
 
 @dataclass(slots=True)
@@ -161,6 +213,8 @@ class ProgramRecord:
         printed: its last lines.
         audit: its traffic.
         warnings: why the run may prove less than it seems to.
+        was_stopped: chaos ended it, at the time limit or because a worker failed.
+        shrunk: the result of `--shrink`, in a sentence.
     """
 
     command: str
@@ -170,6 +224,25 @@ class ProgramRecord:
     printed: deque[Printed] = field(default_factory=lambda: deque(maxlen=LINES_KEPT))
     audit: Audit = field(default_factory=Audit)
     warnings: list[str] = field(default_factory=list)
+    workers: list[CommandRecord] = field(default_factory=list)
+    check: CommandRecord | None = None
+    was_stopped: bool = False
+    shrunk: str = ""
+
+    @property
+    def commands(self) -> list[CommandRecord]:
+        """The workers and the check."""
+        return [*self.workers, *filter(None, [self.check])]
+
+    @property
+    def is_service(self) -> bool:
+        """Whether it has a worker or a check."""
+        return bool(self.commands)
+
+    @property
+    def own_exit_code(self) -> int:
+        """Its exit code; 0 if chaos has caused that."""
+        return 0 if self.was_stopped else self.exit_code or 0
 
 
 @dataclass(slots=True)
@@ -187,6 +260,7 @@ class RunRecord:
         violations: violations found by the checker.
         again: the command that repeats the same faults.
         program: the user's program that ran meanwhile.
+        shift_ns: see `clock_shift_ns`.
     """
 
     seed: int
@@ -203,6 +277,7 @@ class RunRecord:
     violations: list[str] = field(default_factory=list)
     again: str = ""
     program: ProgramRecord | None = None
+    shift_ns: int = field(default_factory=clock_shift_ns)
 
     def note_leader(self, node: str, at_ns: int) -> None:
         """Note which node leads at this time."""

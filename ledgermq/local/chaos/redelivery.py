@@ -93,15 +93,20 @@ def store_twice(traffic: Traffic, topic: str, count: int) -> Iterator[Place]:
     if reason := _why_ordered(traffic, topic):
         raise ForbiddenFaultError(f"A late copy would reorder the topic {topic}: {reason}.")
     ends = [(queue, end) for queue, end in traffic.admin.offsets(topic).items() if end]
-    found = [m for queue, end in ends for m in traffic.read(queue, max(0, end - count), end)]
-    if any(PropertyName.SHARDING_KEY in message.properties for message in found):
-        raise ForbiddenFaultError(
-            f"A late copy would reorder the topic {topic}: it is sent by key."
-        )
-    found = sorted((m for m in found if not m.unpack_error), key=lambda m: m.physical_offset)
+    # Only the places are kept, because a decompressed body can have 64 MiB.
+    found = []
+    for queue, end in ends:
+        for message in traffic.read(queue, max(0, end - count), end):
+            if PropertyName.SHARDING_KEY in message.properties:
+                raise ForbiddenFaultError(
+                    f"A late copy would reorder the topic {topic}: it is sent by key."
+                )
+            if not message.unpack_error:
+                found.append((message.physical_offset, queue, message.queue_offset))
     if not found:
         raise NoVictimError(f"The topic {topic} has no messages yet.")
-    for message in found[-count:]:
+    for _, queue, offset in sorted(found)[-count:]:
+        [message] = traffic.read(queue, offset, offset + 1)
         stored = _send_again(traffic, message)
         # The leader drops a repeated send whose first response may have been lost.
         if stored.queue_offset != message.queue_offset:

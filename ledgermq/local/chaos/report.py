@@ -1,13 +1,21 @@
 """Writes the report of chaos runs: `report.json` for programs, `report.html` for people."""
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, many, outage_ms
-from .findings import gap_causes, pause_text, stall_causes
-from .record import Audit, ProgramRecord, RunRecord, Span
+from .record import RunRecord
+from .report_program import (
+    HEADLINES,
+    facts,
+    output_table,
+    problem_list,
+    program_facts,
+    program_json,
+)
 from .timeline import escaped, timeline_svg
+from .verdict import verdict
 
 # Size of the picture of one kind's outages, in px.
 STRIP_WIDTH, STRIP_HEIGHT = 260, 18
@@ -42,6 +50,8 @@ overflow-wrap:anywhere;vertical-align:baseline}
 td svg{display:block;fill:var(--right)}
 code{font:.9em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace;padding:.15em .45em;
 border:1px solid var(--line);border-radius:.3em;user-select:all}
+pre{margin:.5rem 0;padding:.6rem .9rem;border-left:3px solid var(--wrong);font-size:.85rem;
+white-space:pre-wrap;overflow-wrap:anywhere}
 section .timeline{display:block;width:100%;min-width:56rem;margin:1rem 0}
 .violations{padding-left:1.2rem;overflow-wrap:anywhere}
 .output td{padding-block:.1rem;border:0;font-family:ui-monospace,SFMono-Regular,Menlo,monospace;
@@ -112,55 +122,7 @@ def _run_json(record: RunRecord) -> dict[str, object]:
             }
             for fault in record.faults
         ],
-        "program": record.program
-        and {
-            "command": record.program.command,
-            "exit_code": record.program.exit_code,
-            "warnings": record.program.warnings,
-            "audit": _audit_json(record, record.program.audit),
-            "printed": [
-                {"at_s": (line.at_ns - record.begun_ns) / S, "text": line.text}
-                for line in record.program.printed
-            ],
-        },
-    }
-
-
-def _audit_json(record: RunRecord, audit: Audit) -> dict[str, object]:
-    def pause(span: Span, kinds: Sequence[str]) -> dict[str, object]:
-        at_s = (span.begun_ns - record.begun_ns) / S if span.length_ns else None
-        return {"at_s": at_s, "lasted_ms": span.length_ns / MS, "faults": kinds}
-
-    return {
-        "topics": {
-            topic.name: {
-                "messages": topic.messages,
-                "duplicates": topic.duplicates,
-                "by_store_twice": topic.injected,
-                "by_client_retry": topic.retried,
-                "sent_twice": topic.sent_twice,
-                "longest_gap": pause(topic.gap, gap_causes(record, topic)),
-            }
-            for topic in audit.topics
-        },
-        "consumer_groups": {
-            group.name: {"topics": sorted(group.topics), "broadcasts": group.broadcasts}
-            | (
-                {}
-                if group.broadcasts
-                else {
-                    "left": group.left,
-                    "delivered_again": group.delivered_again,
-                    "retries": group.retries,
-                    "dead_letters": group.dead_letters,
-                    "longest_stall": pause(group.stall, stall_causes(record, group)),
-                }
-            )
-            for group in audit.groups
-        },
-        "transactions_without_outcome": audit.open_transactions,
-        "delayed_not_due": audit.delayed,
-        "incomplete": audit.incomplete,
+        "program": record.program and program_json(record, record.program),
     }
 
 
@@ -168,23 +130,22 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
     # Without acknowledgements no rule can be violated, but that is not a success.
     idle = sum(not record.answers_ns for record in records)
     if found.violations:
-        verdict = f"<span>&#10005;</span> {many(found.violations, 'violation')}"
+        headline = f"<span>&#10005;</span> {many(found.violations, 'violation')}"
     elif idle or not records:
-        verdict = f"Nothing was acknowledged in {many(idle, 'run')}" if idle else "No run"
-    elif programs := [record.program for record in records if record.program]:
-        # Every other exit code is a violation.
-        verdict = "Interrupted" if programs[-1].exit_code else "<span>&#10003;</span> Exit code 0"
+        headline = f"Nothing was acknowledged in {many(idle, 'run')}" if idle else "No run"
+    elif program := records[-1].program:
+        headline = HEADLINES[verdict(records[-1], program)]
     else:
-        verdict = "<span>&#10003;</span> Every promise was kept"
-    yield f"<header><h1>{verdict}</h1>"
+        headline = "<span>&#10003;</span> Every promise was kept"
+    yield f"<header><h1>{headline}</h1>"
     if len(records) == 1 and records[0].program:
-        yield from _program_facts(records[0], records[0].program)
+        yield from program_facts(records[0], records[0].program)
         return
     broken = [r for r in records if r.violations]
     if broken:
         links = ", ".join(f'<a href="#run-{r.seed:#x}">{r.seed:#x}</a>' for r in broken)
         yield f"<p>In {many(len(broken), 'run')}: {links}</p>"
-    yield _facts(
+    yield facts(
         {
             "runs": f"{found.runs:,}",
             "faults": f"{found.faults:,}",
@@ -193,7 +154,7 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
         }
     )
     hourly, rate = found.calm_elections_per_hour, found.catch_up_mb_s
-    yield _facts(
+    yield facts(
         {
             "in all": _duration(found.seconds),
             **({"messages read": f"{found.read:,}"} if found.read else {}),
@@ -208,80 +169,6 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
         "small",
     )
     yield "</header>"
-
-
-def _program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
-    """Return the rest of the header for a user's program, and the tables of its audit."""
-    audit = program.audit
-    problems = [*record.violations, *(f"warning: {text}" for text in program.warnings)]
-    if problems:
-        yield _problems(problems)
-    yield _facts(
-        {
-            "faults": f"{len(record.faults):,}",
-            "messages": f"{sum(topic.messages for topic in audit.topics):,}",
-            "duplicates": f"{sum(topic.duplicates for topic in audit.topics):,}",
-            "left": f"{sum(group.left for group in audit.groups):,}",
-            "transactions without an outcome": f"{audit.open_transactions:,}",
-            "delayed messages not due": f"{audit.delayed:,}",
-        }
-    )
-    yield "</header>"
-    yield from _audit_table(
-        (
-            "Topic",
-            "Messages",
-            "Stored twice by the fault",
-            "Stored twice by a client's retry",
-            "Sent twice by the program",
-            "Longest gap",
-        ),
-        {
-            t.name: (
-                (t.messages, t.injected, t.retried, t.sent_twice),
-                pause_text(t.gap, gap_causes(record, t)),
-            )
-            for t in audit.topics
-        },
-    )
-    yield from _audit_table(
-        (
-            "Consumer group",
-            "Left",
-            "Delivered again, at least",
-            "Retries",
-            "Dead letters",
-            "Longest stall",
-        ),
-        {
-            g.name: ((None,) * 4, "no figures, because it broadcasts")
-            if g.broadcasts
-            else (
-                (g.left, g.delivered_again, g.retries, g.dead_letters),
-                pause_text(g.stall, stall_causes(record, g)),
-            )
-            for g in audit.groups
-        },
-    )
-
-
-def _audit_table(
-    heads: Sequence[str], rows: Mapping[str, tuple[Sequence[int | None], str]]
-) -> Iterator[str]:
-    """Return a table whose rows have a name, numbers and a text; nothing without rows."""
-    if not rows:
-        return
-    cells = "".join(f'<th scope="col">{head}</th>' for head in heads)
-    yield f'<div class="wide"><table class="audit"><thead><tr>{cells}</tr></thead><tbody>'
-    for name, (counts, text) in rows.items():
-        cells = "".join("<td></td>" if n is None else f"<td>{n:,}</td>" for n in counts)
-        yield f'<tr><th scope="row">{escaped(name)}</th>{cells}<td>{escaped(text)}</td></tr>'
-    yield "</tbody></table></div>"
-
-
-def _problems(texts: Sequence[str]) -> str:
-    lines = "".join(f"<li>{escaped(text)}</li>" for text in texts)
-    return f'<ul class="violations">{lines}</ul>'
 
 
 def _by_kind(outages: Sequence[Outages]) -> Iterator[str]:
@@ -327,12 +214,12 @@ def _run(record: RunRecord) -> Iterator[str]:
         f"{read}. Again: <code>{escaped(record.again)}</code></p>"
     )
     if record.violations and not record.program:
-        yield _problems(record.violations)
+        yield problem_list(record.violations)
     yield f'<div class="wide">{timeline_svg(record)}</div>'
     if record.faults:
         yield from _faults(record)
     if record.program:
-        yield from _output(record, record.program)
+        yield from output_table(record, record.program)
     yield "</section>"
 
 
@@ -353,29 +240,6 @@ def _faults(record: RunRecord) -> Iterator[str]:
             f"<td>{outage_ms(record, fault):,.0f}</td></tr>"
         )
     yield "</tbody></table></div></details>"
-
-
-def _output(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
-    """Return what the program printed, between the faults that came meanwhile."""
-    events = [(line.at_ns, escaped(line.text)) for line in program.printed]
-    for fault in record.faults:
-        what = f"{escaped(fault.kind)}: {escaped(', '.join(fault.victims))}"
-        events.append((fault.begun_ns, f"<b>{what}</b>"))
-        events.append((fault.healed_ns, f"<b>{what}, repaired</b>"))
-    events.append((program.ended_ns, f"<b>exit code {program.exit_code}</b>"))
-    yield (
-        f"<details open><summary>What <code>{escaped(program.command)}</code> printed</summary>"
-        '<div class="wide"><table class="output"><thead><tr><th scope="col">At, s</th>'
-        '<th scope="col" class="left">Output and faults</th></tr></thead><tbody>'
-    )
-    for at_ns, text in sorted(events, key=lambda event: event[0]):
-        yield f'<tr><td>{(at_ns - record.begun_ns) / S:,.2f}</td><td class="left">{text}</td></tr>'
-    yield "</tbody></table></div></details>"
-
-
-def _facts(facts: dict[str, str], kind: str = "large") -> str:
-    cells = "".join(f"<div><dt>{name}</dt><dd>{text}</dd></div>" for name, text in facts.items())
-    return f'<dl class="{kind}">{cells}</dl>'
 
 
 def _duration(seconds: float) -> str:

@@ -257,7 +257,7 @@ def _program(program: ProgramRecord, axis: Axis, y: float) -> Iterator[str]:
             f' height="{PROGRAM_HEIGHT - 8}"/></g>'
         )
     if program.exit_code is not None:
-        kind = ' class="wrong"' if program.exit_code else ""
+        kind = ' class="wrong"' if program.own_exit_code else ""
         yield (
             f'<text{kind} x="{end - 12}" y="{y + 15}" text-anchor="end">'
             f"exit code {program.exit_code}</text>"

@@ -1,12 +1,12 @@
 """Looks at the topics and consumer groups of a user's program, through the clients' addresses."""
 
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import closing, suppress
 from typing import Self
 
 from ledgermq import MessageExt, MessageQueue, sync
 from ledgermq.base.errors import LedgerMQError, PeerError
-from ledgermq.local.cluster import FIRST_GROUP
+from ledgermq.local.cluster import FIRST_GROUP, wait_for
 from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
 from ledgermq.remoting import names
@@ -17,6 +17,8 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import ConsumerConnectionRequest, ConsumerRunningInfoRequest
+from ledgermq.remoting.headers.pull import PullMessageRequest
+from ledgermq.remoting.message import decode_record
 
 PROBE_TOPIC = "ledgermq-chaos"
 # What a call raises while a fault lasts.
@@ -35,6 +37,8 @@ _OTHERS_TOPICS = frozenset(
     }
 )
 _READ_AT_ONCE = 256
+# The `sys_flag` of a pull that contains its subscription.
+_HAS_SUBSCRIPTION = 4
 
 
 def is_own_topic(name: str) -> bool:
@@ -47,24 +51,20 @@ class Traffic:
 
     Args:
         name_servers: their addresses, with ";" between them.
-        timeout_s: of a request of `admin` and `reader`.
+        timeout_s: of a request of `admin`, and of a pull.
     """
 
     def __init__(self, name_servers: str, timeout_s: float = 3.0) -> None:
         self._name_servers = name_servers.split(";")
         self.admin = sync.Admin(name_servers, timeout=timeout_s)
-        self.reader = sync.Reader(name_servers, timeout=timeout_s)
-        self._opened = ExitStack()
+        self._timeout_s = timeout_s
 
     def __enter__(self) -> Self:
-        with ExitStack() as stack:
-            stack.enter_context(self.admin)
-            stack.enter_context(self.reader)
-            self._opened = stack.pop_all()
+        self.admin.__enter__()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._opened.close()
+        self.admin.close()
 
     def brokers(self) -> dict[int, str]:
         """Return the brokers' addresses by id, from a name server that lists a leader."""
@@ -107,24 +107,58 @@ class Traffic:
             raise
         return ConsumerConnection.decode(response.body)
 
+    def running_info(self, group: str, client_id: str) -> ConsumerRunningInfo:
+        """Ask a member of a consumer group for its state."""
+        header = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id)
+        body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+        return ConsumerRunningInfo.decode(body)
+
     def is_orderly(self, group: str, client_id: str) -> bool:
         """Ask a member of a consumer group whether it consumes in order."""
-        header = ConsumerRunningInfoRequest(consumer_group=group, client_id=client_id)
         try:
-            body = self.ask_leader(RequestCode.GET_CONSUMER_RUNNING_INFO, header).body
+            info = self.running_info(group, client_id)
         except PeerError as e:
             # A SimpleConsumer does not serve this request, and has no order.
             connected = e.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED and self.connected(group)
             if connected and connected.consume_type == "CONSUME_POP":
                 return False
             raise
-        return ConsumerRunningInfo.decode(body).properties.get("PROP_CONSUMEORDERLY") == "true"
+        return info.properties.get("PROP_CONSUMEORDERLY") == "true"
 
     def read(self, queue: MessageQueue, offset: int, end: int) -> Iterator[MessageExt]:
-        """Yield the messages of a queue from `offset` to before `end`."""
-        while offset < end:
-            pulled = self.reader.read(queue, offset, max=min(_READ_AT_ONCE, end - offset))
-            if pulled.next_offset <= offset:
-                raise ConnectionError(f"{queue} has no message at offset {offset} yet")
-            yield from pulled.messages
-            offset = pulled.next_offset
+        """Yield the messages of a queue from `offset` to before `end`.
+
+        It decompresses one body at a time. A `Reader` would hold those of a whole pull: 256 MiB.
+        """
+        if offset >= end:
+            return
+        with closing(Server(self.brokers()[names.LEADER_ID])) as leader:
+            while offset < end:
+                records, at = self._pull(leader, queue, offset, end - offset), 0
+                while at < len(records):
+                    message = decode_record(records, at)
+                    at, offset = at + message.store_size, message.queue_offset + 1
+                    yield message
+
+    def _pull(self, leader: Server, queue: MessageQueue, offset: int, count: int) -> bytes:
+        """Return the records of one or more messages."""
+        header = PullMessageRequest(
+            consumer_group=names.TOOLS_GROUP,
+            topic=queue.topic,
+            queue_id=queue.queue_id,
+            queue_offset=offset,
+            max_msg_nums=min(count, _READ_AT_ONCE),
+            sys_flag=_HAS_SUBSCRIPTION,
+            subscription="*",
+        )
+
+        def ask() -> RemotingCommand | None:
+            with suppress(TimeoutError):  # `Server` waits only a second
+                return leader.ask(request(RequestCode.PULL_MESSAGE, header.to_ext()))
+            return None
+
+        response = wait_for(ask, self._timeout_s)
+        if response is None or response.code != ResponseCode.SUCCESS or not response.body:
+            why = response.remark if response else "no response"
+            raise ConnectionError(f"cannot read {queue} at offset {offset}: {why}")
+        return response.body

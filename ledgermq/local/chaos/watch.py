@@ -2,21 +2,37 @@
 
 import threading
 import time
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import UTC, datetime
+from typing import NamedTuple
 
 from ledgermq import MessageQueue, QueueLag
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 
+from .backlog import FilteredBacklog, Read, filter_of
+from .figures import S
 from .record import GroupAudit, Place, Span
 from .traffic import Traffic, Unanswered, is_own_topic
 
 MAX_GROUPS = 100
+MAX_TOPICS = 100
 MAX_SAMPLES = 2000
 _PAUSE_S = 0.5
 _TIMEOUT_S = 1.0
+# An advance of the offsets that is this many times the previous one may be a seek.
+_JUMP_FACTOR = 3
+_AWAIT_TRAFFIC_NS = 10 * S
+_AWAIT_PAUSE_S = 0.05
+
+
+class Witness(NamedTuple):
+    """The first message of a queue. It is missing or different after a deletion of its topic."""
+
+    queue: MessageQueue
+    physical_offset: int
 
 
 class Progress:
@@ -24,8 +40,11 @@ class Progress:
 
     Attributes:
         highest: the highest committed offset, by topic and queue id. Faults move offsets back.
-        floors: by topic, the store time of the newest message before the first offsets that were
-            seen. A consumer group that does not start at the first offset may have skipped those.
+        floors: by topic, the store time of the newest message before the last jump of the offsets.
+            The consumer group may have skipped those, by a seek or at its start.
+        steady_ns: when the offsets last advanced without a jump.
+        busy_ns: the last times at which they advanced, and a backlog remained.
+        backlog: the number of unfinished messages in the last sample.
         is_ordered: whether it consumes in order; None until a member has said so.
         subscriptions: by topic, the last one that a member had.
     """
@@ -34,30 +53,71 @@ class Progress:
         self.audit = GroupAudit(group)
         self.highest: dict[tuple[str, int], int] = {}
         self.floors: dict[str, datetime] = {}
+        self.steady_ns = self.backlog = 0
+        self.busy_ns = deque[int](maxlen=MAX_SAMPLES)
         self.is_ordered: bool | None = None
         self.subscriptions: dict[str, SubscriptionData] = {}
         self._offsets: dict[tuple[str, int], int] = {}
+        self._last_advance, self._ends = Counter[str](), Counter[str]()
+        self._filtered = defaultdict[MessageQueue, FilteredBacklog](FilteredBacklog)
         self._stalled_ns: int | None = None
         # Number of samples that one entry of the backlog stands for, and that the last one has.
         self._stride = self._merged = 1
 
-    def note_highest(self, lags: Sequence[QueueLag]) -> None:
-        """Remember how far the consumer group has come."""
-        for lag in lags:
-            key = lag.queue.topic, lag.queue.queue_id
-            self.highest[key] = max(self.highest.get(key, 0), lag.committed)
+    def note_offsets(self, lags: Sequence[QueueLag]) -> bool:
+        """Remember how far the consumer group has come; return whether it advanced steadily.
 
-    def sample(self, at_ns: int, lags: Sequence[QueueLag]) -> None:
-        """Add the offsets of a moment."""
-        self.note_highest(lags)
-        topics = {lag.queue.topic for lag in lags if is_own_topic(lag.queue.topic)}
-        self.audit.topics |= topics
-        for topic in topics - self.floors.keys():
-            times = [lag.committed_until for lag in lags if lag.queue.topic == topic]
-            if newest := max(filter(None, times), default=None):
+        Brokers do not record a seek. It shows only as a jump: an advance that is much longer than
+        the previous one, or that clears a backlog at once. The end of an outage looks the same.
+        """
+        by_topic = defaultdict[str, list[QueueLag]](list)
+        for lag in lags:
+            by_topic[lag.queue.topic].append(lag)
+        is_steady = False
+        for topic, queues in by_topic.items():
+            advance, end = sum(map(self._advance, queues)), sum(lag.end for lag in queues)
+            # The commit of a queue's last message comes late, so that message is no backlog.
+            clears = (
+                advance > len(queues)
+                and end == self._ends[topic]
+                and not any(q.lag for q in queues)
+            )
+            self._ends[topic] = end
+            if not advance:
+                continue
+            if not clears and advance <= _JUMP_FACTOR * self._last_advance[topic]:
+                is_steady = True
+            elif newest := max(filter(None, (q.committed_until for q in queues)), default=None):
                 self.floors[topic] = newest
+            self._last_advance[topic] = advance
+        return is_steady
+
+    def _advance(self, lag: QueueLag) -> int:
+        """Raise the highest offset of a queue; return by how much."""
+        key = lag.queue.topic, lag.queue.queue_id
+        before = self.highest.get(key, 0)
+        self.highest[key] = max(before, lag.committed)
+        return self.highest[key] - before
+
+    def count_backlog(self, lags: Sequence[QueueLag], read: Read) -> int:
+        """Count the unfinished messages that the consumer group subscribes."""
+        return sum(
+            self._filtered[lag.queue].count(lag, wants, read)
+            if lag.lag and (wants := filter_of(self.subscriptions.get(lag.queue.topic)))
+            else lag.lag
+            for lag in lags
+        )
+
+    def sample(self, at_ns: int, lags: Sequence[QueueLag], backlog: int) -> None:
+        """Add the offsets and the backlog of a moment."""
+        self.backlog = backlog
+        if self.note_offsets(lags):
+            self.steady_ns = at_ns
+            # Without a backlog, this may be the late commit of an idle consumer.
+            if backlog:
+                self.busy_ns.append(at_ns)
+        self.audit.topics |= {lag.queue.topic for lag in lags if is_own_topic(lag.queue.topic)}
         offsets = {(q.queue.topic, q.queue.queue_id): q.committed for q in lags if q.committed}
-        backlog = sum(lag.lag for lag in lags)
         if not backlog:
             self._stalled_ns = None
         elif offsets != self._offsets or self._stalled_ns is None:
@@ -96,7 +156,8 @@ class Watch:
         groups: by name, the first MAX_GROUPS.
         has_all_groups: there were no more.
         copies: the messages that the fault "store twice" has stored.
-        ends: the highest end offset that was seen in each queue with a consumer group.
+        witnesses: by topic, for the first MAX_TOPICS.
+        floor: the fault "deliver again" spares the messages that were stored until then.
         lock: held to change the `Progress` of a consumer group.
     """
 
@@ -105,8 +166,41 @@ class Watch:
         self.groups: dict[str, Progress] = {}
         self.has_all_groups = True
         self.copies: set[Place] = set()
-        self.ends: dict[MessageQueue, int] = {}
+        self.witnesses: dict[str, Witness] = {}
+        self.floor = datetime.fromtimestamp(0, UTC)
         self.lock = threading.Lock()
+        # The number of messages in all topics, and when it last changed.
+        self._stored = self._stored_ns = 0
+
+    def protect_stored(self) -> None:
+        """Keep the fault "deliver again" from all messages that are stored now."""
+        self.floor = datetime.now(UTC)
+
+    def await_traffic(self, halt: threading.Event) -> None:
+        """Wait until the program is at work again; at most 10 s, and until `halt`."""
+        since_ns = time.monotonic_ns()
+        while not self._has_traffic(since_ns) and not halt.wait(_AWAIT_PAUSE_S):
+            if time.monotonic_ns() - since_ns > _AWAIT_TRAFFIC_NS:
+                return
+
+    def _has_traffic(self, since_ns: int) -> bool:
+        """Whether messages have moved since then, and no consumer group stalls."""
+        groups = [each for each in self.groups.copy().values() if not each.audit.broadcasts]
+        if not groups:
+            return self._stored_ns > since_ns
+        steady = [each for each in groups if each.steady_ns > since_ns]
+        return bool(steady) and all(each in steady or not each.backlog for each in groups)
+
+    def without_history(self) -> "Watch":
+        """Return a copy for which redeliveries and injected copies are unfinished messages too."""
+        copy = Watch()
+        with self.lock:
+            for name, progress in self.groups.copy().items():
+                copy.groups[name] = fresh = Progress(name)
+                fresh.audit.topics = progress.audit.topics.copy()
+                fresh.audit.broadcasts = progress.audit.broadcasts
+                fresh.subscriptions = progress.subscriptions.copy()
+        return copy
 
     def find_groups(self, traffic: Traffic) -> list[Progress]:
         """Add new consumer groups; return all."""
@@ -117,7 +211,7 @@ class Watch:
         return list(self.groups.values())
 
     def look(self, traffic: Traffic) -> None:
-        """Sample the offsets of all consumer groups."""
+        """Sample the offsets of all consumer groups and topics."""
         try:
             for progress in self.find_groups(traffic):
                 audit = progress.audit
@@ -127,14 +221,31 @@ class Watch:
                     progress.subscriptions |= connected.subscription_table
                 if not audit.broadcasts:
                     lags = traffic.admin.lag(audit.name)
-                    self.ends |= {q.queue: max(q.end, self.ends.get(q.queue, 0)) for q in lags}
+                    backlog = progress.count_backlog(lags, traffic.read)
                     with self.lock:
-                        progress.sample(time.monotonic_ns(), lags)
+                        progress.sample(time.monotonic_ns(), lags, backlog)
+            self._look_at_topics(traffic)
         except Unanswered:
             # A sample needs a name server, but consumers stall only when the brokers do.
             served_ns = max(self.answers_ns[-1:], default=0)
             for progress in self.groups.values():
                 progress.stand_still(time.monotonic_ns(), served_ns)
+
+    def _look_at_topics(self, traffic: Traffic) -> None:
+        stored = 0
+        for topic in list(filter(is_own_topic, traffic.topics()))[:MAX_TOPICS]:
+            ends = traffic.admin.offsets(topic)
+            stored += sum(ends.values())
+            if topic not in self.witnesses and any(ends.values()):
+                self.witnesses[topic] = witness_of(traffic, max(ends, key=ends.__getitem__))
+        if stored != self._stored:
+            self._stored, self._stored_ns = stored, time.monotonic_ns()
+
+
+def witness_of(traffic: Traffic, queue: MessageQueue) -> Witness:
+    """Read the witness of a queue that has messages."""
+    [first] = traffic.read(queue, 0, 1)
+    return Witness(queue, first.physical_offset)
 
 
 @contextmanager

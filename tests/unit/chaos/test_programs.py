@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -45,6 +45,10 @@ def lag(committed: int, end: int, queue: int = 0) -> QueueLag:
     return QueueLag(MessageQueue("Orders", "RaftNode00", queue), committed, end, 0, until)
 
 
+def sample(progress: watch.Progress, at_ns: int, offsets: QueueLag) -> None:
+    progress.sample(at_ns, [offsets], offsets.lag)
+
+
 def run_with(audit: Audit, ended_s: int = 20) -> RunRecord:
     shop = ProgramRecord("shop", 0, ended_s * S, 0, audit=audit)
     return RunRecord(1, ("n0", "n1", "n2"), 0, 20 * S, faults=FAULTS, answers_ns=[S], program=shop)
@@ -72,10 +76,10 @@ def test_cause_of_a_pause(begun_ms: int, ended_ms: int, usual_ms: int, expected:
 def test_a_stall_needs_a_backlog_and_lasts_through_an_outage() -> None:
     progress = watch.Progress("stock")
     for second, offsets in enumerate([(5, 5), (5, 5), (5, 5), (6, 9), (7, 9), (7, 9)]):
-        progress.sample(second * S, [lag(*offsets)])
+        sample(progress, second * S, lag(*offsets))
     assert progress.audit.stall == Span(4 * S, 5 * S)
     progress.stand_still(8 * S)
-    progress.sample(9 * S, [lag(2, 9)])
+    sample(progress, 9 * S, lag(2, 9))
     assert progress.audit.stall == Span(4 * S, 8 * S)
     assert progress.highest == {("Orders", 0): 7}
 
@@ -83,9 +87,26 @@ def test_a_stall_needs_a_backlog_and_lasts_through_an_outage() -> None:
 def test_the_backlog_is_bounded_and_keeps_its_peak() -> None:
     progress = watch.Progress("stock")
     for number in range(5 * watch.MAX_SAMPLES):
-        progress.sample(number, [lag(0, 999 if number == 1234 else 1)])
+        sample(progress, number, lag(0, 999 if number == 1234 else 1))
     assert watch.MAX_SAMPLES / 2 <= len(progress.audit.backlog) <= watch.MAX_SAMPLES
     assert max(count for _, count in progress.audit.backlog) == 999
+
+
+@pytest.mark.parametrize(
+    ("offsets", "floor"),
+    [
+        pytest.param([(5, 6), (10, 11), (14, 15), (20, 21), (21, 21)], 5, id="steady"),
+        pytest.param([(5, 900), (10, 900), (500, 900), (505, 900)], 500, id="long seek"),
+        pytest.param([(10, 20), (20, 20), (21, 22)], 20, id="short seek to the end"),
+        pytest.param([(5, 9), (10, 14), (6, 19), (15, 24)], 5, id="deliver again"),
+    ],
+)
+def test_the_floor_is_the_last_jump(offsets: list[tuple[int, int]], floor: int) -> None:
+    progress, queue = watch.Progress("stock"), lag(0, 0).queue
+    for committed, end in offsets:
+        until = NOON + timedelta(seconds=committed)
+        progress.note_offsets([QueueLag(queue, committed, end, 0, until)])
+    assert progress.floors == {"Orders": NOON + timedelta(seconds=floor)}
 
 
 def test_no_reset_moves_a_queue_without_a_committed_offset_forward() -> None:
@@ -143,10 +164,11 @@ class Planner(Nemesis):
         self._record.faults += [Fault(kind.name, ("n0",), 0, 0) for kind in kinds]
 
 
-def planned(for_program: Sequence[Kind], count: int) -> list[str]:
+def planned(for_program: Sequence[Kind], count: int, await_traffic=None) -> list[str]:
     record = RunRecord(5, (), 0)
     field = SimpleNamespace(links={}, brokers=[None] * 3)
-    Planner(field, Random(5), record, None, for_program).run(count, 0, lambda _text: None)
+    planner = Planner(field, Random(5), record, None, for_program, await_traffic)
+    planner.run(count, 0, lambda _text: None)
     return [fault.kind for fault in record.faults]
 
 
@@ -173,6 +195,14 @@ def test_a_fault_without_a_victim_comes_later_and_the_others_keep_their_order() 
 def test_the_first_duplicate_does_not_wait_for_a_fault_of_the_cluster() -> None:
     own = [kind_with_victims_after("store twice", 1), kind_with_victims_after("rebalance", 0)]
     assert planned(own, 3)[:2] == ["rebalance", "store twice"]
+
+
+def test_a_service_gets_each_of_its_faults_first_and_only_with_traffic() -> None:
+    tries = {"late": 1, "early": 0, "never": 99, "last": 0}
+    waits = []
+    found = planned([kind_with_victims_after(*item) for item in tries.items()], 4, waits.append)
+    assert found[:3] == ["early", "late", "last"]
+    assert len(waits) == 5
 
 
 def test_a_run_without_a_duplicate_warns() -> None:
@@ -226,13 +256,36 @@ def test_an_unusable_path_is_rejected_before_the_run(
         chaos.main([option, path, "--only", "rebalance", "true"], standalone_mode=False)
 
 
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        (["--only", "kill a worker"], "Name one with --worker"),
+        (["--worker", " "], "is empty"),
+        (["--check", ""], "is empty"),
+    ],
+)
+def test_an_unusable_service_is_rejected(options: list[str], expected: str) -> None:
+    with pytest.raises(WrongArgumentError, match=expected):
+        chaos.main([*options, "true"], standalone_mode=False)
+
+
+def test_a_program_that_died_is_not_told_to_connect() -> None:
+    record = run_with(Audit())
+    assert findings.warnings(record, Audit(), None) == [findings.NO_TRAFFIC]
+    [idle] = findings.warnings(record, Audit(groups=[GroupAudit("stock")]), None)
+    record.program.exit_code = 1
+    [died] = findings.warnings(record, Audit(), None)
+    assert "connected, but it sent no message" in idle
+    assert "ended before the program had stored a message" in died
+
+
 def test_no_stall_is_assumed_while_the_probe_gets_acknowledgements() -> None:
     def groups() -> None:
         raise ConnectionError("the name servers are cut off")
 
     watching = watch.Watch(answers_ns=[time.monotonic_ns()])
     progress = watching.groups["stock"] = watch.Progress("stock")
-    progress.sample(watching.answers_ns[0] - 9 * S, [lag(6, 9)])
+    sample(progress, watching.answers_ns[0] - 9 * S, lag(6, 9))
     watching.look(SimpleNamespace(admin=SimpleNamespace(groups=groups)))
     assert progress.audit.stall.begun_ns == watching.answers_ns[0]
 

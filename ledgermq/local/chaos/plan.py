@@ -1,0 +1,42 @@
+"""The settings of a run of `ledgermq chaos`."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+SERVICE_TIME_LIMIT_S = 120
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """Settings of a run.
+
+    Attributes:
+        command: program and arguments.
+        seed: random seed of the faults and their times.
+        faults: number of faults; None: until the program ends.
+        kinds: names of the faults; None: all that are possible.
+        toxiproxy: the server's program; None: no faults of links.
+        expected: the values of `--expect`.
+        workers, check: command lines for the shell.
+        time_limit_s: the value of `--time-limit`.
+    """
+
+    command: tuple[str, ...]
+    seed: int
+    faults: int | None = None
+    kinds: tuple[str, ...] | None = None
+    toxiproxy: Path | None = None
+    expected: tuple[str, ...] = ()
+    workers: tuple[str, ...] = ()
+    check: str | None = None
+    time_limit_s: int | None = None
+
+    @property
+    def is_service(self) -> bool:
+        """Whether the run tests a service. Other runs have the faults and seeds of 0.2.0."""
+        return bool(self.workers or self.check)
+
+    @property
+    def limit_s(self) -> float:
+        """The time limit of the program, of the backlog and of the check, each."""
+        return self.time_limit_s or (SERVICE_TIME_LIMIT_S if self.is_service else float("inf"))

@@ -1,0 +1,56 @@
+"""The table of docs/chaos.md: default options find each bug of examples/orders.py."""
+
+import re
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import ROOT
+
+from .shop import make_shop, report, run, toxiproxy
+
+pytestmark = pytest.mark.chaos
+
+PAGE = (ROOT / "docs" / "chaos.md").read_text()
+SEEDS = range(1, 11)
+SYMPTOMS = {
+    "not-idempotent": "was booked twice",
+    "acknowledges-first": "was never booked",
+    "ignores-failed-send": "was never booked",
+    "no-key": "was booked after a later step",
+    "always-commits": "was booked, but never granted",
+}
+
+
+def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict]:
+    """Run the page's command line; odd seeds have toxiproxy on the PATH."""
+    shop = make_shop(folder)
+    if seed % 2:
+        (shop / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
+    [options] = re.findall(r"ledgermq chaos (--worker .*?orders.py load)", PAGE, re.DOTALL)
+    begun_s = time.monotonic()
+    done = run(shop, f"env BUG={bug} ledgermq chaos --seed {seed} {options}")
+    print(done.stdout, done.stderr)
+    assert time.monotonic() - begun_s < 120
+    return done.returncode, report(shop)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("bug", SYMPTOMS)
+def test_the_bug_is_found(tmp_path: Path, bug: str, seed: int) -> None:
+    code, found = run_service(tmp_path, bug, seed)
+    assert (code, found["violations"]) == (1, ["the check ended with exit code 1"])
+    failure = found["program"]["failure"]
+    assert SYMPTOMS[bug] in failure["output"][0]
+    assert failure["at_s"] is not None
+    assert failure["faults"]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
+    code, found = run_service(tmp_path, "", seed)
+    program = found["program"]
+    assert (code, program["verdict"], program["warnings"]) == (0, "passed", [])
+    assert program["commands"]["check"]["printed"][-1]["text"].endswith(" 0 wrong")
+    assert [topic["sent_twice"] for topic in program["audit"]["topics"].values()] == [0, 0]
