@@ -13,12 +13,13 @@ import sqlite3
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
+from time import time_ns
 
 from ledgermq import Admin, ClientError, Consumer, MessageExt, Producer, TransactionProducer
 
 BUGS = ("not-idempotent", "acknowledges-first", "ignores-failed-send", "no-key", "always-commits")
 BUG = os.environ.get("BUG", "")
-ORDERS = int(os.environ.get("ORDERS", "90"))
+ORDERS = int(os.environ.get("ORDERS", "80"))
 STEPS = ("placed", "paid", "shipped")
 
 # `ledgermq chaos` gives each run an empty folder.
@@ -32,14 +33,14 @@ db.executescript("""
 """)
 
 
-def now() -> str:
-    """Return the time in ISO 8601, which `ledgermq chaos` recognizes in the check's output."""
-    return datetime.now(UTC).isoformat(timespec="milliseconds")
+def iso(time_ms: int) -> str:
+    """Return a time in ISO 8601, which `ledgermq chaos` recognizes in the check's output."""
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
 
 
 def record(event: str) -> None:
     """Commit an event, such as "order-7 paid", to the database."""
-    db.execute("INSERT INTO recorded VALUES (?, ?)", (event, now()))
+    db.execute("INSERT INTO recorded VALUES (?, ?)", (event, iso(time_ns() // 10**6)))
 
 
 def is_recorded(message: MessageExt) -> bool:
@@ -67,11 +68,12 @@ async def publish(producer: Producer, order: str, event: str) -> None:
 async def refund(till: TransactionProducer) -> None:
     """Grant five refunds a second, each in a transaction."""
     for number in range(sys.maxsize):
+        event = f"refund-{number}"
         try:
-            async with till.begin("Refunds", f"refund-{number}"):
-                record(f"refund-{number}")
+            async with till.begin("Refunds", event, key=event):
+                record(event)
         except ClientError as e:
-            print(f"refund-{number} is declined: {type(e).__name__}")
+            print(f"{event} is declined: {type(e).__name__}")
         await asyncio.sleep(0.2)
 
 
@@ -97,8 +99,8 @@ async def book(message: MessageExt) -> None:
         await message.ack()
     await asyncio.sleep(0.4)  # stands for a call of another service
     once = "" if BUG == "not-idempotent" else "WHERE :event NOT IN (SELECT event FROM booked)"
-    event = message.body.decode()
-    db.execute(f"INSERT INTO booked SELECT :event, :time {once}", {"event": event, "time": now()})
+    row = {"event": message.body.decode(), "time": iso(message.born_timestamp_ms)}
+    db.execute(f"INSERT INTO booked SELECT :event, :time {once}", row)
 
 
 async def worker() -> None:
@@ -109,7 +111,7 @@ async def worker() -> None:
 
 
 def check() -> int:
-    """Print each difference between the tables with its time; return the exit code."""
+    """Print each difference between the tables with its send time; return the exit code."""
     recorded = dict(db.execute("SELECT event, time FROM recorded"))
     booked: set[str] = set()
     problems = []

@@ -36,6 +36,10 @@ _OTHERS_TOPICS = frozenset(
         names.OFFSET_MOVED_TOPIC,
     }
 )
+# Every broker has these, with over a thousand queues in all.
+_PREDEFINED_TOPICS = frozenset(
+    {names.BENCHMARK_TOPIC, names.SELF_TEST_TOPIC, names.DEFAULT_TOPIC, GROUP_CLUSTER, FIRST_GROUP}
+)
 _READ_AT_ONCE = 256
 # The `sys_flag` of a pull that contains its subscription.
 _HAS_SUBSCRIPTION = 4
@@ -89,6 +93,10 @@ class Traffic:
         """Return the leader's topics; a name server learns of a new one later."""
         body = self.ask_leader(RequestCode.GET_ALL_TOPIC_CONFIG, None).body
         return sorted(TopicConfigSerializeWrapper.decode(body).topic_config_table)
+
+    def created_topics(self) -> list[str]:
+        """Return the topics that the program has created."""
+        return [t for t in self.topics() if is_own_topic(t) and t not in _PREDEFINED_TOPICS]
 
     def committed_topics(self, group: str) -> set[str]:
         """Return the topics with offsets of a consumer group; `admin.lag` omits buffered ones."""

@@ -233,7 +233,7 @@ class Watch:
 
     def _look_at_topics(self, traffic: Traffic) -> None:
         stored = 0
-        for topic in list(filter(is_own_topic, traffic.topics()))[:MAX_TOPICS]:
+        for topic in traffic.created_topics()[:MAX_TOPICS]:
             ends = traffic.admin.offsets(topic)
             stored += sum(ends.values())
             if topic not in self.witnesses and any(ends.values()):
