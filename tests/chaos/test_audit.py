@@ -99,7 +99,8 @@ def test_a_deleted_topic_makes_the_audit_incomplete(
 ) -> None:
     shop.send("Orders", "order 1")
     shop.send("Orders", "order 2")
-    assert wait_for(lambda: shop.watch.look(shop.traffic) or shop.watch.witnesses or None, 60)
+    shop.watch.look(shop.traffic)
+    assert list(shop.watch.witnesses) == ["Orders"]
     shop.admin.delete_topic("Orders")
     if sent_afterwards is not None:
         shop.admin.create_topic("Orders", queues=1)

@@ -3,6 +3,7 @@
 import re
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,7 +24,7 @@ SYMPTOMS = {
 }
 
 
-def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict]:
+def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict[str, Any]]:
     """Run the page's command line; odd seeds have toxiproxy on the PATH."""
     shop = make_shop(folder)
     if seed % 2:

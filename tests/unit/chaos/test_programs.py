@@ -15,10 +15,12 @@ import pytest
 from ledgermq import MessageQueue, QueueLag
 from ledgermq.local.chaos import findings, program, redelivery, watch
 from ledgermq.local.chaos.command import chaos
-from ledgermq.local.chaos.faults import Kind
+from ledgermq.local.chaos.faults import KINDS, Kind
 from ledgermq.local.chaos.figures import MS, S, outage_ms
 from ledgermq.local.chaos.nemesis import Nemesis
+from ledgermq.local.chaos.plan import Plan
 from ledgermq.local.chaos.record import (
+    FOR_SERVICES,
     Audit,
     Fault,
     GroupAudit,
@@ -203,6 +205,19 @@ def test_a_service_gets_each_of_its_faults_first_and_only_with_traffic() -> None
     found = planned([kind_with_victims_after(*item) for item in tries.items()], 4, waits.append)
     assert found[:3] == ["early", "late", "last"]
     assert len(waits) == 5
+
+
+def test_a_command_line_without_a_service_keeps_the_faults_of_its_seed() -> None:
+    field = SimpleNamespace(links={}, brokers=[None] * 3)
+    nemesis = program._nemesis(Plan(("true",), 5), field, None, None, [], RunRecord(5, (), 0))
+    # As in 0.2.0.
+    assert [kind.name for kind in nemesis._for_program] == [
+        "store twice",
+        "deliver again",
+        "rebalance",
+        "kill the proxy",
+    ]
+    assert KINDS.keys().isdisjoint(FOR_SERVICES)
 
 
 def test_a_run_without_a_duplicate_warns() -> None:
