@@ -8,9 +8,11 @@ books these messages. `check` compares both tables. Without BUG the service is c
 """
 
 import asyncio
+import itertools
 import os
 import sqlite3
 import sys
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from time import time_ns
@@ -65,32 +67,33 @@ async def publish(producer: Producer, order: str, event: str) -> None:
     sys.exit(f"Cannot send {event}.")
 
 
-async def refund(till: TransactionProducer) -> None:
-    """Grant five refunds a second, each in a transaction."""
-    for number in range(sys.maxsize):
-        event = f"refund-{number}"
-        try:
-            async with till.begin("Refunds", event, key=event):
-                record(event)
-        except ClientError as e:
-            print(f"{event} is declined: {type(e).__name__}")
-        await asyncio.sleep(0.2)
+async def refund(till: TransactionProducer, event: str) -> None:
+    """Grant a refund in a transaction; decline it if the transaction cannot begin."""
+    with suppress(ClientError):
+        async with till.begin("Refunds", event, key=event):
+            record(event)
+
+
+async def sell(producer: Producer) -> None:
+    """Take five orders a second through their steps."""
+    for number in range(ORDERS):
+        for step in STEPS:
+            record(event := f"order-{number} {step}")
+            await publish(producer, f"order-{number}", event)
+            await asyncio.sleep(0.06)
 
 
 async def load() -> None:
-    """Take five orders a second through their steps, and grant refunds meanwhile."""
+    """Sell, and start four refunds a second meanwhile."""
     async with Admin() as admin:
         for topic in ("Orders", "Refunds"):
             await admin.create_topic(topic, queues=2)
-    async with Producer("shop") as producer, TransactionProducer("till", check=is_recorded) as till:
-        refunds = asyncio.create_task(refund(till))
-        for number in range(ORDERS):
-            for step in STEPS:
-                record(event := f"order-{number} {step}")
-                await publish(producer, f"order-{number}", event)
-                await asyncio.sleep(0.06)
-        refunds.cancel()
-        await asyncio.wait([refunds])
+    till, numbers = TransactionProducer("till", check=is_recorded), itertools.count()
+    async with Producer("shop") as producer, till, asyncio.TaskGroup() as tasks:
+        selling = tasks.create_task(sell(producer))
+        while not selling.done():
+            tasks.create_task(refund(till, f"refund-{next(numbers)}"))
+            await asyncio.sleep(0.25)
 
 
 async def book(message: MessageExt) -> None:

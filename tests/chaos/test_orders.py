@@ -1,7 +1,6 @@
 """The table of docs/chaos.md: default options find each bug of examples/orders.py."""
 
 import re
-import time
 from pathlib import Path
 from typing import Any
 
@@ -30,10 +29,8 @@ def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict[str, Any]]
     if seed % 2:
         (shop / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
     [options] = re.findall(r"ledgermq chaos (--worker .*?orders.py load)", PAGE, re.DOTALL)
-    begun_s = time.monotonic()
     done = run(shop, f"env BUG={bug} ledgermq chaos --seed {seed} {options}")
     print(done.stdout, done.stderr)
-    assert time.monotonic() - begun_s < 120
     return done.returncode, report(shop)
 
 

@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Sequence
+from itertools import pairwise
 
 from .figures import MS, RECOVERY_NS, S, many
 from .record import (
@@ -29,8 +30,11 @@ NO_TRAFFIC = (
 _NOTICEABLE_NS, _TIMES_USUAL = 200 * MS, 2
 # A pause starts at the last message or sample before the fault.
 _EARLY_NS = S
-# A fault in which nothing moved has hit the traffic if messages moved this soon before and after.
+# A fault in which nothing moved has hit the traffic if messages moved this soon before it, and this
+# soon after the recovery.
 _BEFORE_NS, _AFTER_NS = 2 * S, 10 * S
+# While the probe waits this long, a send of the program may time out.
+_OUTAGE_NS = 500 * MS
 
 
 def causes(faults: Sequence[Fault], span: Span, usual_ns: int = 0) -> list[str]:
@@ -74,6 +78,10 @@ def hits(record: RunRecord, audit: Audit) -> list[Fault]:
     def is_active(from_ns: int, to_ns: int) -> bool:
         return bisect_left(audit.active_ns, from_ns) < bisect_right(audit.active_ns, to_ns)
 
+    def recovered_ns(fault: Fault) -> int:
+        at = bisect_right(record.answers_ns, fault.healed_ns)
+        return min(record.answers_ns[at : at + 1], default=fault.healed_ns)
+
     return [
         fault
         for fault in record.faults
@@ -81,23 +89,18 @@ def hits(record: RunRecord, audit: Audit) -> list[Fault]:
         or is_active(fault.begun_ns, fault.healed_ns)
         or (
             is_active(fault.begun_ns - _BEFORE_NS, fault.begun_ns)
-            and is_active(fault.healed_ns, fault.healed_ns + _AFTER_NS)
+            and is_active(fault.healed_ns, recovered_ns(fault) + _AFTER_NS)
         )
     ]
 
 
 def unconfirmed(record: RunRecord) -> list[Span]:
     """Return the times in which a send could be stored without its sender learning that."""
-
-    def recovered_ns(fault: Fault) -> int:
-        at = bisect_right(record.answers_ns, fault.healed_ns)
-        return min(record.answers_ns[at : at + 1], default=record.ended_ns)
-
-    return [
-        Span(fault.begun_ns - _EARLY_NS, recovered_ns(fault))
-        for fault in record.faults
-        if fault.kind not in {*DUPLICATES, REBALANCE}
-    ]
+    harmless = {*DUPLICATES, REBALANCE}
+    faults = [(f.begun_ns, f.healed_ns) for f in record.faults if f.kind not in harmless]
+    outages = [(a, b) for a, b in pairwise(record.answers_ns) if b - a >= _OUTAGE_NS]
+    # Each client notices the start and the end at a time of its own.
+    return [Span(begun - _EARLY_NS, ended + _EARLY_NS) for begun, ended in faults + outages]
 
 
 def summary(record: RunRecord, audit: Audit) -> Iterator[str]:

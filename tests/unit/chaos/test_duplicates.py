@@ -10,7 +10,7 @@ from ledgermq.local.chaos.figures import S
 from ledgermq.local.chaos.record import Fault, RunRecord, TopicAudit
 
 FAULTS = [Fault("kill all", (), 10 * S, 11 * S), Fault("deliver again", (), 20 * S, 21 * S)]
-RUN = RunRecord(1, (), 0, 30 * S, faults=FAULTS, answers_ns=[9 * S, 13 * S, 14 * S])
+RUN = RunRecord(1, (), 0, 30 * S, faults=FAULTS, answers_ns=[9 * S, 15 * S])
 
 
 def sent(born_s: float, msg_id: str, port: int = 1) -> SimpleNamespace:
@@ -26,7 +26,7 @@ def sent(born_s: float, msg_id: str, port: int = 1) -> SimpleNamespace:
         pytest.param([sent(10, "a"), sent(10, "a", 2)], "retried", id="the same id"),
         pytest.param([sent(10, "a"), sent(13, "b")], "resent", id="after a timeout"),
         pytest.param([sent(10, "a"), sent(10.1, "b", 2)], "resent", id="after a lost connection"),
-        pytest.param([sent(12.5, "a"), sent(16, "b")], "resent", id="before the recovery"),
+        pytest.param([sent(14, "a"), sent(17, "b")], "resent", id="before the recovery"),
         pytest.param([sent(10, "a"), sent(10.1, "b")], "sent_twice", id="at once"),
         pytest.param([sent(5, "a"), sent(10, "b")], "sent_twice", id="confirmed before a fault"),
         pytest.param([sent(20, "a"), sent(22, "b")], "sent_twice", id="a fault that fails no send"),

@@ -61,6 +61,12 @@ def test_a_run_passes_only_if_a_fault_hit_its_traffic(active_s: list[int], expec
     assert verdict.exit_code(record, program) == (expected == "not tested")
 
 
+def test_a_fault_with_a_slow_recovery_has_hit_the_traffic() -> None:
+    record = record_of(0)
+    record.answers_ns, record.program.audit.active_ns = [2 * S, 30 * S], [2 * S, 31 * S]
+    assert findings.hits(record, record.program.audit) == record.faults
+
+
 def test_a_service_is_told_which_faults_it_lacked() -> None:
     record = record_of(0)
     program = record.program
