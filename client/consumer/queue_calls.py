@@ -1,6 +1,7 @@
 """A consumer's requests about one queue: pull, offsets, send back."""
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from ledgermq.base.errors import ConnectionLostError, LedgerMQError, PeerError
@@ -86,16 +87,16 @@ class QueueCalls(LeaderCalls):
         """Commit the group's offset without a reply; return False if no leader is connected."""
         route = self._instance.routes.cached(queue.topic)
         address = self.find_with_offsets(route, queue.broker_name) if route else None
-        if address is None:
-            return False
-        ext = self._commit_header(queue, offset).to_ext()
-        try:
-            await self._instance.transport.oneway(
-                address, request(RequestCode.UPDATE_CONSUMER_OFFSET, ext)
-            )
-        except LedgerMQError:
-            return False
-        return True
+        if address is not None:
+            ext = self._commit_header(queue, offset).to_ext()
+            with suppress(LedgerMQError):
+                await self._instance.transport.oneway(
+                    address, request(RequestCode.UPDATE_CONSUMER_OFFSET, ext)
+                )
+                return True
+        # No other request may need this route soon: a held pull waits at a follower, for example.
+        self._instance.routes.refresh_in_background(queue.topic)
+        return False
 
     async def min_offset(self, queue: MessageQueue, timeout_ms: int) -> int:
         """Return the oldest offset of a queue."""

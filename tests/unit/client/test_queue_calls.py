@@ -128,6 +128,14 @@ class TestOffsets:
         await instance.routes.refresh("T")
         assert not await calls.commit_oneway(Q, 9)
 
+    async def test_oneway_commit_without_leader_refreshes_the_route(self, calls, instance, trio):
+        await lose_leader(trio, instance)
+        await instance.routes.refresh("T")
+        trio.elect(trio.nodes["RaftNode00"][1])
+        assert not await calls.commit_oneway(Q, 9)
+        await until(lambda: instance.routes.cached("T").master(Q.broker_name))
+        assert await calls.commit_oneway(Q, 9)
+
     async def test_oneway_commit_to_a_dead_leader_returns_false(self, calls, instance, trio):
         await lose_leader(trio, instance)
         assert not await calls.commit_oneway(Q, 9)
