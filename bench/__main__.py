@@ -184,7 +184,7 @@ def scale_command(out: Path, quick: bool, archive: bool) -> None:
 @click.option("--seconds", default=60.0, show_default=True, help="Of steady and of churn.")
 @click.option(
     "--keep", type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
-    help="Keep the stores and logs in this folder, and use those that it has.",
+    help="Keep the stores and logs in this folder.",
 )  # fmt: skip
 def tail_command(
     sizes: tuple[str, ...],

@@ -99,17 +99,16 @@ class Site:
 
 @contextmanager
 def started(side: str, size: Size, folder: Path, load: Path, seconds: float) -> Iterator[Site]:
-    """Start a cluster. Ours gets the backlog and the timers, unless `folder` has them already."""
+    """Start a cluster. Ours gets the backlog and the timers."""
     folder.mkdir(parents=True, exist_ok=True)
     authority = Authority(folder, "clients")
     with ExitStack() as stack:
         site = Site(
             size, stack.enter_context(_peer(side, folder, authority)), load, seconds, authority.path
         )
-        if side == "ledgermq" and not (folder / "filled").exists():
+        if side == "ledgermq":
             site.fill("Backlog", size.backlog, MESSAGE_BYTES)
             site.fill("Timers", size.timers, 100, due=6 * 3600, spread=48 * 3600)
-            (folder / "filled").touch()
         yield site
 
 
