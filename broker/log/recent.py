@@ -49,9 +49,10 @@ def select_units(
     while at < len(pulls) and total <= _TOGETHER_BYTES:
         pull, queue = pulls[at], queues[at]
         at += 1
-        wanted = min(count, queue.max_offset - pull[1])
+        _, offset, _, _, _ = pull
+        wanted = min(count, queue.max_offset - offset)
         try:
-            units = queue.read_nowait(pull[1], wanted) if 0 < wanted <= max_count else None
+            units = queue.read_nowait(offset, wanted) if 0 < wanted <= max_count else None
         except StorageError:
             units = None  # `MessageReader.find` reports it
         if units and len(units) == wanted and (size := bytes_of(units)) <= max_bytes:
@@ -78,7 +79,8 @@ def split_records(
     found: list[Found] = []
     head_at = at = 0
     for pull, queue, units, size in selected:
-        check, offsets = check_of(pull[0]), range(pull[1], pull[1] + len(units))
+        queue_id, offset, _, _, _ = pull
+        check, offsets = check_of(queue_id), range(offset, offset + len(units))
         head_end, body = head_at + check.head_bytes * len(units), records[at : at + size]
         if check.passes(heads[head_at:head_end], body, units, offsets):
             found.append((pull, offsets.stop, queue.min_offset, queue.max_offset, body))

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
+from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
@@ -168,15 +169,17 @@ class RequestContext(BrokerService):
     def _check_again(self, name: str | None) -> None:
         for held in (self.polling, self.waiting_pops, self.waiting_notifications):
             held.reject(partial(self.access.rejection, name))
-        # Otherwise consumers keep their queues and producers get checks until they expire.
-        for connection in self.clients.connections():
-            if name not in (None, connection.account):
-                continue
-            if self.access.is_revoked(connection):
-                self.manager.connection_closed(connection)
-            for group, known in self.clients.groups_of(connection).items():
-                if not self.access.may_consume(connection, group, known.members[connection].topics):
-                    self.manager.notify(self.clients.unregister(connection, consumer_group=group))
+        sweep(self.clients.connections(), partial(self._check_client, name))
+
+    def _check_client(self, name: str | None, connection: Connection) -> None:
+        """Without this, consumers keep their queues and producers get checks until they expire."""
+        if name not in (None, connection.account):
+            return
+        if self.access.is_revoked(connection):
+            self.manager.connection_closed(connection)
+        for group, known in self.clients.groups_of(connection).items():
+            if not self.access.may_consume(connection, group, known.members[connection].topics):
+                self.manager.notify(self.clients.unregister(connection, consumer_group=group))
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Run held pulls and pops for new messages; None: run all."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from enum import IntEnum, auto
 from typing import TypeVar
 
 from .clock import mono_ms
@@ -10,7 +11,7 @@ from .clock import mono_ms
 T = TypeVar("T")
 
 _ITERATION_MS = 4
-# Maximum number of changes that start in one loop iteration.
+# Maximum number of changes that start, or of items that a sweep visits, in one loop iteration.
 _AT_ONCE = 100
 
 
@@ -18,6 +19,24 @@ async def do_all(change: Callable[[T], Awaitable[object]], items: Sequence[T]) -
     """Make a change for each item, many at a time, but not thousands in one loop iteration."""
     for at in range(0, len(items), _AT_ONCE):
         await asyncio.gather(*map(change, items[at : at + _AT_ONCE]))
+
+
+def sweep(items: Sequence[T], visit: Callable[[T], None], at: int = 0) -> None:
+    """Visit some items now, and the others in the next loop iterations; they may end meanwhile."""
+    if at + _AT_ONCE < len(items):
+        asyncio.get_running_loop().call_soon(sweep, items, visit, at + _AT_ONCE)
+    for item in items[at : at + _AT_ONCE]:
+        visit(item)
+
+
+class Lane(IntEnum):
+    """A queue of deferred work. The lanes take turns, so a long one does not delay the others."""
+
+    # Sends: a new leader may have the requests of thousands of consumers to serve.
+    SENDS = auto()
+    # The only request of a client, which probably waits for the response.
+    SINGLE = auto()
+    BACKLOG = auto()
 
 
 class IterationLimit:
@@ -31,9 +50,7 @@ class IterationLimit:
         # Start of the last timed iteration. Timing costs a callback at the iteration's end, so it
         # then pauses for a quarter of the limit; a long iteration may last that much longer.
         self._timed_ms = 0
-        # Work deferred to a later iteration: single requests, and parts of backlogs.
-        self._single: deque[Callable[[], None]] = deque()
-        self._backlog: deque[Callable[[], None]] = deque()
+        self._deferred = {lane: deque[Callable[[], None]]() for lane in Lane}
         self._is_planned = False
         # Held while a long response is built: an iteration has time for one part of one response.
         self._building = asyncio.Lock()
@@ -71,28 +88,22 @@ class IterationLimit:
         """`gather` parts, and join them."""
         return b"".join(await self.gather(parts))
 
-    def put_off(self, work: Callable[[], None], *, is_single: bool = False) -> None:
-        """Run `work`, which should be short, in a later loop iteration.
-
-        Single requests alternate with parts of backlogs: a client that waits for one response need
-        not wait for thousands of others.
-        """
-        (self._single if is_single else self._backlog).append(work)
+    def put_off(self, work: Callable[[], None], lane: Lane = Lane.BACKLOG) -> None:
+        """Run `work`, which should be short, in a later loop iteration."""
+        self._deferred[lane].append(work)
         self._plan()
 
     def _plan(self) -> None:
-        if (self._single or self._backlog) and not self._is_planned:
+        if not self._is_planned and any(self._deferred.values()):
             self._is_planned = True
             asyncio.get_running_loop().call_soon(self._run)
 
     def _run(self) -> None:
         self._is_planned = False
         self._begin_ms = None
-        while self._single or self._backlog:
-            if self._single:
-                self._single.popleft()()
-            if self._backlog:
-                self._backlog.popleft()()
+        while lanes := [lane for lane in self._deferred.values() if lane]:
+            for lane in lanes:
+                lane.popleft()()
             if self.is_over():
                 break
         self._begin_ms = None

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks, cancel_all
@@ -276,8 +277,7 @@ class Clients:
 
     def _route_changed(self, route: TopicRoute) -> None:
         if not route.provisional:
-            for client in self.all():
-                client.follow(route)
+            sweep(self.all(), lambda client: client.follow(route))
 
     def find(self, client_id: str) -> list[Client]:
         """Return the clients with an id: usually one, or none."""
@@ -306,13 +306,14 @@ class Clients:
 
     def watch(self) -> None:
         """Drop silent clients and unused connections, and schedule the next check."""
-        now_ms = mono_ms()
-        for client in self.all():
-            if client.is_silent(now_ms):
-                log.info("gRPC client %s has expired", client.id)
-                self.drop(client)
+        sweep(self.all(), self._drop_if_silent)
         self._close_unused()
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self.watch)
+
+    def _drop_if_silent(self, client: Client) -> None:
+        if client.is_silent(mono_ms()) and client in self.find(client.id):
+            log.info("gRPC client %s has expired", client.id)
+            self.drop(client)
 
     async def close(self) -> None:
         """Close all clients."""

@@ -8,12 +8,14 @@ from typing import Protocol, cast
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import ConnectError, ConnectionLostError, FrameError
+from ledgermq.base.iteration_limit import Lane
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net import keepalive
 from ledgermq.base.net.tls.errors import why_lost
 
 from . import frame
 from .bodies.base import Body
+from .codes import RequestCode
 from .command import ONEWAY_FLAG, RESPONSE_FLAG, RemotingCommand, response
 from .outbox import Outbox
 from .pending_calls import OnReply, Outcome, PendingCalls
@@ -31,6 +33,9 @@ WRITE_HIGH_WATER_BYTES = 64 << 10
 # holds more.
 MAX_WAITING = 32_768
 _CHUNK_BYTES = 256 << 10
+_SENDS = frame.starts_of(
+    RequestCode.SEND_MESSAGE, RequestCode.SEND_MESSAGE_V2, RequestCode.SEND_BATCH_MESSAGE
+)
 
 # Adds a signature to a request before it is sent.
 Sign = Callable[[RemotingCommand], None]
@@ -169,7 +174,9 @@ class Connection(asyncio.Protocol):
         self._deferred = frames
         if self._transport:
             self._transport.pause_reading()
-        self.limits.iteration.put_off(self._serve_deferred, is_single=len(frames) == 1)
+        lane = Lane.SINGLE if len(frames) == 1 else Lane.BACKLOG
+        is_send = frame.start_of(frames[0]) in _SENDS
+        self.limits.iteration.put_off(self._serve_deferred, Lane.SENDS if is_send else lane)
 
     def _serve_frames(self, frames: list[bytes], limit: int) -> None:
         """Serve frames in order; defer the rest after `limit` or at the iteration's time limit.

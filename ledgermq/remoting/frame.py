@@ -121,3 +121,13 @@ class CommandDecoder:
     def decode(self, frame: bytes) -> RemotingCommand:
         """Decode one whole frame, without its length prefix; see `feed` for the errors."""
         return decode(frame, self._max_header_bytes)
+
+
+def start_of(frame: bytes) -> bytes:
+    """Return a JSON header up to its first comma. All known clients write the code there."""
+    return frame[4:24].partition(b",")[0]
+
+
+def starts_of(*codes: int) -> frozenset[bytes]:
+    """Return what `start_of` finds in requests with these codes."""
+    return frozenset(form % code for code in codes for form in (b'{"code":%d', b'{"code": %d'))

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from ledgermq.base.errors import CallerError
 
 from .connection import Connection, FastPath, Handler
+from .frame import start_of, starts_of
 
 
 class ProcessorRegistry:
@@ -29,14 +30,13 @@ class ProcessorRegistry:
     def add_batched(self, code: int, handler: FastPath) -> None:
         """Offer undecoded frames to `handler` whenever the next header starts with `code`.
 
-        All known clients write the code first. `handler` must check each frame that it serves; the
-        handler of `add` gets the others.
+        `handler` must check each frame that it serves; the handler of `add` gets the others.
         """
-        self._batched[b'{"code":%d' % code] = self._batched[b'{"code": %d' % code] = handler
+        self._batched |= dict.fromkeys(starts_of(code), handler)
         self.fast_path = self._serve_batched
 
     def _serve_batched(self, connection: Connection, frames: list[bytes], at: int) -> int:
-        handler = self._batched.get(frames[at][4:24].partition(b",")[0])
+        handler = self._batched.get(start_of(frames[at]))
         return handler(connection, frames, at) if handler else at
 
     def get(self, code: int) -> Handler | None:

@@ -6,6 +6,7 @@ import weakref
 from collections.abc import Callable, Sequence
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
 from ledgermq.base.net.open_files import ConnectionLimit
@@ -135,8 +136,9 @@ class RemotingServer:
             self._on_close(connection)
 
     def _close_idle(self) -> None:
-        limit_ms = mono_ms() - self._idle_close_ms
-        for connection in list(self.connections):
-            if connection.last_activity_ms < limit_ms:
-                connection.close()
+        sweep(list(self.connections), self._close_if_idle)
         self._idle_timer = asyncio.get_running_loop().call_later(_IDLE_CHECK_S, self._close_idle)
+
+    def _close_if_idle(self, connection: Connection) -> None:
+        if connection.last_activity_ms < mono_ms() - self._idle_close_ms:
+            connection.close()

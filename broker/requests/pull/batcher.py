@@ -127,7 +127,7 @@ class _Batch(Struct, eq=False, gc=False):
         if broker.metadata.topics.get(name, self.checked.topic).stored_layout is UNSET:
             return True
         limit_of = broker.layouts.pull_limit
-        return all(limit_of(group, name, pull[0]) is None for pull in pulls)
+        return all(limit_of(group, name, queue_id) is None for queue_id, _, _, _, _ in pulls)
 
     def _hold(self, pulls: list[BatchedPull], queues: list[ConsumeQueue]) -> list[BatchedPull]:
         """Hold the pulls that are at the ends of their queues; return the others."""
@@ -135,9 +135,10 @@ class _Batch(Struct, eq=False, gc=False):
         deadline_ms = mono_ms() + hold_ms(broker.config, self.header)
         hold, others, offsets = broker.polling.hold, [], {}
         for pull, queue in zip(pulls, queues, strict=True):
-            is_at_end = pull[1] == queue.max_offset
-            if is_at_end and hold(topic, pull[0], _Held(self, pull, deadline_ms, group)):
-                offsets[pull[0]] = pull[1]
+            queue_id, offset, _, _, _ = pull
+            is_at_end = offset == queue.max_offset
+            if is_at_end and hold(topic, queue_id, _Held(self, pull, deadline_ms, group)):
+                offsets[queue_id] = offset
             else:
                 others.append(pull)
         broker.clients.pulled(group, topic, offsets)
@@ -178,7 +179,8 @@ class _Batch(Struct, eq=False, gc=False):
         broker, header, left = self.broker, self.header, []
         at_end: dict[PullStatus, list[Found]] = {}
         for pull, queue in zip(pulls, broker.reader.queues_of(header.topic, pulls), strict=True):
-            if (end := queue.max_offset) == pull[1]:
+            _, offset, _, _, _ = pull
+            if (end := queue.max_offset) == offset:
                 status = PullStatus.OFFSET_OVERFLOW_ONE if end else PullStatus.NO_MESSAGE_IN_QUEUE
                 at_end.setdefault(status, []).append((pull, end, queue.min_offset, end, b""))
             else:
@@ -192,7 +194,8 @@ class _Batch(Struct, eq=False, gc=False):
         return not connection.closed and connection.serves_now() and self._are_plain(pulls)
 
     def _continued(self, pull: BatchedPull, command: RemotingCommand) -> Pull:
-        header = replace(self.header, queue_id=pull[0], queue_offset=pull[1])
+        queue_id, offset, _, _, _ = pull
+        header = replace(self.header, queue_id=queue_id, queue_offset=offset)
         return Pull(self.broker, self.connection, command, header, self.checked)
 
     def command_of(self, pull: BatchedPull) -> RemotingCommand:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
@@ -131,10 +132,12 @@ class GrpcServer:
 
     def _check(self) -> None:
         """Enforce the deadlines and timeouts of all connections."""
-        now_ms = mono_ms()
-        for connection in list(self.connections):
-            connection.check(now_ms)
+        sweep(list(self.connections), self._check_one)
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check)
+
+    def _check_one(self, connection: GrpcProtocol) -> None:
+        if connection in self.connections:
+            connection.check(mono_ms())
 
     def _log_fault(self, host: str, what: str) -> None:
         """Log a protocol violation, once for each host."""
