@@ -8,6 +8,7 @@ import jinja2
 
 import ledgermq
 from ledgermq import testing
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client import sync
 
 from . import commands, keys, limits, metrics
@@ -20,6 +21,16 @@ _CHART = ROOT / "deploy" / "helm" / "ledgermq" / "Chart.yaml"
 def variables() -> dict[str, dict[str, dict[str, str]]]:
     """Return audience -> environment variable -> its meaning and default."""
     return tomllib.loads((HERE / "variables.toml").read_text("utf-8"))
+
+
+def _summaries(*, errors: bool) -> dict[str, str]:
+    """Return the first docstring line of each public exception, or of each other public class."""
+    classes = {name: getattr(ledgermq, name) for name in ledgermq.__all__ if name[0].isupper()}
+    return {
+        name: cls.__doc__.partition("\n")[0]
+        for name, cls in classes.items()
+        if issubclass(cls, LedgerMQError) == errors
+    }
 
 
 def generated_files() -> dict[Path, str]:
@@ -37,6 +48,7 @@ def generated_files() -> dict[Path, str]:
         "commands": commands,
         "metrics": metrics.collect(),
         "variables": variables(),
+        "summaries": _summaries,
         "api": {"ledgermq": ledgermq.__all__, "sync": sync.__all__, "testing": testing.__all__},
     }
     files = {}

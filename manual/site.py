@@ -25,10 +25,11 @@ _TOP = {
 }
 # Pages for contributors, whose many hits would hide the guides.
 _NOT_SEARCHED = re.compile(
-    r"adr/|internals/(architecture|testing|performance|formats)"
-    r"|reference/(remoting|message-format|archive-format|broker-behaviour|client-quirks|java-peer)"
+    r"adr/|internals/(architecture|testing|performance|formats)|reference/archive-format"
 )
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)")
+# Links to the notes on RocketMQ, which the site omits; only their text stays.
+_UPSTREAM_LINK = re.compile(r"\[([^\]]+)\]\((?:\.\./)*upstream/[^)]*\)")
 _TWIN_LINK = re.compile(r"(?m)^\[(中文|English)\]\(.*\)$")
 
 
@@ -98,7 +99,8 @@ def _page(file: Path, language: str) -> str:
     def twin(link: re.Match[str]) -> str:
         return f'<a href="{_in_other_language(place, place, language)}">{link[1]}</a>'
 
-    text = _LINK.sub(moved, _TWIN_LINK.sub(twin, file.read_text("utf-8")))
+    text = _UPSTREAM_LINK.sub(r"\1", file.read_text("utf-8"))
+    text = _LINK.sub(moved, _TWIN_LINK.sub(twin, text))
     settings = "---\nsearch: {exclude: true}\n---\n" if _NOT_SEARCHED.match(str(place)) else ""
     return settings + text
 

@@ -48,20 +48,17 @@ nav:
   - Concepts: [concepts.md, guarantees.md, performance.md]
   - Reference:
       [reference/commands.md, reference/python-api.md, config.md, reference/environment.md,
-       reference/metrics.md, reference/limits.md, changelog.md]
+       reference/metrics.md, reference/limits.md, reference/topics.md, reference/celery-transport.md,
+       reference/access-control.md, reference/group-address.md, reference/helm-chart.md,
+       reference/recovery.md, reference/migration.md, reference/differences.md, changelog.md]
   - Internals:
       - contributing.md
       - security-policy.md
       - internals/architecture.md
       - internals/testing.md
       - internals/performance.md
-      - internals/differences.md
-      - Details:
-          [internals/client-details.md, internals/operation-details.md, internals/cluster-details.md]
-      - Formats:
-          [internals/formats.md, reference/remoting.md, reference/message-format.md,
-           reference/archive-format.md, reference/broker-behaviour.md, reference/client-quirks.md,
-           reference/java-peer.md]
+      - internals/formats.md
+      - reference/archive-format.md
 chinese:
   Getting started: 入门
   Guides: 指南
@@ -70,5 +67,3 @@ chinese:
   Concepts: 概念
   Reference: 参考
   Internals: 内部实现
-  Details: 细节
-  Formats: 格式

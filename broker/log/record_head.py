@@ -1,6 +1,6 @@
 """Size and store time of a stored record, read from its first bytes.
 
-Source: docs/reference/message-format.md §1.
+Source: upstream/message-format.md §1.
 """
 
 import struct

@@ -20,7 +20,7 @@ from ledgermq.remoting.message import (
 )
 from ledgermq.remoting.message.record import RecordPeek
 
-# Offsets within a record, see docs/reference/message-format.md §1.
+# Offsets within a record, see upstream/message-format.md §1.
 _FLAG = struct.Struct(">i")
 _FLAG_AT = 16
 _BORN_TIME = struct.Struct(">q")

@@ -60,7 +60,7 @@ def upstream_class(text: str) -> str:
 
 
 def _class_key(name: str) -> Any:
-    doc = "Any of RocketMQ's own classes is accepted and has no effect; others stop the start"
+    doc = "Any of RocketMQ's own classes is accepted and has no effect; others prevent startup"
     return key(name, upstream_class, "", doc)
 
 

@@ -12,7 +12,7 @@ RESPONSE_FLAG = 1
 ONEWAY_FLAG = 2
 
 LANGUAGE = "PYTHON"
-# Ordinal of V4_9_8 (docs/reference/remoting.md §1): new enough for standard JSON routes, old enough
+# Ordinal of V4_9_8 (upstream/remoting.md §1): new enough for standard JSON routes, old enough
 # that the other side expects no features of 5.x brokers.
 VERSION = 409
 # Ordinal of V4_9_4: older clients expect fastjson's dialect of JSON, some read nothing else.

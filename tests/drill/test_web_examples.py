@@ -14,6 +14,7 @@ import pytest
 from ledgermq import sync, testing
 from tests.drill.fast_try import ROOT
 from tests.support import free_ports, wait_until
+from tests.unit.docs.blocks import blocks_of
 
 pytestmark = pytest.mark.slow
 
@@ -84,6 +85,19 @@ def test_fastapi(cluster: testing.SyncCluster, capfd: pytest.CaptureFixture[str]
     [port] = free_ports(1)
     with python("-m", "uvicorn", "fastapi_app:app", "--host", "127.0.0.1", "--port", port):
         check_shop(port, cluster)
+    assert "Application shutdown complete" in capfd.readouterr().err
+
+
+@pytest.mark.usefixtures("cluster")
+def test_fastapi_of_the_guide(capfd: pytest.CaptureFixture[str]) -> None:
+    blocks = blocks_of(ROOT / "docs" / "python.md")
+    [block] = [block for block in blocks if block.text.startswith("# web.py")]
+    Path(block.file_name).write_text(block.text)
+    [port] = free_ports(1)
+    with python("-u", "-m", "uvicorn", "web:app", "--host", "127.0.0.1", "--port", port):
+        wait_until(lambda: http(port, "/")[0] == 404, 60, "the web server")
+        assert http(port, "/orders/1", {}) == (202, None)
+        wait_until(lambda: "b'order 1'" in capfd.readouterr().out, 60, "the consumer's output")
     assert "Application shutdown complete" in capfd.readouterr().err
 
 

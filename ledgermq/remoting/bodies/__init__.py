@@ -1,4 +1,4 @@
 """Request and reply bodies, one class each, grouped by feature.
 
-Source: docs/reference/remoting.md §5 and §6.
+Source: upstream/remoting.md §5 and §6.
 """

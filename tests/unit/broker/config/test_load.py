@@ -122,7 +122,7 @@ def test_other_defaults_than_those_of_rocketmq_are_listed_as_differences() -> No
     theirs = {p.key: p.value for p in parse(text, "")}
     ours = BrokerConfig().items()
     others = {key for key, value in theirs.items() if ours[key] != value}
-    differences = (ROOT / "docs" / "internals" / "differences.md").read_text()
+    differences = (ROOT / "docs" / "reference" / "differences.md").read_text()
     assert [key for key in others if f"`{key}" not in differences] == []
     assert others == {
         "enablePropertyFilter",
