@@ -221,6 +221,7 @@ def retry_topic(group: str) -> str:
 
 def pop_retry_topic(group: str, topic: str) -> str:
     """The topic of the messages that a group has popped from `topic` and not acknowledged."""
+    # Not the unambiguous V2 name: Java clients 5.0 and 5.1 cannot derive it.
     return topic if is_retry(topic) else f"{RETRY_PREFIX}{group}_{topic}"
 
 

@@ -1,6 +1,7 @@
 """Decides which topics and consumer groups a new broker needs, and which it has already.
 
-A new topic is read-only at first, so that consumers find its queues before producers do.
+A new topic is read-only at first, so that consumers find its queues before producers do. A
+broadcasting consumer starts at the end of a new queue, and would lose earlier messages.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping
