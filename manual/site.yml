@@ -3,6 +3,8 @@ site_name: ledgermq
 use_directory_urls: false
 theme:
   font: false
+  logo: theme/logo.svg
+  favicon: theme/logo.svg
   features: [content.code.copy, navigation.footer, navigation.tabs, search.highlight]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default}
@@ -39,7 +41,7 @@ plugins:
             extensions: [manual.docstrings]
             filters: ["!^_"]
 nav:
-  - Getting started: [index.md, quickstart.md]
+  - Getting started: [index.md, installation.md, quickstart.md]
   - Guides:
       - Programs: [python.md, celery.md, clients.md, chaos.md]
       - Clusters:

@@ -83,7 +83,7 @@ class Reader:
         script.chmod(0o755)
 
     def install(self) -> None:
-        """Put the commands of an installation on the PATH; the README's test runs pip."""
+        """Put the commands on the PATH, without the installation that another test covers."""
         (self.folder / "bin" / "ledgermq").symlink_to(self.root / "fast-try.sh")
         for name in ("mqadmin", "mqbroker", "mqnamesrv", "mqproxy", "mqshutdown"):
             (self.folder / "bin" / name).symlink_to(self.root / "bin" / name)
@@ -104,7 +104,7 @@ class Reader:
         shop = self.home / "shop"
         (shop / block.file_name).write_text(block.text)
         # Those that the pages make, else that of the commands.
-        environments = shop / ".venv", self.home / "ledgermq", self.root / ".venv"
+        environments = shop / ".venv", self.root / ".venv"
         python = next(e / "bin" / "python" for e in environments if e.exists())
         with subprocess.Popen(
             [str(python), "-u", str(shop / block.file_name)],

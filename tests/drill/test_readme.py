@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from ledgermq import __version__
 from tests.drill.fast_try import ROOT
 from tests.drill.reader import Reader
 from tests.support import wait_until
@@ -15,6 +16,10 @@ from tests.unit.docs.blocks import blocks_of
 pytestmark = pytest.mark.slow
 
 GROUP_ROW = re.compile(r"^RaftCluster +RaftNode00 +(\d) ", re.MULTILINE)
+# A block that a reader runs, and the `text` block that follows it before any other block.
+LINES = r"(?:(?!```).*\n)*"
+WITH_OUTPUT = re.compile(rf"(?m)^```(?:sh|python)\n({LINES})```\n{LINES}```text\n({LINES})```$")
+WORD = re.compile(r"[A-Za-z_]{3,}")
 
 
 def read(reader: Reader, page: str) -> dict[str, str]:
@@ -38,18 +43,41 @@ def output_of(shown: dict[str, str], command: str) -> str:
     return found
 
 
-def test_readme(reader: Reader) -> None:
-    shown = read(reader, "README.md")
+def check_outputs(reader: Reader, page: str, shown: dict[str, str]) -> int:
+    """Check that the commands printed each word of the page's outputs; return their number.
+
+    Numbers, the order of lines and the borders of tables differ between runs and terminals.
+    """
+    outputs = dict(WITH_OUTPUT.findall((ROOT / page).read_text("utf-8")))
+    for block in blocks_of(ROOT / page):
+        if block.text in outputs:
+            printed = shown[block.file_name if block.language == "python" else block.text]
+            printed = printed.replace(reader.env["STORE_ROOT"], "/tmp/rmqstore")
+            missing = set(WORD.findall(outputs[block.text])) - set(WORD.findall(printed))
+            assert not missing, f"{page}:{block.line}: {printed}"
+    return len(outputs)
+
+
+@pytest.mark.parametrize("page", ["README.md", "README.zh.md"])
+def test_readme(reader: Reader, page: str) -> None:
+    shown = read(reader, page)
+    assert check_outputs(reader, page, shown) == 1
+    assert shown["hello.py"] == "b'order 1'\n"
     commands = output_of(shown, "mqadmin clusterList")
     assert len(GROUP_ROW.findall(commands)) == 3
     assert "SEND_OK" in commands
+    assert "Killed n" in commands
     assert "BODY: Hello RocketMQ" in commands
-    assert shown["hello.py"] == "b'order 1'\n"
 
 
-def test_quick_start(reader: Reader) -> None:
-    reader.install()
-    shown = read(reader, "docs/quickstart.md")
+@pytest.mark.timeout(600)
+def test_installation_and_quick_start(reader: Reader) -> None:
+    (reader.root / ".venv").unlink()  # The page creates its own.
+    shown = read(reader, "docs/installation.md")
+    assert output_of(shown, "--version").startswith(f"ledgermq {__version__}, pure Python")
+    page = "docs/quickstart.md"
+    shown = read(reader, page)
+    assert check_outputs(reader, page, shown) == len(blocks_of(ROOT / page))
     printed = shown["first_orders.py"].splitlines()
     assert [line.startswith("SendResult") for line in printed] == [True] * 3 + [False] * 3
     assert sorted(printed[3:]) == ["order 1", "order 2", "order 3"]
