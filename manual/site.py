@@ -96,7 +96,8 @@ def _page(file: Path, language: str) -> str:
         return os.path.relpath(_place(target), place.parent)
 
     def twin(link: re.Match[str]) -> str:
-        return f'<a class="language" href="{_in_other_language(place, place, language)}">{link[1]}</a>'
+        other = _in_other_language(place, place, language)
+        return f'<a class="language" href="{other}">{link[1]}</a>'
 
     text = _LINK.sub(moved, _TWIN_LINK.sub(twin, file.read_text("utf-8")))
     settings = "---\nsearch: {exclude: true}\n---\n" if _NOT_SEARCHED.match(str(place)) else ""
