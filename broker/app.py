@@ -33,7 +33,7 @@ from .layout.other_groups import OtherGroups
 from .log.closing import close_all
 from .log.engine import Engine
 from .log.retention_rules import disk_used_ratio
-from .operation.metrics import BrokerMetrics
+from .metrics import BrokerMetrics
 from .registration import Registrar
 from .requests.admin.broker_info import read_store_info
 from .requests.context import RequestContext

@@ -12,8 +12,8 @@ class BrokerService:
     """A part of a broker; it overrides the steps that concern it.
 
     Attributes:
-        appends: it appends on the broker's own account, so a stop closes it before it waits for
-            the last commits.
+        appends: the service writes records of its own, so a stopping broker closes it before
+            waiting for the last commits.
     """
 
     appends = False

@@ -20,12 +20,12 @@ from .store import MissingError
 
 T = TypeVar("T")
 
-# A running group replaces its tails by pieces; so often is another part looked for.
+# A running group replaces its tails by pieces; a read follows this many replacements.
 _REPLACEMENTS = 3
 
 
-class Segment(NamedTuple):
-    """The entries from `first` to `last`, and a piece or tail that has them."""
+class Extent(NamedTuple):
+    """A range of entries, `first` to `last`, and the piece or tail that stores them."""
 
     name: Name
     first: int
@@ -41,12 +41,12 @@ class Located(NamedTuple):
 
 
 class Contents(NamedTuple):
-    """The blocks of one topic in a segment, each queue's in log order.
+    """The blocks of one topic in an extent, each queue's in log order.
 
     Attributes:
-        blocks: they may have entries outside the segment, too.
+        blocks: they may have entries outside the extent, too.
         hours: the retention class of their data object.
-        previous: the directory before the segment's own; None for a tail.
+        previous: the directory before the extent's own; None for a tail.
         is_first: the archive begins here.
     """
 
@@ -64,12 +64,12 @@ class Record(NamedTuple):
     data: bytes
 
 
-def segments_of(parts: Iterable[Name], first: int = 0) -> list[Segment]:
-    """Return segments that have each entry of the parts from `first` on once, in log order."""
+def extents_of(parts: Iterable[Name], first: int = 0) -> list[Extent]:
+    """Cover the log from index `first` with extents that do not overlap, in log order."""
     found = []
     for part in sorted(parts, key=lambda p: (p.first_index, -p.last_index, p.kind is Kind.TAIL)):
         if part.last_index >= first:
-            found.append(Segment(part, max(first, part.first_index), part.last_index))
+            found.append(Extent(part, max(first, part.first_index), part.last_index))
             first = part.last_index + 1
     return found
 
@@ -79,7 +79,7 @@ class ArchivedLog:
 
     Attributes:
         snapshots: the generation's own, newest first.
-        segments: as of `open`; a hole between two of them is a gap, or a lost directory.
+        extents: as of `open`; a hole between two of them is a gap, or a lost directory.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class ArchivedLog:
         self.archive = archive
         self.generation = manifest.generation
         self.snapshots = sorted(snapshots, key=lambda name: name.last_index, reverse=True)
-        self.segments = segments_of(parts)
+        self.extents = extents_of(parts)
         self._manifest = manifest
 
     @classmethod
@@ -98,29 +98,29 @@ class ArchivedLog:
         snapshots = await archive.names(generation, Kind.SNAPSHOT)
         return cls(archive, manifest, snapshots, await archive.parts(manifest, 0))
 
-    async def contents(self, segment: Segment, topic: str) -> Contents:
+    async def contents(self, extent: Extent, topic: str) -> Contents:
         """Return where the entries of a topic are."""
-        return await self._from_part(segment, lambda name: self._contents(name, topic))
+        return await self._from_part(extent, lambda name: self._contents(name, topic))
 
-    async def entries(self, segment: Segment) -> Buffer:
-        """Return the entries of a segment, and perhaps their neighbours."""
-        return (await self._from_part(segment, self.archive.entries)).entries
+    async def entries(self, extent: Extent) -> Buffer:
+        """Return the entries of an extent, and perhaps their neighbours."""
+        return (await self._from_part(extent, self.archive.entries)).entries
 
-    async def _from_part(self, segment: Segment, read: Callable[[Name], Awaitable[T]]) -> T:
-        name = segment.name
+    async def _from_part(self, extent: Extent, read: Callable[[Name], Awaitable[T]]) -> T:
+        name = extent.name
         for _ in range(_REPLACEMENTS):
             try:
                 return await read(name)
             except MissingError:
-                if (other := await self._replacement(segment, name)) is None:
+                if (other := await self._replacement(extent, name)) is None:
                     raise
                 name = other
         return await read(name)
 
-    async def _replacement(self, segment: Segment, missing: Name) -> Name | None:
+    async def _replacement(self, extent: Extent, missing: Name) -> Name | None:
         parts = await self.archive.parts(self._manifest, 0)
-        others = (p for p in parts if p != missing and p.first_index <= segment.first)
-        return next((p for p in others if p.last_index >= segment.last), None)
+        others = (p for p in parts if p != missing and p.first_index <= extent.first)
+        return next((p for p in others if p.last_index >= extent.last), None)
 
     async def _contents(self, name: Name, topic: str) -> Contents:
         if name.kind is Kind.TAIL:
@@ -154,13 +154,13 @@ class ArchivedLog:
         return found
 
     async def records(
-        self, segment: Segment, topic: str, may_have: Callable[[bytes], bool] = bool
+        self, extent: Extent, topic: str, may_have: Callable[[bytes], bool] = bool
     ) -> AsyncIterator[Record]:
-        """Yield a topic's records in a segment, from the blocks that pass `may_have`."""
-        for _, data in await self.read((await self.contents(segment, topic)).blocks):
+        """Yield a topic's records in an extent, from the blocks that pass `may_have`."""
+        for _, data in await self.read((await self.contents(extent, topic)).blocks):
             if may_have(bytes(data)):
                 for record in records_in(data):
-                    if segment.first <= record.log_index <= segment.last:
+                    if extent.first <= record.log_index <= extent.last:
                         yield record
 
 

@@ -14,7 +14,7 @@ from ledgermq.broker.state.parts.topics import TopicDelete
 from ledgermq.remoting.message import peek_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
 
-from .archived_log import ArchivedLog, Segment, records_in
+from .archived_log import ArchivedLog, Extent, records_in
 from .format import DamagedObjectError, decode_snapshot
 from .restore_points import time_text
 from .store import MissingError
@@ -48,8 +48,8 @@ async def state_at(log: ArchivedLog, index: int) -> PastState:
         CallerError: the archive has no such snapshot, or lacks entries after it.
     """
     state = await _from_snapshot(log, index)
-    for segment in _whole(log, state.snapshot_index + 1, index):
-        async for number, term, record in log.records(segment, INTERNAL_TOPIC):
+    for extent in _whole(log, state.snapshot_index + 1, index):
+        async for number, term, record in log.records(extent, INTERNAL_TOPIC):
             change = state.metadata.apply(number, term, read_stored(record).body)
             if change and change.kind is ChangeKind.TOPIC_CREATED:
                 state.created_ms[change.name] = peek_record(record).store_timestamp_ms
@@ -68,7 +68,7 @@ async def _from_snapshot(log: ArchivedLog, index: int) -> PastState:
         state.metadata.restore(snapshot.metadata)
         state.snapshot_index, state.rows = name.last_index, snapshot.rows
         return state
-    if log.segments and log.segments[0].first == 0:
+    if log.extents and log.extents[0].first == 0:
         return state
     if problem:
         raise problem
@@ -79,12 +79,12 @@ async def _from_snapshot(log: ArchivedLog, index: int) -> PastState:
     )
 
 
-def _whole(log: ArchivedLog, first: int, last: int) -> list[Segment]:
-    """Return the segments of exactly these entries."""
+def _whole(log: ArchivedLog, first: int, last: int) -> list[Extent]:
+    """Return the extents of exactly these entries."""
     found = []
-    for name, begin, end in log.segments:
+    for name, begin, end in log.extents:
         if begin <= first <= min(end, last):
-            found.append(Segment(name, first, min(end, last)))
+            found.append(Extent(name, first, min(end, last)))
             first = end + 1
     if first <= last:
         raise lacks_entries(log, first)
@@ -93,7 +93,7 @@ def _whole(log: ArchivedLog, first: int, last: int) -> list[Segment]:
 
 def lacks_entries(log: ArchivedLog, index: int) -> CallerError:
     """Return the error for the hole that has an entry."""
-    before = [s.name.detail for s in log.segments if s.last < index]
+    before = [s.name.detail for s in log.extents if s.last < index]
     when = f", after {time_text(before[-1])}" if before else ""
     return CallerError(
         f"{log.generation} lacks entry {index}{when}: a directory object is missing, or the group"
@@ -102,33 +102,33 @@ def lacks_entries(log: ArchivedLog, index: int) -> CallerError:
     )
 
 
-def holes(log: ArchivedLog) -> dict[Segment, int]:
-    """Return the segments that follow a hole, each with the first entry of that hole."""
-    return {b: a.last + 1 for a, b in pairwise(log.segments) if a.last + 1 < b.first}
+def holes(log: ArchivedLog) -> dict[Extent, int]:
+    """Return the extents that follow a hole, each with the first entry of that hole."""
+    return {b: a.last + 1 for a, b in pairwise(log.extents) if a.last + 1 < b.first}
 
 
 def last_index(log: ArchivedLog) -> int:
     """Return the newest entry of which the archive knows; -1 if there is none."""
-    ends = [s.last for s in log.segments[-1:]] + [name.last_index for name in log.snapshots[:1]]
+    ends = [s.last for s in log.extents[-1:]] + [name.last_index for name in log.snapshots[:1]]
     return max(ends, default=-1)
 
 
 async def index_before(log: ArchivedLog, until_ms: int) -> int:
     """Return the last entry that was stored before a time; -1 if there is none."""
-    segment = next((s for s in log.segments if s.name.detail >= until_ms), None)
-    if segment is None:
+    extent = next((s for s in log.extents if s.name.detail >= until_ms), None)
+    if extent is None:
         return last_index(log)
-    for record in records_in(memoryview(await log.entries(segment))):
+    for record in records_in(memoryview(await log.entries(extent))):
         if peek_record(record.data).store_timestamp_ms >= until_ms:
             return record.log_index - 1
-    return segment.last
+    return extent.last
 
 
-async def deletions(log: ArchivedLog, segment: Segment, topic: str) -> list[tuple[int, int]]:
-    """Return index and store time of the records in a segment that delete a topic."""
+async def deletions(log: ArchivedLog, extent: Extent, topic: str) -> list[tuple[int, int]]:
+    """Return index and store time of the records in an extent that delete a topic."""
     payload = encode_op(TopicDelete(name=topic))
     return [
         (record.log_index, peek_record(record.data).store_timestamp_ms)
-        async for record in log.records(segment, INTERNAL_TOPIC, lambda data: payload in data)
+        async for record in log.records(extent, INTERNAL_TOPIC, lambda data: payload in data)
         if read_stored(record.data).body == payload
     ]

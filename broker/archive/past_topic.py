@@ -8,7 +8,7 @@ from ledgermq.base.errors import CallerError
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.stored_message import read_stored
 
-from .archived_log import ArchivedLog, Contents, Located, Segment, records_in
+from .archived_log import ArchivedLog, Contents, Extent, Located, records_in
 from .names import Kind, parse_name
 from .past_state import PastState
 from .restore_points import time_text
@@ -43,7 +43,7 @@ class PastTopic:
         self._log: ArchivedLog = state.log
         self._created = state.metadata.creation_index(topic) or 0
         # Those with messages that `messages` has not yielded yet, in log order.
-        self._segments: deque[Segment] = deque()
+        self._extents: deque[Extent] = deque()
         # The names of the data objects, by generation.
         self._objects: dict[str, set[str]] = {}
 
@@ -67,9 +67,9 @@ class PastTopic:
             begins = snapshot_ends | {q: offsets.start for q, offsets in self.queues.items()}
             return sum(max(begin - floor(q), 0) for q, begin in begins.items())
 
-        def is_done(segment: Segment) -> bool:
-            is_old = segment.last <= state.snapshot_index
-            return segment.last < self._created or (is_old and not absent())
+        def is_done(extent: Extent) -> bool:
+            is_old = extent.last <= state.snapshot_index
+            return extent.last < self._created or (is_old and not absent())
 
         if not await self._walk(reach, snapshot_ends, is_done) and absent():
             raise self._lacks(f"{absent()} of the oldest messages")
@@ -78,33 +78,33 @@ class PastTopic:
         self.queues = {q: r[max(floor(q) - r.start, 0) :] for q, r in found.items()}
 
     async def _walk(
-        self, reach: Reach, snapshot_ends: Mapping[int, int], is_done: Callable[[Segment], bool]
+        self, reach: Reach, snapshot_ends: Mapping[int, int], is_done: Callable[[Extent], bool]
     ) -> bool:
-        """Add the blocks of each segment; return whether older messages may be absent."""
+        """Add the blocks of each extent; return whether older messages may be absent."""
         hours = self.state.metadata.expiry.hours(self.topic)
-        segments = [s for s in self._log.segments if s.first <= self.state.index]
-        while segments and not is_done(segment := segments.pop()):
-            if segment.name.detail < reach.since_ms:
+        extents = [s for s in self._log.extents if s.first <= self.state.index]
+        while extents and not is_done(extent := extents.pop()):
+            if extent.name.detail < reach.since_ms:
                 return True
-            contents = await self._log.contents(segment, self.topic)
-            blocks = [found for found in contents.blocks if self._is_own(found, segment)]
+            contents = await self._log.contents(extent, self.topic)
+            blocks = [found for found in contents.blocks if self._is_own(found, extent)]
             if blocks and not await self._exists(blocks[0], contents, reach):
                 return True
             for located in reversed(blocks):
                 await self._add(located, snapshot_ends)
             if blocks:
-                self._segments.appendleft(segment)
+                self._extents.appendleft(extent)
             previous = contents.previous
-            is_lost = previous and not (segments and segments[-1].last >= previous.last_index)
+            is_lost = previous and not (extents and extents[-1].last >= previous.last_index)
             if contents.is_first or (
                 previous and is_lost and previous.detail <= reach.expired_ms(hours)
             ):
                 return True
         return False
 
-    def _is_own(self, located: Located, segment: Segment) -> bool:
+    def _is_own(self, located: Located, extent: Extent) -> bool:
         """Whether a block is of this topic, not of an earlier or later one with its name."""
-        return self._created <= located.block.first_index <= min(segment.last, self.state.index)
+        return self._created <= located.block.first_index <= min(extent.last, self.state.index)
 
     async def _exists(self, located: Located, contents: Contents, reach: Reach) -> bool:
         """Whether a block's data object exists; False if it has expired."""
@@ -126,7 +126,7 @@ class PastTopic:
         )
 
     def _end_ms(self, index: int) -> int:
-        return next(s.name.detail for s in self._log.segments if s.last >= index)
+        return next(s.name.detail for s in self._log.extents if s.last >= index)
 
     async def _add(self, located: Located, snapshot_ends: Mapping[int, int]) -> None:
         """Let a queue's offsets begin with a block; parts of the archive may overlap."""
@@ -154,22 +154,22 @@ class PastTopic:
     async def messages(
         self, wanted: Mapping[int, range]
     ) -> AsyncIterator[dict[int, list[OutgoingRecord]]]:
-        """Yield the messages at these offsets by queue id, one segment at a time.
+        """Yield the messages at these offsets by queue id, one extent at a time.
 
         A later call gets only messages after those of this one, in each queue.
         """
         left = {queue_id: offsets for queue_id, offsets in wanted.items() if offsets}
-        for segment in list(self._segments):
+        for extent in list(self._extents):
             if not left:
                 return
-            blocks = await self._blocks(segment)
+            blocks = await self._blocks(extent)
             yield await self._take(blocks, left)
             is_used_up = all(
                 b.first_offset + b.count <= wanted.get(b.queue_id, range(0)).stop
                 for b, _, _ in blocks
             )
-            if is_used_up and segment == self._segments[0]:
-                self._segments.popleft()
+            if is_used_up and extent == self._extents[0]:
+                self._extents.popleft()
         if left:
             raise self._lacks(f"{sum(map(len, left.values()))} messages")
 
@@ -177,15 +177,15 @@ class PastTopic:
         """Return one message of each of these queues; call it before `messages`."""
         left = {queue_id: range(offset, offset + 1) for queue_id, offset in offsets.items()}
         found: dict[int, OutgoingRecord] = {}
-        for segment in self._segments:
+        for extent in self._extents:
             if left:
-                taken = await self._take(await self._blocks(segment), left)
+                taken = await self._take(await self._blocks(extent), left)
                 found |= {queue_id: messages[0] for queue_id, messages in taken.items()}
         return found
 
-    async def _blocks(self, segment: Segment) -> list[Located]:
-        contents = await self._log.contents(segment, self.topic)
-        return [located for located in contents.blocks if self._is_own(located, segment)]
+    async def _blocks(self, extent: Extent) -> list[Located]:
+        contents = await self._log.contents(extent, self.topic)
+        return [located for located in contents.blocks if self._is_own(located, extent)]
 
     async def _take(
         self, blocks: list[Located], left: dict[int, range]

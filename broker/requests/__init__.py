@@ -1,1 +1,1 @@
-"""One module for each subject of requests; register() names the handlers."""
+"""The handlers of requests, by subject; `@serves` registers each for its request code."""

@@ -99,9 +99,9 @@ class RequestContext(BrokerService):
             config, engine, clients, delivery.popped, obstacles, self.waiting_pops.count
         )
         self.manager = ClientManager(clients, engine.node, config)
-        self.answers = SendResponses(config)
+        self.send_responses = SendResponses(config)
         self.recent = RecentSends(engine.reader.read_queued_record)
-        self.appender = SendAppender(engine.node, self.answers, self.recent, self.layouts)
+        self.appender = SendAppender(engine.node, self.send_responses, self.recent, self.layouts)
         self.new_topics = TopicCreation(engine.node, config, registrar)
         self.user_changes = UserChanges(engine.node, access)
         self.user_sync = UserSync(config, engine.node, access, self.user_changes, other_groups)

@@ -54,7 +54,9 @@ def _batched_sends(broker: RequestContext, gate: Gate) -> FastPath:
     node, config, admits = broker.node, broker.config, broker.access.admits
     hold, new_topics = broker.delivery.hold, broker.new_topics.running
     find = broker.clients.find_requester
-    rules = BatchRules(node, config, broker.answers, hold, admits, new_topics, find_requester=find)
+    rules = BatchRules(
+        node, config, broker.send_responses, hold, admits, new_topics, find_requester=find
+    )
     return SendBatcher(node, config, rules, broker.recent, gate).serve
 
 

@@ -11,7 +11,7 @@ from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.base import Body
 from ledgermq.remoting.bodies.group import DelayOffsetTable
 from ledgermq.remoting.bodies.replication import ReplicationInfo
-from ledgermq.remoting.bodies.route import ROLE, STORE, KVTable
+from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.bodies.stats import BrokerStatsData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.broker import (
@@ -23,6 +23,7 @@ from ledgermq.remoting.headers.broker import (
 )
 
 from .session import Session, Unreachable, require_success
+from .status import BrokerStatus
 
 # Short, so that a dead broker does not delay a table.
 RUNTIME_INFO_TIMEOUT_MS = 2000
@@ -53,10 +54,10 @@ def properties(body: bytes, source: str) -> dict[str, str]:
 
 async def runtime_stats(
     session: Session, address: str, options: RuntimeInfoRequest | None = None
-) -> dict[str, str]:
-    """Return the runtime statistics of a broker."""
+) -> BrokerStatus:
+    """Return the status of a broker."""
     code = RequestCode.GET_BROKER_RUNTIME_INFO
-    return (await session.read(address, code, KVTable, options)).table
+    return BrokerStatus((await session.read(address, code, KVTable, options)).table)
 
 
 async def runtime_infos(
@@ -64,15 +65,15 @@ async def runtime_infos(
     addresses: Sequence[str],
     options: RuntimeInfoRequest | None = None,
     timeout_ms: int | None = None,
-) -> dict[str, dict[str, str] | LedgerMQError]:
+) -> dict[str, BrokerStatus | LedgerMQError]:
     """Like `runtime_stats`, for several brokers at once; a broker that fails has its error."""
     code = RequestCode.GET_BROKER_RUNTIME_INFO
     timeout_ms = timeout_ms or min(session.timeout_ms, RUNTIME_INFO_TIMEOUT_MS)
 
-    async def of(address: str) -> dict[str, str] | LedgerMQError:
+    async def of(address: str) -> BrokerStatus | LedgerMQError:
         try:
             response = await session.ask_broker(address, code, options, timeout_ms=timeout_ms)
-            return KVTable.decode(require_success(response).body).table
+            return BrokerStatus(KVTable.decode(require_success(response).body).table)
         except LedgerMQError as e:
             return e
 
@@ -152,7 +153,7 @@ async def change_members(
             info = (await runtime_infos(session, [leader]))[leader]
             if isinstance(info, Unreachable):
                 raise info
-            if isinstance(info, dict) and ROLE in info and STORE not in info:
+            if isinstance(info, BrokerStatus) and info.role and info.store_id is None:
                 raise _older_leader(name, leader)
             response = await session.ask_broker(leader, RequestCode.CHANGE_MEMBERS, change)
             if response.code == ResponseCode.REQUEST_CODE_NOT_SUPPORTED:

@@ -20,7 +20,6 @@ from ledgermq.remoting.acl.users import (
 )
 from ledgermq.remoting.bodies.acl import AclInfo, UserInfo
 from ledgermq.remoting.bodies.base import Body
-from ledgermq.remoting.bodies.route import NODE
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.acl import (
     AclRequest,
@@ -35,6 +34,7 @@ from ledgermq.remoting.headers.base import Header
 
 from .brokers import runtime_infos
 from .session import Session
+from .status import BrokerStatus
 
 B = TypeVar("B", bound=Body)
 NOT_SHARED: Final = (
@@ -203,8 +203,8 @@ async def _group_node(session: Session, addresses: list[str]) -> str | None:
     """Return the first address that responds, if it is a node of a ledgermq group."""
     for address in addresses if len(addresses) > 1 else ():
         status = (await runtime_infos(session, [address]))[address]
-        if isinstance(status, dict):
-            return address if NODE in status else None
+        if isinstance(status, BrokerStatus):
+            return address if status.node else None
     return None
 
 

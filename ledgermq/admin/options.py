@@ -31,6 +31,16 @@ CONFIG_FILE = click.option(
     help="The broker's file, as for mqbroker -c.",
 )
 MESSAGE_ID = click.option("-i", "--msgId", "msg_id", required=True, help="Message id.")
+# A busy Java broker needs several seconds for its statistics (28, 317).
+TIMEOUT = click.option(
+    "--timeout",
+    "timeout_s",
+    type=click.IntRange(1, 3600),
+    default=30,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for each response of a server.",
+)
 
 
 def read_secret(_ctx: click.Context, _option: click.Parameter, value: str | None) -> str | None:

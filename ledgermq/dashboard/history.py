@@ -1,11 +1,11 @@
 """What a broker has been over time, and who led its group. No I/O: callers pass the time."""
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ledgermq.remoting.bodies.route import LEARNERS, NODE, TERM, match_indexes, role_in_group
+from ledgermq.client.admin.status import BrokerStatus
 
 KEPT_MS = 3_600_000
 # After a longer silence a broker counts as down; it is asked twice a second.
@@ -30,10 +30,10 @@ class Broker:
 
     Attributes:
         group: the broker's name, which its whole group has.
-        info: its last figures (request 28).
-        leader: the last figures of its group's leader.
-        answered_ms: when it answered last; 0 for never.
-        problem: why it did not answer the last time, else "".
+        info: its last status (request 28).
+        leader: the last status of its group's leader.
+        responded_ms: when it responded last; 0 for never.
+        problem: why it did not respond the last time, else "".
         roles: oldest first.
     """
 
@@ -41,21 +41,21 @@ class Broker:
     group: str
     broker_id: int
     address: str
-    info: Mapping[str, str] = field(default_factory=dict)
-    leader: Mapping[str, str] = field(default_factory=dict)
-    answered_ms: int = 0
+    info: BrokerStatus = field(default_factory=BrokerStatus)
+    leader: BrokerStatus = field(default_factory=BrokerStatus)
+    responded_ms: int = 0
     problem: str = ""
     roles: deque[RoleSpan] = field(default_factory=deque)
 
     @property
     def node(self) -> str:
         """Its name in the group, such as n0; without a group its id."""
-        return self.info.get(NODE) or f"{self.group}:{self.broker_id}"
+        return self.info.node or f"{self.group}:{self.broker_id}"
 
     @property
     def in_group(self) -> bool:
         """Whether it is a node of a Raft group."""
-        return NODE in self.info
+        return bool(self.info.node)
 
     @property
     def role(self) -> str:
@@ -67,9 +67,9 @@ class Broker:
         """Whether it takes messages."""
         return self.role in {LEADER, MASTER}
 
-    def answered(self, info: Mapping[str, str], now_ms: int) -> None:
-        """Store its figures."""
-        self.info, self.answered_ms, self.problem = info, now_ms, ""
+    def record(self, info: BrokerStatus, now_ms: int) -> None:
+        """Record a status response."""
+        self.info, self.responded_ms, self.problem = info, now_ms, ""
         self.look(now_ms)
 
     def look(self, now_ms: int) -> None:
@@ -83,16 +83,16 @@ class Broker:
     @property
     def listed_role(self) -> str:
         """Its last role in its group, "learner" and `OUTSIDE` included."""
-        return role_in_group(self.info, self.leader).lower()
+        return self.info.role_under(self.leader).lower()
 
     @property
     def term(self) -> int:
         """The newest Raft term that this broker has reported; 0 without a group."""
-        return int(self.info.get(TERM, 0))
+        return self.info.term
 
     def _role_at(self, now_ms: int) -> str:
-        if self.problem or now_ms - self.answered_ms > _SILENT_MS:
-            return DOWN if self.answered_ms or self.problem else UNKNOWN
+        if self.problem or now_ms - self.responded_ms > _SILENT_MS:
+            return DOWN if self.responded_ms or self.problem else UNKNOWN
         if self.in_group:
             return self.listed_role
         return "slave" if self.broker_id else MASTER
@@ -108,10 +108,10 @@ def leader_of(brokers: Iterable[Broker]) -> Broker | None:
 
 def voters_of(group: Iterable[Broker]) -> set[str]:
     """Return the nodes that count in a majority, as the last leader has listed them."""
-    leader = next((broker.leader for broker in group if broker.leader), None)
+    leader = next((broker.leader for broker in group if broker.leader.node), None)
     if leader is None:
         return {broker.node for broker in group}
-    return {leader[NODE], *match_indexes(leader)} - set(leader.get(LEARNERS, "").split())
+    return {leader.node, *leader.match_indexes} - set(leader.learners)
 
 
 def has_left(broker: Broker, group: Iterable[Broker], now_ms: int) -> bool:
@@ -157,7 +157,7 @@ def elections(brokers: list[Broker]) -> list[Election]:
 
 
 def _end(broker: Broker, number: int) -> int:
-    """Return when a span ended: at the last answer, if the broker has been silent since."""
+    """Return when a span ended: at the last response, if the broker has been silent since."""
     if number + 1 == len(broker.roles):
-        return broker.answered_ms
+        return broker.responded_ms
     return broker.roles[number + 1].begin_ms

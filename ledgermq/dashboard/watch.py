@@ -2,7 +2,6 @@
 
 import asyncio
 from collections import defaultdict, deque
-from collections.abc import Mapping
 from contextlib import suppress
 
 from ledgermq.base.clock import wall_ms
@@ -12,7 +11,7 @@ from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.groups import groups_in_use
 from ledgermq.client.admin.session import Session
-from ledgermq.remoting.bodies.route import COMMIT_INDEX, ClusterInfo
+from ledgermq.remoting.bodies.route import ClusterInfo
 
 from .history import DOWN, KEPT_MS, Broker, has_left, leader_of
 
@@ -30,20 +29,12 @@ def _series() -> Series:
     return deque(maxlen=_SAMPLES)
 
 
-def number(info: Mapping[str, str], name: str) -> float:
-    """Return a figure of a broker, of several the first; 0 if there is none."""
-    try:
-        return float(info.get(name, "").split()[0])
-    except (IndexError, ValueError):
-        return 0.0
-
-
 class Watch:
-    """The state of a cluster now, and its figures in the last hour.
+    """The state of a cluster now, and its metrics in the last hour.
 
     Attributes:
-        problem: why the name server did not answer the last time, else None.
-        info: its last answer.
+        problem: why the name server did not respond the last time, else None.
+        info: its last response.
         brokers: by address; those that are down stay for an hour.
         rates: "in" and "out" -> messages per second of all brokers.
         lags: consumer group -> messages that it has not finished.
@@ -134,26 +125,25 @@ class Watch:
                     broker.look(now_ms)
                     if has_left(broker, brokers, now_ms):
                         del self.brokers[broker.address]
-                committed = max(number(broker.info, COMMIT_INDEX) for broker in brokers)
+                committed = max(0, *(broker.info.commit_index for broker in brokers))
                 self.commits[group].append((now_ms, committed))
             await asyncio.sleep(POLL_S)
 
     async def _ask(self, broker: Broker) -> None:
-        [answer] = (await runtime_infos(self._session, [broker.address])).values()
-        if isinstance(answer, LedgerMQError):
-            broker.problem = str(answer)
+        [status] = (await runtime_infos(self._session, [broker.address])).values()
+        if isinstance(status, LedgerMQError):
+            broker.problem = str(status)
             broker.look(wall_ms())
         else:
-            broker.answered(answer, wall_ms())
+            broker.record(status, wall_ms())
 
-    # --- figures of the last hour -------------------------------------------------------------
+    # --- metrics of the last hour -------------------------------------------------------------
 
     async def _sample_rates(self) -> None:
         while True:
             infos = [b.info for b in self.brokers.values() if b.role != DOWN]
-            for name, key in (("in", "putTps"), ("out", "getTransferredTps")):
-                rate = sum(number(info, key) for info in infos)
-                self.rates[name].append((wall_ms(), rate))
+            self.rates["in"].append((wall_ms(), sum(i.stored.per_second or 0 for i in infos)))
+            self.rates["out"].append((wall_ms(), sum(i.delivered.per_second or 0 for i in infos)))
             await asyncio.sleep(_SAMPLE_S)
 
     async def _sample_lags(self) -> None:

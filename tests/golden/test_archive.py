@@ -9,9 +9,9 @@ from ledgermq.broker.archive.names import Kind
 from ledgermq.broker.archive.piece_memory import PieceMemory
 from ledgermq.broker.archive.pieces import build_piece, join_piece
 from ledgermq.broker.archive.sorting import sort_entries
-from ledgermq.broker.operation.archive_restore import restore_from_archive
 from ledgermq.broker.queues.queue_snapshot import decode_payload
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.message.record import decode_record
 from ledgermq.remoting.names import INTERNAL_TOPIC

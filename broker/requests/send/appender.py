@@ -32,13 +32,13 @@ class SendAppender:
     """
 
     def __init__(
-        self, node: BrokerNode, answers: SendResponses, recent: RecentSends, layouts: Layouts
+        self, node: BrokerNode, responses: SendResponses, recent: RecentSends, layouts: Layouts
     ) -> None:
-        """`answers` encodes the responses; `layouts` are those of this broker's topics."""
+        """`responses` encodes the responses; `layouts` are those of this broker's topics."""
         self._layouts = layouts
         self.recent = recent
         self._node = node
-        self._answers = answers
+        self._responses = responses
         self._comparing = Tasks()
 
     def append(
@@ -71,7 +71,7 @@ class SendAppender:
             return
         send = _Send(
             self._node,
-            self._answers,
+            self._responses,
             self._rejection,
             connection,
             command,
@@ -108,7 +108,7 @@ class _Send:
     def __init__(
         self,
         node: BrokerNode,
-        answers: SendResponses,
+        responses: SendResponses,
         rejection: Callable[[RemotingCommand, SendMessageRequest], RemotingCommand | None],
         connection: Connection,
         command: RemotingCommand,
@@ -117,7 +117,7 @@ class _Send:
         records: list[OutgoingRecord],
     ) -> None:
         self._node = node
-        self._answers = answers
+        self._responses = responses
         self._rejection = rejection
         self._connection = connection
         self._command = command
@@ -169,9 +169,9 @@ class _Send:
     def _respond(self, queue_id: int, places: Sequence[AppendResult], last: AppendResult) -> None:
         latency_ms = self.sent.settle([place.physical_offset for place in places])
         self._node.send_latency.observe(latency_ms)
-        ids = ",".join(self._answers.message_id(place.physical_offset) for place in places)
+        ids = ",".join(self._responses.message_id(place.physical_offset) for place in places)
         unique = property_value(self._header.properties or "", "UNIQ_KEY")
         context = (self._command.opaque, unique, queue_id)
-        handle = self._answers.recall_handle(self._records[0])
-        data = self._answers.encode(context, last.status, places[0].queue_offset, ids, handle)
+        handle = self._responses.recall_handle(self._records[0])
+        data = self._responses.encode(context, last.status, places[0].queue_offset, ids, handle)
         self._connection.send_bytes(data)

@@ -2,7 +2,7 @@
 
 Each read of a connection adds its sends to the open batch. The batch goes into the log when the
 iteration ends or anything else is appended, and immediately while a client is the only sender.
-The handlers in `send.py` serve the sends that the encoder leaves. Invariant: both ways store the
+The handlers in `sends.py` serve the sends that the encoder leaves. Invariant: both ways store the
 same record and send the same response.
 """
 

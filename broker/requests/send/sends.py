@@ -1,6 +1,6 @@
 """The handlers of sends and batches, each also one-way.
 
-They serve the sends that the batched path (`send_batcher.py`) leaves, and reject the invalid ones.
+They serve the sends that the batched path (`batcher.py`) leaves, and reject the invalid ones.
 The response is sent when the message is committed and dispatched. Until then no task waits: the
 node keeps an entry in its queue of pending appends.
 """
@@ -152,7 +152,7 @@ def _send_one(
         topic or header.topic,
         queue_id,
         command.body,
-        broker.answers.properties((header.properties or "").encode()),
+        broker.send_responses.properties((header.properties or "").encode()),
         header.flag,
         header.sys_flag & ~SysFlag.TRANSACTION_MASK,
         header.born_timestamp,
@@ -218,7 +218,7 @@ def _send_many(
             header.topic,
             queue_id,
             item.body,
-            broker.answers.properties(item.properties),
+            broker.send_responses.properties(item.properties),
             item.flag,
             header.sys_flag & ~SysFlag.TRANSACTION_MASK,
             header.born_timestamp,

@@ -23,7 +23,7 @@ from ledgermq.broker.archive.store import MissingError, StoreError
 from ledgermq.broker.archive.verify import Verified, Verifier
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
-from ledgermq.broker.operation.archive_restore import Restored, restore_from_archive
+from ledgermq.broker.store_tools.archive_restore import Restored, restore_from_archive
 from ledgermq.client.errors import AdminError
 
 _PROGRESS_STEP_PERCENT = 10

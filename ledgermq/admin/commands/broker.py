@@ -66,13 +66,13 @@ async def broker_status(
     async with common.session() as session:
         found = {}
         for addr in await chosen_brokers(session, broker_addr, cluster):
-            found[addr] = dict(sorted((await runtime_stats(session, addr)).items()))
+            found[addr] = dict(sorted((await runtime_stats(session, addr)).table.items()))
     if common.as_json:
         output.show_json(found)
         return
-    for addr, figures in found.items():
+    for addr, table in found.items():
         begin = "" if cluster is None else f"{addr:<24} "
-        for name, value in figures.items():
+        for name, value in table.items():
             output.print_line(f"{begin}{name:<32}: {value}")
 
 

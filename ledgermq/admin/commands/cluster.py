@@ -16,8 +16,9 @@ from ledgermq.admin.output import Table
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import BrokerStatus, Traffic
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.route import MISSING_COPIES, WAITING_FOR, ClusterInfo
+from ledgermq.remoting.bodies.route import ClusterInfo
 from ledgermq.remoting.names import LEADER_ID
 
 _PLAIN = "%-16s  %-22s  %-4s  %-22s %-16s %19s %19s %10s %5s %6s"
@@ -43,11 +44,8 @@ _COLUMNS_MORE = (
     "#InTotalToday",
     "#OutTotalToday",
 )
-# Brokers of 4.9 spell the key with one r.
-_OUT_TPS_KEYS = ("getTransferredTps", "getTransferedTps")
 _MS_PER_HOUR = 3_600_000
-
-Stats = Mapping[str, str]
+_SILENT = BrokerStatus()
 
 
 class Broker(NamedTuple):
@@ -98,7 +96,7 @@ async def _show_once(
         )
     brokers = [b for b in _brokers(info) if cluster in (None, b.cluster)]
     answers = await runtime_infos(session, [b.addr for b in brokers])
-    stats: dict[str, Stats] = {}
+    stats: dict[str, BrokerStatus] = {}
     for broker in brokers:
         answer = answers[broker.addr]
         if isinstance(answer, LedgerMQError):
@@ -114,10 +112,10 @@ async def _show_once(
             f" start one: mqbroker -n {session.name_server} -c <broker.conf>"
         )
     for broker in brokers:
-        if missing := stats.get(broker.addr, {}).get(MISSING_COPIES):
+        if missing := stats.get(broker.addr, _SILENT).missing_copies:
             output.warn(missing)
     led = {b.name for b in brokers if b.broker_id == LEADER_ID}
-    waiting = {b.name: stats.get(b.addr, {}).get(WAITING_FOR) for b in brokers}
+    waiting = {b.name: stats.get(b.addr, _SILENT).waiting_for for b in brokers}
     for name, missing in waiting.items():
         if missing and name not in led:
             output.warn(
@@ -133,35 +131,34 @@ def _brokers(info: ClusterInfo) -> Iterator[Broker]:
                 yield Broker(cluster, name, broker_id, addr)
 
 
-def _table(brokers: list[Broker], stats: Mapping[str, Stats]) -> Table:
+def _table(brokers: list[Broker], stats: Mapping[str, BrokerStatus]) -> Table:
     table = Table(_PLAIN, _COLUMNS, right=frozenset(_COLUMNS[5:]), optional=_OPTIONAL)
     now_ms = time.time() * 1000
     for broker in brokers:
-        known = stats.get(broker.addr, {})
-        earliest_ms = _number(known, "earliestMessageTimeStamp")
-        hours = (now_ms - earliest_ms) / _MS_PER_HOUR if earliest_ms and earliest_ms > 0 else 0.0
-        in_tps, out_tps = _tps(known, "putTps"), _tps(known, *_OUT_TPS_KEYS)
-        used = _number(known, "commitLogDiskRatio")
+        known = stats.get(broker.addr, _SILENT)
+        earliest_ms = known.oldest_message_ms
+        hours = (now_ms - earliest_ms) / _MS_PER_HOUR if earliest_ms > 0 else 0.0
+        used, lock_ms = known.disk_used, known.page_cache_lock_ms
         table.add(
             (
                 broker.cluster,
                 broker.name,
                 str(broker.broker_id),
                 broker.addr,
-                known.get("brokerVersionDesc", ""),
-                _load(in_tps, known, "send"),
-                _load(out_tps, known, "pull"),
-                known.get("pageCacheLockTimeMills", ""),
+                known.version,
+                _load(known.stored),
+                _load(known.delivered),
+                "" if lock_ms is None else f"{lock_ms:.0f}",
                 f"{hours:.2f}",
                 f"{used or 0.0:.4f}",
             ),
             {
                 **_identity(broker),
-                "version": known.get("brokerVersionDesc"),
-                "inTps": in_tps,
-                "outTps": out_tps,
-                "pageCacheLockMs": _number(known, "pageCacheLockTimeMills"),
-                "oldestMessageHours": round(hours, 2) if known else None,
+                "version": known.version or None,
+                "inTps": known.stored.per_second,
+                "outTps": known.delivered.per_second,
+                "pageCacheLockMs": lock_ms,
+                "oldestMessageHours": round(hours, 2) if known.table else None,
                 "diskUsedRatio": used,
                 "answered": broker.addr in stats,
             },
@@ -169,15 +166,15 @@ def _table(brokers: list[Broker], stats: Mapping[str, Stats]) -> Table:
     return table
 
 
-def _more_table(brokers: list[Broker], stats: Mapping[str, Stats]) -> Table:
+def _more_table(brokers: list[Broker], stats: Mapping[str, BrokerStatus]) -> Table:
     table = Table(_PLAIN_MORE, _COLUMNS_MORE, right=frozenset(_COLUMNS_MORE[2:]))
     for broker in brokers:
-        known = stats.get(broker.addr, {})
+        known = stats.get(broker.addr, _SILENT)
         counts = {
-            "inYesterday": _increase(known, "msgPutTotal", "TodayMorning", "YesterdayMorning"),
-            "outYesterday": _increase(known, "msgGetTotal", "TodayMorning", "YesterdayMorning"),
-            "inToday": _increase(known, "msgPutTotal", "TodayNow", "TodayMorning"),
-            "outToday": _increase(known, "msgGetTotal", "TodayNow", "TodayMorning"),
+            "inYesterday": known.stored.yesterday,
+            "outYesterday": known.delivered.yesterday,
+            "inToday": known.stored.today,
+            "outToday": known.delivered.today,
         }
         table.add(
             (broker.cluster, broker.name, *(str(count) for count in counts.values())),
@@ -195,34 +192,7 @@ def _identity(broker: Broker) -> dict[str, str | int]:
     }
 
 
-def _load(tps: float | None, stats: Stats, kind: str) -> str:
+def _load(traffic: Traffic) -> str:
     """Return e.g. "   123.40(0,0ms)": rate, queue length, age of the oldest queued request."""
-    size = stats.get(f"{kind}ThreadPoolQueueSize", "")
-    wait_ms = stats.get(f"{kind}ThreadPoolQueueHeadWaitTimeMills", "")
-    return f"{tps or 0.0:9.2f}({size},{wait_ms}ms)"
-
-
-def _tps(stats: Stats, *keys: str) -> float | None:
-    """Return the first of the averages over 10 s, 1 min and 10 min."""
-    for key in keys:
-        series = stats.get(key, "").split()
-        if series:
-            return _float(series[0])
-    return None
-
-
-def _number(stats: Stats, key: str) -> float | None:
-    return _float(stats.get(key, ""))
-
-
-def _float(text: str) -> float | None:
-    try:
-        return float(text)
-    except ValueError:
-        return None
-
-
-def _increase(stats: Stats, counter: str, end: str, begin: str) -> int:
-    """Return the increase of a counter between two readings; 0 if one of them is missing."""
-    last, first = _number(stats, counter + end), _number(stats, counter + begin)
-    return int(last - first) if last is not None and first is not None else 0
+    size, wait_ms = ("" if n is None else n for n in (traffic.queued, traffic.wait_ms))
+    return f"{traffic.per_second or 0.0:9.2f}({size},{wait_ms}ms)"

@@ -1,6 +1,6 @@
 """`mqadmin doctor`: looks for the usual causes of trouble in a cluster.
 
-The checks are functions from what the servers answered to findings; upstream has no such command.
+The checks are functions from the servers' responses to findings; upstream has no such command.
 """
 
 import asyncio
@@ -12,9 +12,8 @@ from dataclasses import dataclass, field
 import click
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cuts import TopicCuts, topic_cuts
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.move.cuts import TopicCuts, topic_cuts
-from ledgermq.admin.move.facts import Broker
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.net.addresses import join_address, split_address
@@ -23,25 +22,9 @@ from ledgermq.client.admin.findings import GroupHealth
 from ledgermq.client.admin.health import group_health, health_of_all
 from ledgermq.client.admin.name_servers import cluster_infos
 from ledgermq.client.admin.session import Session, Unreachable
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.route import (
-    ADDRESS_HOLDER,
-    ADDRESS_PROBLEM,
-    ADDRESS_UNUSED,
-    GROUP_ADDRESS,
-    LOAD_BALANCER,
-    MISSING_COPIES,
-    NEEDS_BOOTSTRAP,
-    NODE,
-    ROLE,
-    TOO_FEW_PEERS,
-    UNREACHABLE,
-    USERS_PROBLEM,
-    WAITING_FOR,
-    BrokerData,
-    ClusterInfo,
-    TopicRouteData,
-)
+from ledgermq.remoting.bodies.route import LOAD_BALANCER, BrokerData, ClusterInfo, TopicRouteData
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 from ledgermq.remoting.response_codes import ResponseCode
 
@@ -55,7 +38,7 @@ _BEHIND_BYTES = 64 << 20
 _SKEW_MS = 5000
 _SHOWN_USERS = 5
 _MAX_ROUTES = 500
-_RUNTIME = re.compile(r"(\d+) days, (\d+) hours, (\d+) minutes, (\d+) seconds")
+_SILENT = BrokerStatus()
 
 # In a broker's report about missing nodes.
 _MOVED = re.compile(r"mqadmin (replacePeer -b \S+ -i \S+ -p \S+)")
@@ -63,12 +46,12 @@ _MOVED = re.compile(r"mqadmin (replacePeer -b \S+ -i \S+ -p \S+)")
 
 @dataclass(slots=True)
 class Facts:
-    """What the servers answered.
+    """The responses of the servers.
 
     Attributes:
         infos: the brokers that each name server has.
         silent: name servers that do not answer.
-        figures: the statistics of each broker, or its error (28).
+        statuses: the status of each broker, or its error (28).
         at_group_address: the same for the node that responds at each group address.
         vip: brokers whose port for old clients does not answer.
         archive_access: brokers that cannot use their archive, with the cause.
@@ -81,8 +64,8 @@ class Facts:
 
     infos: Mapping[str, ClusterInfo] = field(default_factory=dict)
     silent: Mapping[str, LedgerMQError] = field(default_factory=dict)
-    figures: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
-    at_group_address: Mapping[str, Mapping[str, str] | LedgerMQError] = field(default_factory=dict)
+    statuses: Mapping[str, BrokerStatus | LedgerMQError] = field(default_factory=dict)
+    at_group_address: Mapping[str, BrokerStatus | LedgerMQError] = field(default_factory=dict)
     vip: Mapping[str, LedgerMQError] = field(default_factory=dict)
     archive_access: Mapping[str, str] = field(default_factory=dict)
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
@@ -107,8 +90,8 @@ class Facts:
         a name server and another server are silent, or a leader cannot reach its node there.
         """
         servers = {f"name server {a}": (a, self.silent.get(a)) for a in (*self.infos, *self.silent)}
-        errors = {a: f for a, f in self.figures.items() if isinstance(f, LedgerMQError)}
-        servers |= {f"broker {a}": (a, errors.get(a)) for a in self.figures}
+        errors = {a: f for a, f in self.statuses.items() if isinstance(f, LedgerMQError)}
+        servers |= {f"broker {a}": (a, errors.get(a)) for a in self.statuses}
         silent: dict[str, dict[str, LedgerMQError]] = {}
         alive = set()
         for server, (address, error) in servers.items():
@@ -116,14 +99,14 @@ class Facts:
                 alive.add(_host(address))
             else:
                 silent.setdefault(_host(address), {})[server] = error
-        lost = {_host(node) for group in self.groups() for node in _dead_nodes(self.answers(group))}
+        lost = {_host(node) for group in self.groups() for node in _dead_nodes(self.nodes(group))}
         lost |= {host for host in map(_host, self.silent) if len(silent.get(host, ())) > 1}
         return {host: found for host, found in silent.items() if host in lost - alive}
 
-    def answers(self, broker: BrokerData) -> dict[int, Mapping[str, str]]:
-        """The figures of a group's nodes that answered, by broker id."""
-        found = {n: self.figures.get(addr) for n, addr in sorted(broker.broker_addrs.items())}
-        return {n: f for n, f in found.items() if isinstance(f, Mapping)}
+    def nodes(self, broker: BrokerData) -> dict[int, BrokerStatus]:
+        """The status of each node of a group that has responded, by broker id."""
+        found = {n: self.statuses.get(addr) for n, addr in sorted(broker.broker_addrs.items())}
+        return {n: f for n, f in found.items() if isinstance(f, BrokerStatus)}
 
 
 # --- checks ---------------------------------------------------------------------------------------
@@ -140,7 +123,7 @@ def dead_machines(facts: Facts) -> Iterator[Finding]:
     for host, errors in facts.dead_machines().items():
         evidence = [f"{server}: {error}" for server, error in errors.items()]
         for group in facts.groups():
-            nodes = [node for node in _dead_nodes(facts.answers(group)) if _host(node) == host]
+            nodes = [node for node in _dead_nodes(facts.nodes(group)) if _host(node) == host]
             evidence += [f"{group.broker_name} lacks {node}" for node in nodes]
         yield Finding(
             f"no server on the machine {host} responds",
@@ -205,17 +188,17 @@ def _addresses(info: ClusterInfo) -> set[str]:
 def unreachable_brokers(facts: Facts) -> Iterator[Finding]:
     """Brokers whose address, or whose port for old clients, cannot be reached."""
     dead = facts.dead_machines()
-    for address, figures in facts.figures.items():
+    for address, status in facts.statuses.items():
         if _host(address) in dead:
             continue
-        if isinstance(figures, LedgerMQError) and _wants_account(figures):
-            yield _without_account("broker", address, figures)
-        elif isinstance(figures, LedgerMQError):
+        if isinstance(status, LedgerMQError) and _wants_account(status):
+            yield _without_account("broker", address, status)
+        elif isinstance(status, LedgerMQError):
             yield Finding(
                 f"the broker address {address} cannot be reached",
                 "The broker is down, or its brokerIP1 is an address that clients cannot reach, such"
                 " as that of a container. Java clients report 'sendDefaultImpl call timeout'",
-                str(figures),
+                str(status),
                 "If the broker is down, start it. If it runs, set brokerIP1 in its file to an"
                 " address of this network, and restart it",
             )
@@ -232,24 +215,24 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
     """Groups without a leader or with missing nodes, followers that are behind."""
     down = facts.dead_machines()
     for broker in facts.groups():
-        name, answers = broker.broker_name, facts.answers(broker)
-        waits = next((f[WAITING_FOR] for f in answers.values() if f.get(WAITING_FOR)), None)
-        missing = next((f[MISSING_COPIES] for f in answers.values() if f.get(MISSING_COPIES)), None)
-        dead = _dead_nodes(answers)
+        name, nodes = broker.broker_name, facts.nodes(broker)
+        waits = next((s.waiting_for for s in nodes.values() if s.waiting_for), None)
+        missing = next((s.missing_copies for s in nodes.values() if s.missing_copies), None)
+        dead = _dead_nodes(nodes)
         if dead and not missing:
             missing = f"neither the leader nor this program reaches {', '.join(dead)}"
         is_reported = bool(dead) and all(_host(node) in down for node in dead)
         repair = "Start the missing nodes: mqbroker -c <broker.conf>"
         known = f"registered ids: {sorted(broker.broker_addrs)}"
         has_leader = broker.leader is not None
-        if not has_leader and answers and not any(ROLE in f for f in answers.values()):
+        if not has_leader and nodes and not any(s.role for s in nodes.values()):
             yield Finding(
                 f"the master {name} is away, its slaves are there",
                 "It is down. Consumers read from its slave, and producers send to other masters",
                 known,
                 "Start it: mqbroker -c <broker.conf>",
             )
-        elif not has_leader and not any(NEEDS_BOOTSTRAP in f for f in answers.values()):
+        elif not has_leader and not any(s.needs_bootstrap for s in nodes.values()):
             yield Finding(
                 f"the group {name} has no leader",
                 "A new group starts when all its nodes are up; later it needs a majority",
@@ -269,7 +252,7 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
                 if moved
                 else f"{repair}. If they run, their broker.log names the reason",
             )
-        ends = {n: int(f.get("commitLogMaxOffset", 0)) for n, f in answers.items()}
+        ends = {n: s.log_end for n, s in nodes.items()}
         for broker_id, end in ends.items():
             if ends.get(LEADER_ID, 0) - end > _BEHIND_BYTES:
                 yield Finding(
@@ -283,32 +266,32 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
 def members(facts: Facts) -> Iterator[Finding]:
     """Groups that wait for --bootstrap, and nodes whose dLegerPeers is too short."""
     for broker in facts.groups():
-        name, nodes = broker.broker_name, facts.answers(broker).values()
-        stuck = [f[NEEDS_BOOTSTRAP] for f in nodes if NEEDS_BOOTSTRAP in f]
+        name, nodes = broker.broker_name, facts.nodes(broker).values()
+        stuck = [s.needs_bootstrap for s in nodes if s.needs_bootstrap]
         if stuck and not broker.leader:
             evidence, _, repair = stuck[0].partition(". ")
             cause = "Acknowledged messages may have been on the lost stores only"
             yield Finding(f"the group {name} waits for an operator", cause, evidence, repair)
-        for node in (f for f in nodes if TOO_FEW_PEERS in f):
-            evidence, _, repair = node[TOO_FEW_PEERS].partition(". ")
-            problem = f"the node {node[NODE]} of {name} has too few nodes in dLegerPeers"
+        for node in (s for s in nodes if s.too_few_peers):
+            evidence, _, repair = node.too_few_peers.partition(". ")
+            problem = f"the node {node.node} of {name} has too few nodes in dLegerPeers"
             yield Finding(
                 problem, "The group has grown since the file was written", evidence, repair
             )
 
 
-def _dead_nodes(answers: Mapping[int, Mapping[str, str]]) -> list[str]:
+def _dead_nodes(nodes: Mapping[int, BrokerStatus]) -> list[str]:
     """The nodes that neither the leader reaches nor this program; brokers name them after 10 s."""
-    unreachable = answers.get(LEADER_ID, {}).get(UNREACHABLE, "")
-    answering = {figures.get(NODE) for figures in answers.values()}
-    return [node for node in unreachable.split(", ") if node and node.split()[0] not in answering]
+    unreachable = nodes.get(LEADER_ID, _SILENT).unreachable
+    answering = {status.node for status in nodes.values()}
+    return [node for node in unreachable if node.split()[0] not in answering]
 
 
 def group_addresses(facts: Facts) -> Iterator[Finding]:
     """Group addresses that clients do not get, cannot reach, or that lead to the wrong node."""
     for broker in facts.groups():
-        name, nodes = broker.broker_name, facts.answers(broker)
-        named = {f.get(NODE, "?"): f.get(GROUP_ADDRESS, "none") for f in nodes.values()}
+        name, nodes = broker.broker_name, facts.nodes(broker)
+        named = {s.node or "?": s.group_address or "none" for s in nodes.values()}
         if len(set(named.values())) > 1:
             yield Finding(
                 f"the nodes of {name} disagree about their group address",
@@ -316,27 +299,25 @@ def group_addresses(facts: Facts) -> Iterator[Finding]:
                 ", ".join(f"{node}: {address}" for node, address in sorted(named.items())),
                 "Set the same groupAddress in the file of each node, and restart them one by one",
             )
-        elif GROUP_ADDRESS in nodes.get(LEADER_ID, {}):
+        elif nodes.get(LEADER_ID, _SILENT).group_address:
             yield from _group_address(facts, name, nodes)
 
 
-def _group_address(
-    facts: Facts, name: str, nodes: Mapping[int, Mapping[str, str]]
-) -> Iterator[Finding]:
+def _group_address(facts: Facts, name: str, nodes: Mapping[int, BrokerStatus]) -> Iterator[Finding]:
     leader = nodes[LEADER_ID]
-    address, holder = leader[GROUP_ADDRESS], facts.at_group_address[leader[GROUP_ADDRESS]]
-    for node in (f for f in nodes.values() if ADDRESS_PROBLEM in f):
+    address, holder = leader.group_address, facts.at_group_address[leader.group_address]
+    for node in (s for s in nodes.values() if s.address_problem):
         yield Finding(
-            f"the node {node[NODE]} of {name} cannot take or release the group address {address}",
+            f"the node {node.node} of {name} cannot take or release the group address {address}",
             "Clients reach no node, or the wrong one, after a failover",
-            node[ADDRESS_PROBLEM],
+            node.address_problem,
             "Run groupAddressCommand by hand as the broker's user, or restart the stalled node",
         )
-    if ADDRESS_UNUSED in leader:
+    if leader.address_unused_by:
         yield Finding(
             f"a name server does not give clients the group address {address} of {name}",
             "It is Java's, or of a release without group addresses",
-            f"name servers: {leader[ADDRESS_UNUSED]}",
+            f"name servers: {leader.address_unused_by}",
             "Replace it by mqnamesrv of this release",
         )
     if isinstance(holder, LedgerMQError):
@@ -348,19 +329,19 @@ def _group_address(
         )
         return
     # The start time tells this group's node from another group's with the same id.
-    members = {(f[NODE], f.get("bootTimestamp")): number for number, f in nodes.items()}
-    number = members.get((holder.get(NODE, ""), holder.get("bootTimestamp")))
-    if number is None or (number != LEADER_ID and leader[ADDRESS_HOLDER] != LOAD_BALANCER):
+    members = {(s.node, s.boot_ms): number for number, s in nodes.items()}
+    number = members.get((holder.node, holder.boot_ms))
+    if number is None or (number != LEADER_ID and leader.address_holder != LOAD_BALANCER):
         is_foreign = number is None
         yield Finding(
             f"the group address {address} of {name} is held by the wrong node",
             "Another broker group responds there, so messages go to the wrong group"
             if is_foreign
             else "A former leader has kept it. It forwards sends, but its death stops all clients",
-            f"{holder.get(NODE, 'a master')} responds there; {leader[NODE]} leads {name}",
+            f"{holder.node or 'a master'} responds there; {leader.node} leads {name}",
             "Give each broker group an address of its own"
             if is_foreign
-            else f"Run groupAddressCommand with `down` on the machine of {holder[NODE]}",
+            else f"Run groupAddressCommand with `down` on the machine of {holder.node}",
         )
 
 
@@ -369,15 +350,15 @@ def archives(facts: Facts) -> Iterator[Finding]:
     for broker in facts.groups():
         addresses = broker.broker_addrs.values()
         access = {a: text for a, text in facts.archive_access.items() if a in addresses}
-        yield from doctor_archive.findings(broker.broker_name, facts.answers(broker), access)
+        yield from doctor_archive.findings(broker.broker_name, facts.nodes(broker), access)
 
 
 def machines(facts: Facts) -> Iterator[Finding]:
     """Disks that are nearly full, clocks that differ."""
-    for address, figures in facts.figures.items():
-        if isinstance(figures, LedgerMQError):
+    for address, status in facts.statuses.items():
+        if isinstance(status, LedgerMQError):
             continue
-        used = float(figures.get("commitLogDiskRatio", 0))
+        used = status.disk_used or 0.0
         if used > _DISK_USED:
             yield Finding(
                 f"the disk of the broker {address} is nearly full",
@@ -386,23 +367,20 @@ def machines(facts: Facts) -> Iterator[Finding]:
                 "Enlarge the disk, or keep messages for a day only: "
                 + facts.command(f"updateBrokerConfig -b {address} -k fileReservedTime -v 24"),
             )
-        if found := _RUNTIME.search(figures.get("runtime", "")):
-            days, hours, minutes, seconds = map(int, found.groups())
-            up_s = ((days * 24 + hours) * 60 + minutes) * 60 + seconds
-            skew_ms = int(figures.get("bootTimestamp", 0)) + up_s * 1000 - facts.now_ms
-            if abs(skew_ms) > _SKEW_MS:
-                yield Finding(
-                    f"the clock of the broker {address} differs from this machine's",
-                    "Delayed messages, resets by time and the age of files depend on the clock",
-                    f"{skew_ms / 1000:+.0f} s",
-                    "Synchronise the clocks of all machines: chronyc makestep",
-                )
+        skew_ms = 0 if status.clock_ms is None else status.clock_ms - facts.now_ms
+        if abs(skew_ms) > _SKEW_MS:
+            yield Finding(
+                f"the clock of the broker {address} differs from this machine's",
+                "Delayed messages, resets by time and the age of files depend on the clock",
+                f"{skew_ms / 1000:+.0f} s",
+                "Synchronise the clocks of all machines: chronyc makestep",
+            )
 
 
 def users(facts: Facts) -> Iterator[Finding]:
     """Brokers that do not get changes of users, or whose users differ from the fullest one's."""
-    for address, figures in facts.figures.items():
-        if isinstance(figures, Mapping) and (problem := figures.get(USERS_PROBLEM)):
+    for address, status in facts.statuses.items():
+        if isinstance(status, BrokerStatus) and (problem := status.users_problem):
             yield Finding(
                 f"the broker {address} does not get another broker's changes of users",
                 "The brokers of a cluster exchange them, signed with their inner credentials",
@@ -505,7 +483,8 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
     elif not found:
         output.print_line("No problem found.")
         for broker in facts.groups():
-            if distance := doctor_archive.distance(facts.answers(broker).get(LEADER_ID, {})):
+            leader = facts.nodes(broker).get(LEADER_ID, _SILENT)
+            if distance := doctor_archive.distance(leader.archive):
                 output.print_line(f"The archive of {broker.broker_name} is {distance}.")
     for number, f in enumerate(() if common.as_json else found, 1):
         output.print_line(
@@ -529,11 +508,11 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     if not facts.infos:
         return facts
     addresses = sorted(set().union(*map(_addresses, facts.infos.values())))
-    facts.figures, facts.now_ms = await runtime_infos(session, addresses), wall_ms()
-    named = {f.get(GROUP_ADDRESS) for f in facts.figures.values() if isinstance(f, Mapping)}
+    facts.statuses, facts.now_ms = await runtime_infos(session, addresses), wall_ms()
+    named = {s.group_address for s in facts.statuses.values() if isinstance(s, BrokerStatus)}
     facts.at_group_address = await runtime_infos(session, sorted(filter(None, named)))
-    facts.vip = await _silent_vip_ports(session, facts.figures)
-    facts.archive_access = await doctor_archive.access_problems(session, facts.figures)
+    facts.vip = await _silent_vip_ports(session, facts.statuses)
+    facts.archive_access = await doctor_archive.access_problems(session, facts.statuses)
     await _add_users(session, facts)
     await _add_cuts(session, facts)
     if topic is not None:
@@ -561,8 +540,8 @@ async def _add_subscribed_topics(session: Session, facts: Facts) -> None:
 
 async def _add_users(session: Session, facts: Facts) -> None:
     for broker in facts.groups():
-        for broker_id, figures in facts.answers(broker).items():
-            if broker_id == LEADER_ID or NODE not in figures:  # followers have their leader's
+        for broker_id, status in facts.nodes(broker).items():
+            if broker_id == LEADER_ID or not status.node:  # followers have their leader's
                 address = broker.broker_addrs[broker_id]
                 if (stored := await stored_users(session, address)) is not None:
                     facts.users.setdefault(broker.cluster, {})[address] = stored
@@ -571,8 +550,7 @@ async def _add_users(session: Session, facts: Facts) -> None:
 async def _add_cuts(session: Session, facts: Facts) -> None:
     leaders = {}
     for group in facts.groups():
-        stats = facts.answers(group).get(LEADER_ID, {})
-        if Broker(group.broker_name, group.cluster, "", stats=stats).is_own:
+        if facts.nodes(group).get(LEADER_ID, _SILENT).is_own:
             leaders[group.broker_name] = group.broker_addrs[LEADER_ID]
     try:
         facts.cuts = await topic_cuts(session, leaders)
@@ -588,12 +566,12 @@ async def _add_route(session: Session, facts: Facts, topic: str) -> None:
 
 
 async def _silent_vip_ports(
-    session: Session, figures: Mapping[str, object]
+    session: Session, statuses: Mapping[str, object]
 ) -> dict[str, LedgerMQError]:
     silent: dict[str, LedgerMQError] = {}
-    for address, answer in figures.items():
+    for address, status in statuses.items():
         parts = split_address(address)
-        if parts is None or isinstance(answer, LedgerMQError):
+        if parts is None or isinstance(status, LedgerMQError):
             continue
         vip = join_address(parts[0], parts[1] - 2)
         if isinstance(error := (await runtime_infos(session, [vip]))[vip], Unreachable):

@@ -2,17 +2,18 @@
 
 from collections.abc import Iterator, Mapping
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import ArchiveStatus, BrokerStatus
 from ledgermq.remoting.bodies import route
-from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
 from ledgermq.remoting.names import LEADER_ID
 
 from .doctor_finding import Finding
 
-# The runtime statistics of a group's nodes, by broker id.
-Nodes = Mapping[int, Mapping[str, str]]
+# The status of a group's nodes, by broker id.
+Nodes = Mapping[int, BrokerStatus]
 
 # An upload may take this long after its timeout.
 _GRACE_S = 30
@@ -20,15 +21,17 @@ _GRACE_S = 30
 _CHECK_TIMEOUT_MS = 8000
 
 
-async def access_problems(session: Session, figures: Mapping[str, object]) -> dict[str, str]:
+async def access_problems(
+    session: Session, statuses: Mapping[str, BrokerStatus | LedgerMQError]
+) -> dict[str, str]:
     """Let each broker with an archive try it; return address -> what failed."""
-    asked = [a for a, f in figures.items() if isinstance(f, Mapping) and ARCHIVE_TIMEOUT in f]
+    asked = [a for a, s in statuses.items() if isinstance(s, BrokerStatus) and s.archive.is_enabled]
     options = RuntimeInfoRequest(check_archive=True)
     problems = {
-        address: stats.get(route.ARCHIVE_ACCESS_PROBLEM)
-        if isinstance(stats, dict)
-        else f"the check failed: {stats}"
-        for address, stats in (
+        address: status.archive.access_problem
+        if isinstance(status, BrokerStatus)
+        else f"the check failed: {status}"
+        for address, status in (
             await runtime_infos(session, asked, options, _CHECK_TIMEOUT_MS)
         ).items()
     }
@@ -52,16 +55,16 @@ def findings(group: str, nodes: Nodes, access: Mapping[str, str]) -> Iterator[Fi
             problem,
             "Correct the cause, and test it on that machine: mqbroker --check -c <broker.conf>",
         )
-    yield from _at_leader(group, nodes.get(LEADER_ID, {}), access)
+    yield from _at_leader(group, nodes.get(LEADER_ID, BrokerStatus()).archive, access)
 
 
 def _differences(nodes: Nodes) -> list[str]:
-    named = {figures.get(route.NODE, "?"): figures for figures in nodes.values()}
-    without = sorted(node for node, figures in named.items() if ARCHIVE_TIMEOUT not in figures)
+    named = {status.node or "?": status.archive for status in nodes.values()}
+    without = sorted(node for node, archive in named.items() if not archive.is_enabled)
     if without:
         return [f"no archive at {', '.join(without)}"] if len(without) < len(named) else []
     values = {
-        key: {node: figures.get(key, "") for node, figures in sorted(named.items())}
+        key: {node: archive.settings[key] for node, archive in sorted(named.items())}
         for key in route.ARCHIVE_SETTINGS
     }
     return [
@@ -71,34 +74,30 @@ def _differences(nodes: Nodes) -> list[str]:
     ]
 
 
-def _at_leader(
-    group: str, leader: Mapping[str, str], access: Mapping[str, str]
-) -> Iterator[Finding]:
-    behind_s = float(leader.get(route.ARCHIVE_BEHIND_SECONDS, 0))
-    problem = leader.get(route.ARCHIVE_PROBLEM, "")
-    if problem or behind_s > int(leader.get(ARCHIVE_TIMEOUT, 0)) / 1000 + _GRACE_S:
+def _at_leader(group: str, archive: ArchiveStatus, access: Mapping[str, str]) -> Iterator[Finding]:
+    problem = archive.problem
+    if problem or archive.behind_s > archive.timeout_ms / 1000 + _GRACE_S:
         yield Finding(
             f"the archive of {group} is behind",
             "A restore lacks the newest messages, and the local disks keep all files until then",
-            ": ".join(filter(None, (distance(leader), problem))),
+            ": ".join(filter(None, (distance(archive), problem))),
             "Correct the cause; the leader retries by itself"
             if problem or access
             else "Check the bandwidth from the leader to the bucket or folder",
         )
-    if int(leader.get(route.ARCHIVE_GAPS, 0)):
+    if archive.gaps:
         yield Finding(
             f"the archive of {group} has gaps",
             "Log files were removed before they were archived: the disk was full, or the archive"
             " was turned off. Their messages are lost",
-            f"gaps: {leader[route.ARCHIVE_GAPS]}, {leader[route.ARCHIVE_GAP_BYTES]} bytes",
+            f"gaps: {archive.gaps}, {archive.gap_bytes} bytes",
             "See their times: mqadmin verifyArchive -c <broker.conf>. To reject sends instead, set"
             " cleanFileForciblyEnable=false",
         )
 
 
-def distance(leader: Mapping[str, str]) -> str:
+def distance(archive: ArchiveStatus) -> str:
     """Return how far a leader's archive is behind its log; "" if it has none."""
-    if route.ARCHIVE_BEHIND_SECONDS not in leader:
+    if archive.behind_bytes is None:
         return ""
-    seconds, size = float(leader[route.ARCHIVE_BEHIND_SECONDS]), leader[route.ARCHIVE_BEHIND_BYTES]
-    return f"{seconds:.0f} s and {size} bytes behind the log"
+    return f"{archive.behind_s} s and {archive.behind_bytes} bytes behind the log"

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 
-from ledgermq.admin.move.cuts import TopicCuts
-from ledgermq.admin.move.placement import open_queues
+from ledgermq.admin.cluster.cuts import TopicCuts
+from ledgermq.admin.cluster.placement import open_queues
 from ledgermq.remoting.bodies.layout import TopicLayout
 
 from .doctor_finding import Finding

@@ -1,7 +1,6 @@
 """`mqadmin groupStatus`, `transferLeader`: the nodes of a group. Upstream has no such commands."""
 
 import asyncio
-from collections.abc import Mapping
 
 import click
 
@@ -12,16 +11,9 @@ from ledgermq.admin.output import Columns
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.brokers import runtime_infos, transfer_leadership
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies.route import (
-    COMMIT_INDEX,
-    LAST_INDEX,
-    NODE,
-    TERM,
-    BrokerData,
-    match_indexes,
-    role_in_group,
-)
+from ledgermq.remoting.bodies.route import BrokerData
 
 _NODES = Columns(
     "%-24s  %-5s  %-22s  %-9s  %-6s  %-12s  %-12s  %-12s  %s",
@@ -41,8 +33,8 @@ _TRANSFER_S = 10.0
 _POLL_S = 0.1
 
 
-async def _states(session: Session, broker: BrokerData) -> dict[str, Mapping[str, str]]:
-    """Return the figures of each node by address, without nodes that do not answer."""
+async def _states(session: Session, broker: BrokerData) -> dict[str, BrokerStatus]:
+    """Return the status of each node by address, without nodes that do not respond."""
     found = await runtime_infos(session, list(broker.broker_addrs.values()))
     for address, answer in found.items():
         if isinstance(answer, LedgerMQError):
@@ -68,17 +60,16 @@ async def group_status(common: CommonOptions, broker_name: str | None) -> None:
             if name not in table:
                 raise AdminError(f"there is no group {name}", f"Groups: {', '.join(sorted(table))}")
             states = await _states(session, table[name])
-            leader = states.get(table[name].leader or "", {})
-            matches = match_indexes(leader)
+            leader = states.get(table[name].leader or "", BrokerStatus())
             for address, state in states.items():
-                if NODE not in state:
+                if not state.node:
                     continue  # a master
-                last, match = int(state[LAST_INDEX]), matches.get(state[NODE])
+                last, match = state.last_index, leader.match_indexes.get(state.node)
                 # A follower that was asked later than the leader may have more by then.
-                behind = max(int(leader[LAST_INDEX]) - last, 0) if leader else None
-                indexes = (last, int(state[COMMIT_INDEX]), match, behind)
-                role, term = role_in_group(state, leader), int(state[TERM])
-                rows.append((name, state[NODE], address, role, term, *indexes))
+                behind = max(leader.last_index - last, 0) if leader.node else None
+                indexes = (last, state.commit_index, match, behind)
+                role, term = state.role_under(leader), state.term
+                rows.append((name, state.node, address, role, term, *indexes))
     output.show(_NODES.table(rows), as_json=common.as_json)
 
 
@@ -105,7 +96,7 @@ async def transfer_leader(common: CommonOptions, broker_name: str, node: str) ->
                     if leader and not asked:
                         await transfer_leadership(session, leader, node)
                         asked = True
-                    if leader and (await _states(session, broker))[leader].get(NODE) == node:
+                    if leader and (await _states(session, broker))[leader].node == node:
                         break
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:

@@ -7,11 +7,18 @@ from functools import partial
 import click
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster import dead_letters, placement
+from ledgermq.admin.cluster.cluster_state import (
+    all_brokers,
+    closed_brokers,
+    order_values,
+    remaining,
+)
+from ledgermq.admin.cluster.facts import Broker, find_own
+from ledgermq.admin.cluster.placement import Move
+from ledgermq.admin.cluster.remaining import Remaining
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.move import dead_letters, placement
-from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers, order_values, remaining
 from ledgermq.admin.move.draining import Draining
-from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.moving import (
     copy_accounts_and_groups,
     is_ordered,
@@ -22,23 +29,19 @@ from ledgermq.admin.move.moving import (
 from ledgermq.admin.move.options import (
     ABANDON,
     ORDERED,
-    TIMEOUT,
     YES,
     can_ask,
     confirm,
     refusal_notice,
 )
 from ledgermq.admin.move.order_values import names_in
-from ledgermq.admin.move.placement import Move
-from ledgermq.admin.move.remaining import Remaining
-from ledgermq.admin.options import BROKER_NAME
+from ledgermq.admin.options import BROKER_NAME, TIMEOUT
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.name_servers import set_writable
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topic
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import TopicConfig, retired_topic
-from ledgermq.remoting.bodies.route import ARCHIVE_BEHIND_BYTES
 from ledgermq.remoting.names import PERM_READ
 
 
@@ -140,7 +143,7 @@ class _Retirement:
         now = await self._survey()
         strict = [move.topic for move in now.moves if await self._is_strict(now, move)]
         notices = [refusal_notice(strict)] if strict else []
-        if ARCHIVE_BEHIND_BYTES in now.leaving.stats:
+        if now.leaving.status.archive.behind_bytes is not None:
             notices.append(
                 f"consumers cannot read the archive of {self.name} once its nodes have stopped, and"
                 " nothing in it expires. To read it later: mqadmin restoreStore --from-archive"

@@ -16,9 +16,9 @@ from ledgermq.admin.command import JSON_OPTION, Command, reported_errors
 from ledgermq.admin.options import CONFIG_FILE
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
-from ledgermq.broker.operation import backup
-from ledgermq.broker.operation.export_store import write_java_store
-from ledgermq.broker.operation.import_store import import_java_store
+from ledgermq.broker.store_tools import backup
+from ledgermq.broker.store_tools.export_store import write_java_store
+from ledgermq.broker.store_tools.import_store import import_java_store
 
 from . import archive
 

@@ -1,21 +1,22 @@
 """`mqadmin cutStatus`: lists layouts, cuts, waiting consumer groups and obstacles to retirement."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 import click
 import msgspec
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster import dead_letters
+from ledgermq.admin.cluster.cluster_state import remaining, with_details
+from ledgermq.admin.cluster.cuts import TopicCuts, topic_cuts
+from ledgermq.admin.cluster.facts import Broker, find_own
+from ledgermq.admin.cluster.placement import describe_queues, open_queues
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.move import dead_letters
-from ledgermq.admin.move.cluster_state import remaining, with_details
-from ledgermq.admin.move.cuts import TopicCuts, topic_cuts
-from ledgermq.admin.move.facts import Broker, find_own
-from ledgermq.admin.move.options import TIMEOUT
-from ledgermq.admin.move.placement import describe_queues, open_queues
+from ledgermq.admin.options import TIMEOUT
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import Phase
 
@@ -62,14 +63,14 @@ async def cut_status(
 async def _responding(session: Session) -> list[Broker]:
     groups = sorted((await session.cluster_info()).broker_addr_table.items())
     addresses = [a for _, group in groups if (a := group.leader)]
-    figures, found = await runtime_infos(session, addresses), []
+    statuses, found = await runtime_infos(session, addresses), []
     for name, group in groups:
         address = group.leader or ""
-        stats = figures.get(address, "it has no leader")
-        if isinstance(stats, Mapping):
-            found.append(Broker(name, group.cluster, address, stats=stats))
+        status = statuses.get(address, "it has no leader")
+        if isinstance(status, BrokerStatus):
+            found.append(Broker(name, group.cluster, address, status=status))
         else:
-            output.warn(f"{name} is left out: {stats}")
+            output.warn(f"{name} is left out: {status}")
     if not found:
         raise AdminError("no broker group responds", "Find the cause with: mqadmin doctor")
     return found

@@ -9,11 +9,10 @@ import click
 from msgspec.structs import replace
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import leading_brokers, with_config
+from ledgermq.admin.cluster.facts import Broker
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.move.cluster_state import leading_brokers, with_config
-from ledgermq.admin.move.facts import Broker
-from ledgermq.admin.move.options import TIMEOUT
-from ledgermq.admin.options import TOPIC
+from ledgermq.admin.options import TIMEOUT, TOPIC
 from ledgermq.admin.restore import archives, source
 from ledgermq.admin.restore.filling import Filling
 from ledgermq.admin.restore.plan import Part, Queue, make_plan, named_groups
@@ -22,7 +21,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.broker.archive.past_state import PastState, last_index
 from ledgermq.broker.archive.past_topic import PastTopic, Reach
 from ledgermq.broker.archive.restore_points import time_text
-from ledgermq.broker.operation.past_offsets import past_offsets
+from ledgermq.broker.store_tools.past_offsets import past_offsets
 from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.groups import groups_of, is_own_group
@@ -37,7 +36,6 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfig,
     retired_topic,
 )
-from ledgermq.remoting.bodies.route import ARCHIVE_TIMEOUT
 from ledgermq.remoting.names import PERM_RW, RETRY_PREFIX
 
 from .archive import parse_time, progress, store_errors
@@ -219,7 +217,7 @@ def _require_all_groups(found: Mapping[str, PastTopic], brokers: Mapping[str, Br
             f" messages: -b {','.join(found)}",
         )
     for name, broker in sorted(brokers.items()):
-        if name not in found and ARCHIVE_TIMEOUT not in broker.stats:
+        if name not in found and not broker.status.archive.is_enabled:
             output.warn(f"{name} has no archive; any messages that it had are left out")
 
 

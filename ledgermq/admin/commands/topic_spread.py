@@ -6,15 +6,15 @@ from functools import partial
 import click
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster import placement
+from ledgermq.admin.cluster.cluster_state import all_brokers, closed_brokers
+from ledgermq.admin.cluster.cuts import waiting_groups
+from ledgermq.admin.cluster.facts import Broker, find_own
+from ledgermq.admin.cluster.placement import Move, open_queues
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.move import placement
-from ledgermq.admin.move.cluster_state import all_brokers, closed_brokers
-from ledgermq.admin.move.cuts import waiting_groups
-from ledgermq.admin.move.facts import Broker, find_own
 from ledgermq.admin.move.moving import is_ordered, stage, switch_producers
-from ledgermq.admin.move.options import ORDERED, TIMEOUT, YES, confirm, refusal_notice
-from ledgermq.admin.move.placement import Move, open_queues
-from ledgermq.admin.options import CLUSTER, TOPIC
+from ledgermq.admin.move.options import ORDERED, YES, confirm, refusal_notice
+from ledgermq.admin.options import CLUSTER, TIMEOUT, TOPIC
 from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.session import Session

@@ -7,18 +7,18 @@ from typing import TypeVar
 import click
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import brokers_of_side, read_cluster
+from ledgermq.admin.cluster.facts import Broker
+from ledgermq.admin.cluster.uncounted import uncounted
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import TIMEOUT
 from ledgermq.client.admin.groups import put_group, put_offset, stored_offsets
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import additions, put_topic, queue_ends
 from ledgermq.client.errors import AdminError
 
-from .cluster_state import brokers_of_side, read_cluster
 from .copying import Plan, plan, wanted_topics
-from .facts import Broker
-from .options import TIMEOUT
 from .order_values import put_order_value
-from .uncounted import uncounted
 from .users import copy_users
 
 T = TypeVar("T")

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from ledgermq.admin.cluster.facts import Broker
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.failover import is_failover
 from ledgermq.client.errors import AdminError
@@ -16,7 +17,6 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
 from ledgermq.remoting.names import PERM_WRITE
 
-from .facts import Broker
 from .findings import missing_feature
 
 

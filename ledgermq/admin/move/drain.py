@@ -5,21 +5,21 @@ from collections.abc import Collection
 import click
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import all_brokers, leading_brokers, remaining
+from ledgermq.admin.cluster.facts import find, is_marked_ordered
+from ledgermq.admin.cluster.placement import open_queues
+from ledgermq.admin.cluster.remaining import Remaining, topics_without_other_broker
+from ledgermq.admin.cluster.uncounted import uncounted, uncounted_error
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.options import BROKER_NAME
+from ledgermq.admin.options import BROKER_NAME, TIMEOUT
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.name_servers import set_writable
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
 
-from .cluster_state import all_brokers, leading_brokers, remaining
 from .draining import Draining
-from .facts import find, is_marked_ordered
 from .moving import release
-from .options import ABANDON, TIMEOUT
-from .placement import open_queues
-from .remaining import Remaining, topics_without_other_broker
-from .uncounted import uncounted, uncounted_error
+from .options import ABANDON
 
 
 @subcommand(

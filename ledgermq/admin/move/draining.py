@@ -4,13 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.remaining import Remaining
 from ledgermq.admin.command import CommonOptions
 from ledgermq.base.clock import mono_ms
 from ledgermq.client.admin.connections import connections_of
 from ledgermq.client.admin.session import Session
 from ledgermq.client.errors import AdminError
-
-from .remaining import Remaining
 
 # Producers refresh their routes every 30 s, and use the cached route until then.
 OLD_ROUTES_MS = 35_000

@@ -7,11 +7,10 @@ from collections.abc import Callable, Iterable, Iterator
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from ledgermq.admin.cluster.facts import Broker, Cluster
+from ledgermq.admin.cluster.uncounted import IN_ROCKSDB
 from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, RESERVE_TIME, TopicConfig
-
-from .facts import Broker, Cluster
-from .uncounted import IN_ROCKSDB
 
 
 class Verdict(StrEnum):

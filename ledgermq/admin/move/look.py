@@ -4,13 +4,13 @@ import sys
 from collections.abc import Sequence
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import read_cluster
+from ledgermq.admin.cluster.facts import Cluster
 from ledgermq.admin.command import CommonOptions, subcommand
+from ledgermq.admin.options import TIMEOUT
 
-from .cluster_state import read_cluster
-from .facts import Cluster
 from .findings import Finding, Verdict, examine
 from .needs import Need, needs, size_text
-from .options import TIMEOUT
 from .steps import Step, steps
 
 
@@ -49,7 +49,7 @@ def _lines(
 ) -> list[str]:
     lines = []
     for broker in cluster.brokers:
-        version = broker.stats.get("brokerVersionDesc", "unknown version")
+        version = broker.status.version or "unknown version"
         lines.append(f"{broker.name} of {broker.cluster}: {broker.address}, {version}")
     for verdict in Verdict:
         chosen = [finding for finding in found if finding.verdict is verdict]

@@ -9,6 +9,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import all_brokers, order_values
+from ledgermq.admin.cluster.facts import Broker, is_marked_ordered
+from ledgermq.admin.cluster.placement import Move, check_disks, open_queues, staged
 from ledgermq.client.admin.connections import clustering_groups_of, is_broadcasting
 from ledgermq.client.admin.groups import groups_of, put_request_mode, stored_offsets
 from ledgermq.client.admin.layouts import change_layout, forget_broker, holds_at
@@ -20,12 +23,9 @@ from ledgermq.remoting.bodies.pop import POP_MODE, RequestMode
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.names import PERM_WRITE
 
-from .cluster_state import all_brokers, order_values
 from .copy import FIND_QUEUES_S, add_start_offsets, create_missing
 from .copying import plan, without_reserve_time
-from .facts import Broker, is_marked_ordered
 from .order_values import order_value, put_order_value
-from .placement import Move, check_disks, open_queues, staged
 from .users import copy_users
 
 # Under this queue id, the offsets of a consumer group store its `setConsumeMode`: 0 for pull, else

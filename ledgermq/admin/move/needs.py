@@ -1,9 +1,9 @@
 """Estimates what the nodes of a new group need, from what the old broker holds today."""
 
-from collections.abc import Mapping
 from typing import NamedTuple
 
-from .facts import Broker, Cluster
+from ledgermq.admin.cluster.facts import Broker, Cluster
+from ledgermq.client.admin.status import number
 
 # Bytes per message in addition to Java's record: the entry header, its index unit, a consume queue
 # unit, and one or two keys.
@@ -43,31 +43,19 @@ def needs(cluster: Cluster) -> list[Need]:
 
 
 def _need(broker: Broker, clients: int) -> Need:
-    stats = broker.stats
-    kept = _number(stats, "commitLogMaxOffset") - _number(stats, "commitLogMinOffset")
-    size = _number(stats, "putMessageAverageSize")
-    yesterday = _number(stats, "msgPutTotalTodayMorning") - _number(
-        stats, "msgPutTotalYesterdayMorning"
-    )
-    hours = _number(broker.config, "fileReservedTime") or 72
+    status = broker.status
+    kept, size = status.log_bytes, status.average_message_bytes
+    yesterday = max(status.stored.yesterday, 0)
+    hours = number(broker.config, "fileReservedTime") or 72
     log = max(kept, yesterday * size * hours / _HOURS_PER_DAY)
     disk = log * (1 + _BESIDES_RECORD / size) / _FULL_DISK if size else log / _FULL_DISK
     return Need(
         broker.name,
-        int(kept),
+        kept,
         int(yesterday * size),
         max(int(disk), _MIN_DISK_BYTES),
         _BROKER_BYTES + clients * _CLIENT_BYTES,
     )
-
-
-def _number(table: Mapping[str, str], key: str) -> float:
-    """Return a statistic as a number; 0 if it is missing, or Java's "null" or "NaN"."""
-    try:
-        value = float(table.get(key, "0"))
-    except ValueError:
-        return 0.0
-    return value if 0 < value < float("inf") else 0.0
 
 
 def size_text(count: int) -> str:

@@ -8,16 +8,6 @@ import click
 from ledgermq.admin import output
 from ledgermq.process.printable import printable
 
-# A busy Java broker needs several seconds for its statistics (28, 317).
-TIMEOUT = click.option(
-    "--timeout",
-    "timeout_s",
-    type=click.IntRange(1, 3600),
-    default=30,
-    show_default=True,
-    metavar="SECONDS",
-    help="How long to wait for each response of a server.",
-)
 ABANDON = click.option(
     "--abandon",
     multiple=True,

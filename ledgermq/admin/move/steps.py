@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from .facts import Cluster
+from ledgermq.admin.cluster.facts import Cluster
 
 
 class Step(NamedTuple):

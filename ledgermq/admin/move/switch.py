@@ -8,8 +8,13 @@ import click
 from msgspec.structs import replace
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import brokers_of_side, order_values, unread
+from ledgermq.admin.cluster.facts import Broker
+from ledgermq.admin.cluster.placement import Move, open_queues
+from ledgermq.admin.cluster.remaining import Remaining
+from ledgermq.admin.cluster.uncounted import LIGHT_QUEUES, POPS, uncounted, uncounted_error
 from ledgermq.admin.command import CommonOptions, subcommand
-from ledgermq.admin.options import TOPIC
+from ledgermq.admin.options import TIMEOUT, TOPIC
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.layouts import change_layout
 from ledgermq.client.admin.session import Session
@@ -17,16 +22,11 @@ from ledgermq.client.admin.topics import put_topic, queue_ends
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.names import PERM_WRITE
 
-from .cluster_state import brokers_of_side, order_values, unread
 from .copying import read_only
 from .draining import Draining
-from .facts import Broker
 from .moving import is_ordered, release, stage, switch_producers
-from .options import ABANDON, TIMEOUT
+from .options import ABANDON
 from .order_values import order_value, put_order_value
-from .placement import Move, open_queues
-from .remaining import Remaining
-from .uncounted import LIGHT_QUEUES, POPS, uncounted, uncounted_error
 
 
 @subcommand(
@@ -123,7 +123,7 @@ class _Switch:
         left = Counter[str]()
         for broker in await self._side(own=self.back):
             left.update(await unread(self.session, broker.address, self.topic))
-        return Remaining(left, stored="")
+        return Remaining(left, stored=0)
 
     async def release(self) -> None:
         """Let the new brokers forget the old ones, which are consumed and may stop at any time."""

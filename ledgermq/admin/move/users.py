@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
+from ledgermq.admin.cluster.facts import Broker
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.users import Change
 
 from .copying import Plan
-from .facts import Broker
 
 
 async def copy_users(

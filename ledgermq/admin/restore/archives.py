@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Final
 
 from ledgermq.admin import output
+from ledgermq.admin.cluster.cluster_state import leading_brokers
+from ledgermq.admin.cluster.facts import Broker
 from ledgermq.admin.commands.archive import describe_generation
-from ledgermq.admin.move.cluster_state import leading_brokers
-from ledgermq.admin.move.facts import Broker
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.broker.archive.archived_log import ArchivedLog
 from ledgermq.broker.archive.generations import ArchiveReader
@@ -19,8 +19,8 @@ from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.config.load import load_config
 from ledgermq.client.admin.failover import despite_failover
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
-from ledgermq.remoting.bodies import route
 
 # The keys of a broker that say where its archive is; it does not show those of the bucket.
 _PLACE_KEYS: Final = (
@@ -41,7 +41,7 @@ def configurations(files: Sequence[Path], brokers: Collection[Broker]) -> list[B
     shown = {
         tuple((key, broker.config[key]) for key in _PLACE_KEYS if broker.config.get(key))
         for broker in brokers
-        if route.ARCHIVE_TIMEOUT in broker.stats
+        if broker.status.archive.is_enabled
     }
     if not shown:
         raise AdminError(
@@ -69,11 +69,11 @@ async def wait_for_uploads(session: Session, names: Set[str], until_ms: int | No
         done |= {b.name for b in brokers if _has_archived(b, age_ms + waited_ms)}
         if (behind := min(names - done, default=None)) is None:
             return
-        stats = next((broker.stats for broker in brokers if broker.name == behind), {})
-        if waited_ms > int(stats.get(route.ARCHIVE_TIMEOUT, 0)) + GRACE_MS:
+        archive = next((b.status for b in brokers if b.name == behind), BrokerStatus()).archive
+        if waited_ms > archive.timeout_ms + GRACE_MS:
             raise AdminError(
                 f"the archive of {behind} lacks the newest entries:"
-                f" {stats.get(route.ARCHIVE_PROBLEM) or 'it is down, or uploads slowly'}",
+                f" {archive.problem or 'it is down, or uploads slowly'}",
                 "See mqadmin doctor, or name an earlier time with --until",
             )
         if not is_announced:
@@ -84,10 +84,10 @@ async def wait_for_uploads(session: Session, names: Set[str], until_ms: int | No
 
 def _has_archived(broker: Broker, age_ms: int) -> bool:
     """Whether a group's archive has all entries of this age; a new leader reports nothing yet."""
-    if route.ARCHIVE_BEHIND_BYTES not in broker.stats:
-        return route.ARCHIVE_TIMEOUT not in broker.stats
-    behind_ms = (int(broker.stats[route.ARCHIVE_BEHIND_SECONDS]) + 1) * 1000
-    return not int(broker.stats[route.ARCHIVE_BEHIND_BYTES]) or behind_ms <= age_ms
+    archive = broker.status.archive
+    if archive.behind_bytes is None:
+        return not archive.is_enabled
+    return not archive.behind_bytes or (archive.behind_s + 1) * 1000 <= age_ms
 
 
 async def open_logs(

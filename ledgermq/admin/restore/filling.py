@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ledgermq.admin.move.facts import Broker
+from ledgermq.admin.cluster.facts import Broker
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.archive.past_topic import PastTopic

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from ledgermq.broker.archive.archived_log import ArchivedLog, Segment
+from ledgermq.broker.archive.archived_log import ArchivedLog, Extent
 from ledgermq.broker.archive.past_state import (
     PastState,
     deletions,
@@ -52,8 +52,8 @@ async def before_deletion(logs: Mapping[str, ArchivedLog], topic: str, expired_m
     Raises:
         AdminError: the archives have no such deletion.
     """
-    segments = [(name, segment) for name, log in logs.items() for segment in log.segments]
-    segments.sort(key=lambda one: (one[1].name.detail, one[1].last), reverse=True)
+    extents = [(name, extent) for name, log in logs.items() for extent in log.extents]
+    extents.sort(key=lambda one: (one[1].name.detail, one[1].last), reverse=True)
     after_holes = {
         name: {
             after: first
@@ -64,18 +64,18 @@ async def before_deletion(logs: Mapping[str, ArchivedLog], topic: str, expired_m
     }
     found: list[_Deletion] = []
     last: _Deletion | None = None
-    for name, segment in segments:
-        if last and segment.name.detail < last.time_ms - _ONE_DELETION_MS:
+    for name, extent in extents:
+        if last and extent.name.detail < last.time_ms - _ONE_DELETION_MS:
             break
         if last and last.broker == name:
             continue
-        new = await _deletions_in(name, logs[name], segment, topic, expired_ms)
+        new = await _deletions_in(name, logs[name], extent, topic, expired_ms)
         found += new
         for deletion in new:
             if (last is None or deletion.time_ms > last.time_ms) and await _counts(deletion, topic):
                 last = deletion
-        hole = after_holes[name].get(segment)
-        if hole and (last is None or await index_before(logs[name], last.time_ms) < segment.first):
+        hole = after_holes[name].get(extent)
+        if hole and (last is None or await index_before(logs[name], last.time_ms) < extent.first):
             raise lacks_entries(logs[name], hole)  # it may have a later deletion
     if last is None:
         raise AdminError(
@@ -91,12 +91,12 @@ async def before_deletion(logs: Mapping[str, ArchivedLog], topic: str, expired_m
 
 
 async def _deletions_in(
-    name: str, log: ArchivedLog, segment: Segment, topic: str, expired_ms: int
+    name: str, log: ArchivedLog, extent: Extent, topic: str, expired_ms: int
 ) -> list[_Deletion]:
-    """Return the deletions in a segment that had an effect."""
-    if not _is_restorable(log, segment.last) and segment.name.detail <= expired_ms:
+    """Return the deletions in an extent that had an effect."""
+    if not _is_restorable(log, extent.last) and extent.name.detail <= expired_ms:
         return []
-    places = await deletions(log, segment, topic)
+    places = await deletions(log, extent, topic)
     found = [_Deletion(ms, name, await state_at(log, index - 1)) for index, ms in places]
     return [deletion for deletion in found if topic in deletion.before.metadata.topics]
 
@@ -116,9 +116,9 @@ async def _counts(deletion: _Deletion, topic: str) -> bool:
         r.topic == topic and r.max_offset for r in state.rows
     ):
         return True
-    for segment in state.log.segments:
-        if segment.last > max(created, state.snapshot_index) and segment.first <= state.index:
-            blocks = (await state.log.contents(segment, topic)).blocks
+    for extent in state.log.extents:
+        if extent.last > max(created, state.snapshot_index) and extent.first <= state.index:
+            blocks = (await state.log.contents(extent, topic)).blocks
             firsts = [located.block.first_index for located in blocks]
             if own := [index for index in firsts if created <= index <= state.index]:
                 return await _was_open(state, topic, max(min(own), state.snapshot_index))

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.admin.brokers import broker_config
+from ledgermq.client.admin.status import Traffic
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.formats import duration, moment, rate, size
 from ledgermq.dashboard.history import CANDIDATE, DOWN, OUTSIDE, Broker
@@ -27,13 +28,6 @@ from ledgermq.dashboard.view import (
     Tone,
     hidden,
     url,
-)
-from ledgermq.dashboard.watch import number
-from ledgermq.remoting.bodies.route import (
-    ARCHIVE_GAP_BYTES,
-    ARCHIVE_PROBLEM,
-    MISSING_COPIES,
-    WAITING_FOR,
 )
 
 TONES: Mapping[str, Tone] = {
@@ -66,11 +60,12 @@ async def cluster(ask: Ask) -> Page:
     groups, leaderless = watch.groups(), watch.leaderless()
     brokers = [broker for group in groups.values() for broker in group]
     running = [broker for broker in brokers if broker.role != DOWN]
+    stored, delivered = [b.info.stored for b in running], [b.info.delivered for b in running]
     figures = [
-        Figure(t("rate_in"), rate(sum(number(b.info, "putTps") for b in running)), t("per_second")),
-        Figure(t("rate_out"), rate(sum(_out_rate(b) for b in running)), t("per_second")),
-        _day(ask, running, "msgPutTotal", "stored_today"),
-        _day(ask, running, "msgGetTotal", "delivered_today"),
+        Figure(t("rate_in"), _rate(*stored), t("per_second")),
+        Figure(t("rate_out"), _rate(*delivered), t("per_second")),
+        _day(ask, stored, "stored_today"),
+        _day(ask, delivered, "delivered_today"),
         Figure(t("brokers"), f"{len(running)} / {len(brokers)}", t("running"),
                "good" if len(running) == len(brokers) else "bad"),
         Figure(t("groups"), f"{len(groups) - len(leaderless)} / {len(groups)}", t("with_leader"),
@@ -100,53 +95,44 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
     for broker in running:
         if broker.role == OUTSIDE:
             found.append(Notice(ask.t("outside", node=broker.node, group=broker.group)))
-        elif missing := broker.info.get(WAITING_FOR):
+        elif missing := broker.info.waiting_for:
             found.append(Notice(ask.t("waiting_for", group=broker.group, nodes=missing)))
-        elif missing := broker.info.get(MISSING_COPIES):
+        elif missing := broker.info.missing_copies:
             found.append(Notice(missing))
-        if problem := broker.info.get(ARCHIVE_PROBLEM):
+        if problem := broker.info.archive.problem:
             found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
-        if gap_bytes := number(broker.info, ARCHIVE_GAP_BYTES):
+        if gap_bytes := broker.info.archive.gap_bytes:
             found.append(Notice(ask.t("archive_gaps", group=broker.group, size=size(gap_bytes))))
     return list(dict.fromkeys(found))
 
 
-def _out_rate(broker: Broker) -> float:
-    return number(broker.info, "getTransferredTps") or number(broker.info, "getTransferedTps")
+def _rate(*traffic: Traffic) -> str:
+    return rate(sum(one.per_second or 0 for one in traffic))
 
 
-def _grown(broker: Broker, counter: str, begin: str, end: str) -> int:
-    return int(number(broker.info, counter + end) - number(broker.info, counter + begin))
-
-
-def _day(ask: Ask, brokers: list[Broker], counter: str, label: str) -> Figure:
-    today = sum(_grown(b, counter, "TodayMorning", "TodayNow") for b in brokers)
-    yesterday = sum(_grown(b, counter, "YesterdayMorning", "TodayMorning") for b in brokers)
+def _day(ask: Ask, traffic: list[Traffic], label: str) -> Figure:
+    today, yesterday = sum(one.today for one in traffic), sum(one.yesterday for one in traffic)
     return Figure(ask.t(label), today, ask.t("yesterday_count", count=f"{yesterday:,}"))
 
 
 def _row(ask: Ask, broker: Broker) -> list[object]:
-    def counts(begin: str, end: str) -> str:
-        return " / ".join(
-            f"{_grown(broker, counter, begin, end):,}" for counter in ("msgPutTotal", "msgGetTotal")
-        )
-
+    stored, delivered = broker.info.stored, broker.info.delivered
     return [
         broker.group,
         Link(broker.node, url("/broker", address=broker.address)),
         role_badge(ask, broker),
         Code(broker.address),
-        rate(number(broker.info, "putTps")),
-        rate(_out_rate(broker)),
-        counts("TodayMorning", "TodayNow"),
-        counts("YesterdayMorning", "TodayMorning"),
+        _rate(stored),
+        _rate(delivered),
+        f"{stored.today:,} / {delivered.today:,}",
+        f"{stored.yesterday:,} / {delivered.yesterday:,}",
         _disk(broker),
-        broker.info.get("brokerVersionDesc", ""),
+        broker.info.version,
     ]
 
 
 def _disk(broker: Broker) -> Share:
-    used = number(broker.info, "commitLogDiskRatio")
+    used = broker.info.disk_used or 0.0
     return Share(used, "bad" if used > _FULL else "warn" if used > _NEARLY_FULL else "good")
 
 
@@ -155,34 +141,32 @@ def _disk(broker: Broker) -> Share:
 
 @page("/broker", every_s=5.0)
 async def one_broker(ask: Ask) -> Page:
-    """Show the figures and the configuration of a broker."""
+    """Show the status and the configuration of a broker."""
     t, address = ask.t, ask.value("address")
     broker = ask.watch.brokers.get(address)
     if broker is None:  # other addresses are not asked: they may be anybody's
         raise AdminError(f"the cluster has no broker {address}", "Choose one on the page Cluster")
     info = broker.info
-    size_bytes = number(info, "commitLogMaxOffset") - number(info, "commitLogMinOffset")
-    now_ms = wall_ms()
-    oldest_ms = int(number(info, "earliestMessageTimeStamp"))
     blocks: list[object] = [
         Figures(
             [
                 Figure(t("role"), role_badge(ask, broker), broker.group),
-                Figure(t("running_for"), duration(now_ms - number(info, "bootTimestamp")),
-                       t("since", time=moment(int(number(info, "bootTimestamp"))))),
-                Figure(t("log"), size(size_bytes), t("since", time=moment(oldest_ms))),
-                Figure(t("disk"), _disk(broker), info.get("commitLogDirCapacity", "")),
-                Figure(t("waiting_sends"), int(number(info, "sendThreadPoolQueueSize"))),
+                Figure(t("running_for"), duration(wall_ms() - info.boot_ms),
+                       t("since", time=moment(info.boot_ms))),
+                Figure(t("log"), size(info.log_bytes),
+                       t("since", time=moment(info.oldest_message_ms))),
+                Figure(t("disk"), _disk(broker), info.disk_capacity),
+                Figure(t("waiting_sends"), info.stored.queued or 0),
             ]
         )
     ]  # fmt: skip
     if broker.role == DOWN:
-        blocks.insert(0, Notice(t("silent_since", time=moment(broker.answered_ms)), "bad"))
+        blocks.insert(0, Notice(t("silent_since", time=moment(broker.responded_ms)), "bad"))
     else:
         keys = await broker_config(ask.session, address)
         # Keys without a value have no effect.
         config = {name: value for name, value in keys.items() if value and ask.matches(name)}
-        status = {name: value for name, value in sorted(info.items()) if ask.matches(name)}
+        status = {name: value for name, value in sorted(info.table.items()) if ask.matches(name)}
         search = ask.search(t("search_keys"))
         blocks += [
             replace(search, fields=[*search.fields, *hidden(address=address)]),

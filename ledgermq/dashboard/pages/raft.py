@@ -1,9 +1,10 @@
 """The Raft groups live: who leads, how far each node is, and the elections of the last minutes."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import pairwise
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.client.admin.status import ArchiveStatus
 from ledgermq.dashboard.charts import growth_per_second
 from ledgermq.dashboard.formats import duration, moment, size
 from ledgermq.dashboard.history import DOWN, Broker, Election, elections, leader_of, voters_of
@@ -24,14 +25,6 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.dashboard.watch import POLL_S, SHOWN_MS
-from ledgermq.remoting.bodies.route import (
-    ARCHIVE_BEHIND_BYTES,
-    ARCHIVE_BEHIND_SECONDS,
-    ARCHIVE_PROBLEM,
-    COMMIT_INDEX,
-    LAST_INDEX,
-    match_indexes,
-)
 
 from .cluster import TONES, role_badge
 from .drill import drill_buttons
@@ -71,7 +64,7 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
                    else "bad"),
             Figure(t("last_election"), moment(found[0].at_ms)[11:] if found else None,
                    _without(ask, found[0]) if found else ""),
-            *(_archive(ask, leader.info) if leader else []),
+            *(_archive(ask, leader.info.archive) if leader else []),
         ]
     )  # fmt: skip
     return Card(
@@ -80,17 +73,16 @@ def _group(ask: Ask, name: str, brokers: Sequence[Broker]) -> Card:
     )
 
 
-def _archive(ask: Ask, info: Mapping[str, str]) -> list[Figure]:
-    """Return how far the archive is behind, from a leader's figures; nothing without an archive."""
-    if ARCHIVE_BEHIND_BYTES not in info:
+def _archive(ask: Ask, archive: ArchiveStatus) -> list[Figure]:
+    """Return how far the archive is behind, from a leader's status; nothing without an archive."""
+    if archive.behind_bytes is None:
         return []
-    t, behind_bytes = ask.t, int(info[ARCHIVE_BEHIND_BYTES])
-    behind_s = int(info[ARCHIVE_BEHIND_SECONDS])
+    t, behind_bytes, behind_s = ask.t, archive.behind_bytes, archive.behind_s
     behind = t("archive_behind", time=duration(behind_s * 1000) if behind_s else "< 1 s")
     return [
         Figure(t("archive"), behind if behind_bytes else t("archive_complete"),
                size(behind_bytes) if behind_bytes else "",
-               "bad" if info[ARCHIVE_PROBLEM] else "good")
+               "bad" if archive.problem else "good")
     ]  # fmt: skip
 
 
@@ -115,11 +107,11 @@ def _without(ask: Ask, election: Election) -> str:
 
 def _nodes(ask: Ask, brokers: Sequence[Broker], leader: Broker | None) -> Table:
     t = ask.t
-    end = int(leader.info[LAST_INDEX]) if leader else 0
-    match = match_indexes(leader.info) | {leader.node: end} if leader else {}
+    end = leader.info.last_index if leader else 0
+    match = leader.info.match_indexes | {leader.node: end} if leader else {}
     rows: list[list[object]] = []
     for broker in brokers:
-        last, committed = (int(broker.info.get(key, -1)) for key in (LAST_INDEX, COMMIT_INDEX))
+        last, committed = broker.info.last_index, broker.info.commit_index
         shared = match.get(broker.node, -1)  # a new leader does not know it at first
         rows.append(
             [

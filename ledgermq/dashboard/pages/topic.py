@@ -24,7 +24,6 @@ from ledgermq.dashboard.view import (
     url,
 )
 from ledgermq.remoting.bodies.registration import RESERVE_TIME, TopicConfig
-from ledgermq.remoting.bodies.route import IGNORED_RESERVE_TIMES
 from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
 from .consumer_actions import topic_forms as consumer_forms
@@ -94,7 +93,7 @@ def _retention(ask: Ask, config: TopicConfig) -> Figure:
     if not hours:
         return Figure(t("retention"), t("retention_default"))
     brokers = ask.watch.brokers.values()
-    if any(name in b.info.get(IGNORED_RESERVE_TIMES, "").split() for b in brokers):
+    if any(name in b.info.ignored_reserve_times for b in brokers):
         return Figure(t("retention"), f"{hours} h", t("retention_ignored"), "warn")
     return Figure(t("retention"), f"{hours} h", RESERVE_TIME)
 

@@ -1,4 +1,4 @@
-"""The kinds of permission that a row of `remoting/requests.py` can demand. No I/O.
+"""The kinds of permission that a row of `remoting/codes.py` can demand. No I/O.
 
 Users need what the row's function returns. The accounts of plain_acl.yml have rules for messages
 only, so for other requests either every account is allowed, or only an administrator.

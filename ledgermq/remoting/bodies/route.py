@@ -130,21 +130,9 @@ class KVTable(Body):
 
 
 def match_indexes(leader: Mapping[str, str]) -> dict[str, int]:
-    """Return the other members with their match indexes, from the figures of their leader."""
+    """Return the other members with their match indexes, from the status of their leader."""
     pairs = (pair.rpartition(":") for pair in leader.get(MATCH_INDEXES, "").split())
     return {node: int(index) for node, _, index in pairs}
-
-
-def role_in_group(node: Mapping[str, str], leader: Mapping[str, str]) -> str:
-    """Return a node's role, from its figures and those of the leader.
-
-    LEARNER means that it has no vote yet, OUTSIDE that it was not added, or was removed.
-    """
-    if MATCH_INDEXES not in leader or node[NODE] == leader[NODE]:
-        return node[ROLE]
-    if node[NODE] not in match_indexes(leader):
-        return "OUTSIDE"
-    return "LEARNER" if node[NODE] in leader.get(LEARNERS, "").split() else node[ROLE]
 
 
 class BrokerMemberGroup(Body):

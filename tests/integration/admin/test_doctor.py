@@ -6,6 +6,7 @@ from ledgermq.admin.commands.doctor import CHECKS, Facts
 from ledgermq.admin.commands.doctor_consumers import notes
 from ledgermq.base.errors import ConnectError, PeerError
 from ledgermq.client.admin.findings import health_of
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, QueueData, TopicRouteData
 from tests.support import free_ports, until
@@ -17,6 +18,15 @@ GONE = ConnectError("10.0.0.1:10911", "connection refused")
 LOCKED = PeerError(16, "AclException: No accessKey is configured")
 UP = {"runtime": "[ 0 days, 0 hours, 1 minutes, 0 seconds ]", "bootTimestamp": "0"}
 LEADER, FOLLOWER = "10.0.0.1:10911", "10.0.0.2:10911"
+
+
+def facts_of(*args, **fields):
+    """Facts, with each table of a broker parsed as its status."""
+    for name in fields.keys() & {"statuses", "at_group_address"}:
+        fields[name] = {
+            a: BrokerStatus(s) if isinstance(s, dict) else s for a, s in fields[name].items()
+        }
+    return Facts(*args, **fields)
 
 
 def info(*addresses, first_id=0):
@@ -33,7 +43,7 @@ def consumers(kind, state=State.KEEPING_UP):
     return {"consumers": {"cg": health_of("cg", report, {})}}
 
 
-WHOLE = {"infos": {"n1": info(LEADER, FOLLOWER)}, "figures": {LEADER: UP, FOLLOWER: UP}}
+WHOLE = {"infos": {"n1": info(LEADER, FOLLOWER)}, "statuses": {LEADER: UP, FOLLOWER: UP}}
 ADDRESS = "10.0.0.100:10911"
 N0, N1 = (
     UP | {"dLegerSelfId": node, "groupAddress": ADDRESS, "groupAddressHolder": "command"}
@@ -42,14 +52,14 @@ N0, N1 = (
 
 
 def held_by(holder, leader=N0, follower=N1):
-    return {"figures": {LEADER: leader, FOLLOWER: follower}, "at_group_address": {ADDRESS: holder}}
+    return {"statuses": {LEADER: leader, FOLLOWER: follower}, "at_group_address": {ADDRESS: holder}}
 
 
 @pytest.mark.parametrize(
     "facts", [held_by(N0), held_by(N1, N0 | {"groupAddressHolder": "load balancer"})]
 )
 def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts):
-    assert not [f for check in CHECKS for f in check(Facts(**WHOLE | facts, now_ms=60_000))]
+    assert not [f for check in CHECKS for f in check(facts_of(**WHOLE | facts, now_ms=60_000))]
 
 
 @pytest.mark.parametrize(
@@ -76,10 +86,10 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
             "the name server n2 does not know all brokers",
         ),
         (
-            {"figures": {LEADER: GONE, FOLLOWER: UP}},
+            {"statuses": {LEADER: GONE, FOLLOWER: UP}},
             f"the broker address {LEADER} cannot be reached",
         ),
-        ({"figures": {LEADER: LOCKED, FOLLOWER: UP}}, f"the broker {LEADER} refuses this program"),
+        ({"statuses": {LEADER: LOCKED, FOLLOWER: UP}}, f"the broker {LEADER} refuses this program"),
         ({"silent": {"n2": LOCKED}}, "the name server n2 refuses this program"),
         ({"vip": {LEADER: GONE}}, f"the VIP port of the broker {LEADER} cannot be reached"),
         (
@@ -89,33 +99,33 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
         (
             {
                 "infos": {"n1": info(FOLLOWER, first_id=1)},
-                "figures": {FOLLOWER: {**UP, "dLegerRole": "FOLLOWER"}},
+                "statuses": {FOLLOWER: {**UP, "dLegerRole": "FOLLOWER"}},
             },
             "the group g has no leader",
         ),
         (
             {
                 "infos": {"n1": info(FOLLOWER, first_id=1)},
-                "figures": {FOLLOWER: {**UP, "dLegerRole": "CANDIDATE", "waitingFor": "n2"}},
+                "statuses": {FOLLOWER: {**UP, "dLegerRole": "CANDIDATE", "waitingFor": "n2"}},
             },
             "the group g has no leader",
         ),
-        ({"figures": {LEADER: {**UP, "missingCopies": "n2 is away"}}}, "the group g lacks nodes"),
+        ({"statuses": {LEADER: {**UP, "missingCopies": "n2 is away"}}}, "the group g lacks nodes"),
         (
-            {"figures": {LEADER: {**UP, "dLegerUnreachable": "n1 at h:1, n2 at h:2"}}},
+            {"statuses": {LEADER: {**UP, "dLegerUnreachable": "n1 at h:1, n2 at h:2"}}},
             "the group g lacks nodes",
         ),
         ({"infos": {"n1": ClusterInfo()}}, "no broker is registered"),
         (
-            {"figures": {LEADER: {**UP, "commitLogMaxOffset": str(1 << 30)}, FOLLOWER: UP}},
+            {"statuses": {LEADER: {**UP, "commitLogMaxOffset": str(1 << 30)}, FOLLOWER: UP}},
             f"the follower {FOLLOWER} of g is behind",
         ),
         (
-            {"figures": {LEADER: {**UP, "commitLogDiskRatio": "0.8"}}},
+            {"statuses": {LEADER: {**UP, "commitLogDiskRatio": "0.8"}}},
             f"the disk of the broker {LEADER} is nearly full",
         ),
         (
-            {"figures": {LEADER: {**UP, "bootTimestamp": "9000"}}},
+            {"statuses": {LEADER: {**UP, "bootTimestamp": "9000"}}},
             f"the clock of the broker {LEADER} differs from this machine's",
         ),
         ({"routes": {"T": None}}, "the topic T does not exist"),
@@ -136,7 +146,7 @@ def test_a_group_address_at_the_leader_or_behind_a_balancer_is_no_finding(facts)
     ],
 )
 def test_finding(facts, problem):
-    known = Facts(now_ms=60_000, **{**WHOLE, **facts})
+    known = facts_of(now_ms=60_000, **{**WHOLE, **facts})
 
     found = [finding for check in CHECKS for finding in check(known)]
 
@@ -164,16 +174,16 @@ NO_NAME_SERVER = {"silent": {"10.0.0.2:9876": GONE}}
 @pytest.mark.parametrize(
     "facts",
     [
-        NO_NAME_SERVER | {"figures": {LEADER: LOST_N1, FOLLOWER: GONE}},
-        NO_NAME_SERVER | {"figures": {LEADER: UP, FOLLOWER: GONE}},
-        {"figures": {LEADER: LOST_N1, FOLLOWER: GONE}},
+        NO_NAME_SERVER | {"statuses": {LEADER: LOST_N1, FOLLOWER: GONE}},
+        NO_NAME_SERVER | {"statuses": {LEADER: UP, FOLLOWER: GONE}},
+        {"statuses": {LEADER: LOST_N1, FOLLOWER: GONE}},
         NO_NAME_SERVER
-        | {"infos": {"n1": info(LEADER)}, "figures": {LEADER: LOST_N1 | {"missingCopies": "n1"}}},
+        | {"infos": {"n1": info(LEADER)}, "statuses": {LEADER: LOST_N1 | {"missingCopies": "n1"}}},
     ],
     ids=["all three signs", "unnoticed by the leader", "no name server there", "unregistered"],
 )
 def test_a_dead_machine_is_one_finding(facts):
-    known = Facts(now_ms=60_000, **WHOLE | facts)
+    known = facts_of(now_ms=60_000, **WHOLE | facts)
 
     [finding] = [finding for check in CHECKS for finding in check(known)]
 
@@ -182,15 +192,15 @@ def test_a_dead_machine_is_one_finding(facts):
 
 
 def test_silent_brokers_alone_may_have_a_wrong_address():
-    figures = dict.fromkeys(["172.17.0.2:10911", "172.17.0.2:10921"], GONE)
-    known = Facts({"n1": info(*figures)}, figures=figures)
+    statuses = dict.fromkeys(["172.17.0.2:10911", "172.17.0.2:10921"], GONE)
+    known = facts_of({"n1": info(*statuses)}, statuses=statuses)
 
     assert ["brokerIP1" in f.repair for check in CHECKS for f in check(known)] == [True, True]
 
 
 def test_a_machine_with_a_responding_server_is_not_dead():
     infos = dict.fromkeys(["n1", "10.0.0.2:9876"], info(LEADER, FOLLOWER))
-    known = Facts(infos, figures={LEADER: LOST_N1, FOLLOWER: GONE}, now_ms=60_000)
+    known = facts_of(infos, statuses={LEADER: LOST_N1, FOLLOWER: GONE}, now_ms=60_000)
 
     assert [finding.problem for check in CHECKS for finding in check(known)] == [
         f"the broker address {FOLLOWER} cannot be reached",
@@ -200,11 +210,11 @@ def test_a_machine_with_a_responding_server_is_not_dead():
 
 def test_a_node_that_answers_is_not_dead():
     """Its connection to the leader may be lost for a moment."""
-    figures = {
+    statuses = {
         LEADER: {**UP, "dLegerUnreachable": "n1 at h:1"},
         FOLLOWER: {**UP, "dLegerSelfId": "n1"},
     }
-    known = Facts(now_ms=60_000, **{**WHOLE, "figures": figures})
+    known = facts_of(now_ms=60_000, **{**WHOLE, "statuses": statuses})
 
     assert [finding for check in CHECKS for finding in check(known)] == []
 
@@ -229,7 +239,9 @@ async def test_a_whole_cluster_has_no_finding_until_a_name_server_dies(tmp_path)
 
 def test_a_node_at_another_address_need_not_be_started():
     said = "lost n1 at h:1. n1 at h:1 runs: mqadmin replacePeer -b g -i n1 -p n1-HOST:PORT"
-    known = Facts(now_ms=60_000, **{**WHOLE, "figures": {LEADER: {**UP, "missingCopies": said}}})
+    known = facts_of(
+        now_ms=60_000, **{**WHOLE, "statuses": {LEADER: {**UP, "missingCopies": said}}}
+    )
 
     [finding] = [finding for check in CHECKS for finding in check(known)]
 
@@ -242,13 +254,13 @@ def test_advice_for_a_closed_topic_names_its_own_cluster():
     closed.broker_datas.append(BrokerData(cluster="Second", broker_name="g"))
     clusters = info(LEADER, FOLLOWER)
     clusters.cluster_addr_table.update(First=[], Second=["g"])
-    known = Facts(now_ms=60_000, **WHOLE | {"infos": {"n1": clusters}, "routes": {"T": closed}})
+    known = facts_of(now_ms=60_000, **WHOLE | {"infos": {"n1": clusters}, "routes": {"T": closed}})
     [finding] = [finding for check in CHECKS for finding in check(known)]
     assert "updateTopicPerm -c Second -t T" in finding.repair
 
 
 def test_a_missing_node_may_run_with_a_refused_store():
-    known = Facts({"n1": info(LEADER)}, figures={LEADER: LOST_N1})
+    known = facts_of({"n1": info(LEADER)}, statuses={LEADER: LOST_N1})
 
     [finding] = (f for check in CHECKS for f in check(known) if "lacks nodes" in f.problem)
     assert "refuses their stores" in finding.cause
@@ -256,7 +268,7 @@ def test_a_missing_node_may_run_with_a_refused_store():
 
 
 def test_members_that_stand_by_are_a_note_while_their_group_keeps_up():
-    known = Facts(now_ms=60_000, **WHOLE, **consumers(Kind.IDLE_MEMBERS))
+    known = facts_of(now_ms=60_000, **WHOLE, **consumers(Kind.IDLE_MEMBERS))
 
     assert not [finding for check in CHECKS for finding in check(known)]
     assert "The group cg has more members than queues" in next(notes(known.consumers))

@@ -6,6 +6,7 @@ import pytest
 
 import ledgermq.broker.archive.access_check  # noqa: F401 (before `using` replaces its import)
 from ledgermq.admin.commands.doctor_archive import findings
+from ledgermq.client.admin.status import BrokerStatus
 from tests.support.archives import ARCHIVED, uploaded, using
 from tests.support.brokers import Brokers
 from tests.support.memory_store import MemoryStore
@@ -29,7 +30,8 @@ LEADER, FOLLOWER = SETTINGS | BEHIND | {"dLegerSelfId": "n0"}, SETTINGS | {"dLeg
     ],
 )
 def test_findings(leader: dict[str, str], follower: dict[str, str], evidence: list[str]) -> None:
-    assert [f.evidence for f in findings("g", {0: LEADER | leader, 1: follower}, {})] == evidence
+    nodes = {0: BrokerStatus(LEADER | leader), 1: BrokerStatus(follower)}
+    assert [f.evidence for f in findings("g", nodes, {})] == evidence
 
 
 async def test_node_tries_its_store_when_doctor_asks(tmp_path: Path) -> None:

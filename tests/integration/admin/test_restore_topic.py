@@ -20,7 +20,7 @@ from ledgermq.base.net.tls.settings import TlsSettings
 from ledgermq.broker.archive.restore_points import time_text
 from ledgermq.broker.group import keeper
 from ledgermq.broker.group.archiving import uploader
-from ledgermq.broker.operation import backup
+from ledgermq.broker.store_tools import backup
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message import SysFlag

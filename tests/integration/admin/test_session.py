@@ -166,7 +166,7 @@ async def test_returns_statistics_or_the_error_of_each_broker(name_server, make_
     async with Session([name_server]) as session:
         found = await runtime_infos(session, [good.address, dead_address, refusing.address])
 
-    assert found[good.address] == FIGURES
+    assert found[good.address].table == FIGURES
     assert isinstance(found[dead_address], ConnectError)
     assert isinstance(found[refusing.address], PeerError)
 

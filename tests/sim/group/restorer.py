@@ -13,7 +13,7 @@ from ledgermq.broker.archive.store import StoreError
 from ledgermq.broker.archive.verify import Verifier
 from ledgermq.broker.group.engine import GroupEngine, GroupEvents
 from ledgermq.broker.log.record_head import store_time_ms
-from ledgermq.broker.operation.archive_restore import restore_from_archive
+from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.dledger.store import entry
 from tests.sim.invariants import ViolationError, require
 from tests.sim.world import MS, ProcessGone

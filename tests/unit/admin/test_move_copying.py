@@ -2,9 +2,9 @@
 
 import pytest
 
+from ledgermq.admin.cluster.facts import Broker, Cluster, Members
+from ledgermq.admin.cluster.remaining import Remaining, behind, topics_without_other_broker
 from ledgermq.admin.move.copying import plan, wanted_topics
-from ledgermq.admin.move.facts import Broker, Cluster, Members
-from ledgermq.admin.move.remaining import Remaining, behind, topics_without_other_broker
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 
@@ -90,10 +90,10 @@ def test_ordered_topics():
 
 
 def test_what_is_left():
-    assert Remaining({"stock": 0}, "7").is_empty
-    left = Remaining({"stock": 2, "mail": 0}, "7", delayed=3, transactions=1, timers=4)
+    assert Remaining({"stock": 0}, 7).is_empty
+    left = Remaining({"stock": 2, "mail": 0}, 7, delayed=3, transactions=1, timers=4)
     assert [line.split()[0] for line in left.lines()] == ["2", "3", "1", "4"]
-    assert Remaining({}, "7", undelivered="open transactions").lines() == [
+    assert Remaining({}, 7, undelivered="open transactions").lines() == [
         "it still holds open transactions"
     ]
 

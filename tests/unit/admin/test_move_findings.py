@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from ledgermq.admin.cluster.facts import Broker, Cluster, Members
 from ledgermq.admin.move.copying import wanted_topics
-from ledgermq.admin.move.facts import Broker, Cluster, Members
 from ledgermq.admin.move.findings import Verdict, examine
 from ledgermq.admin.move.needs import needs, size_text
 from ledgermq.client.admin.brokers import properties
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import KVTable
@@ -34,7 +35,7 @@ def java_broker(version):
         "DefaultCluster",
         "127.0.0.1:10911",
         config=properties(answer(version, Code.GET_BROKER_CONFIG), version),
-        stats=KVTable.decode(answer(version, Code.GET_BROKER_RUNTIME_INFO)).table,
+        status=BrokerStatus(KVTable.decode(answer(version, Code.GET_BROKER_RUNTIME_INFO)).table),
         topics={"Orders": TopicConfig(topic_name="Orders")},
     )
 
@@ -151,12 +152,14 @@ def test_needs_follow_from_the_larger_of_today_and_three_days():
         "msgPutTotalYesterdayMorning": "1000000",
         "msgPutTotalTodayMorning": "11000000",
     }
-    broker = replace(java_broker("4.9.5"), stats=figures)
+    broker = replace(java_broker("4.9.5"), status=BrokerStatus(figures))
     [need] = needs(Cluster({}, (broker,), {"stock": Members(1000)}))
     assert (need.kept_bytes, need.daily_bytes) == (20 * 10**9, 14 * 10**9)
     # Three days of 14 GB, a tenth more for queues and keys, on a disk that is three quarters full.
     assert need.disk_bytes == pytest.approx(3 * 14e9 * 1.1 / 0.75)
     assert size_text(need.disk_bytes) == "61.6 GB"
     assert size_text(need.memory_bytes) == "70.0 MB"
-    [new] = needs(Cluster({}, (replace(broker, stats={"putMessageAverageSize": "NaN"}),)))
+    [new] = needs(
+        Cluster({}, (replace(broker, status=BrokerStatus({"putMessageAverageSize": "NaN"})),))
+    )
     assert (new.kept_bytes, new.daily_bytes) == (0, 0)

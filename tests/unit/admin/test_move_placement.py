@@ -2,10 +2,11 @@
 
 import pytest
 
-from ledgermq.admin.move.facts import Broker
+from ledgermq.admin.cluster.facts import Broker
+from ledgermq.admin.cluster.placement import Move, retire, spread, staged
+from ledgermq.admin.cluster.remaining import implied_readers
 from ledgermq.admin.move.order_values import names_in, order_value
-from ledgermq.admin.move.placement import Move, retire, spread, staged
-from ledgermq.admin.move.remaining import implied_readers
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.layout import TopicLayout
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -21,7 +22,9 @@ def topic(queues=4, name="T", *, reads=None, **more):
 
 def group(name, *topics, version="ledgermq"):
     table = {one.topic_name: one for one in topics}
-    return Broker(name, "C", name, stats={"brokerVersionDesc": version}, topics=table)
+    return Broker(
+        name, "C", name, status=BrokerStatus({"brokerVersionDesc": version}), topics=table
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,25 +2,26 @@
 
 import pytest
 
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.dashboard.history import KEPT_MS, Broker, elections, has_left, leader_of, voters_of
 
 
 def node(name: str, port: int) -> Broker:
-    return Broker("c", "g", 0, f"127.0.0.1:{port}", {"dLegerSelfId": name})
+    return Broker("c", "g", 0, f"127.0.0.1:{port}", BrokerStatus({"dLegerSelfId": name}))
 
 
-def info(name: str, role: str, term: int) -> dict[str, str]:
-    return {"dLegerSelfId": name, "dLegerRole": role, "dLegerTerm": str(term)}
+def info(name: str, role: str, term: int, **more: str) -> BrokerStatus:
+    return BrokerStatus({"dLegerSelfId": name, "dLegerRole": role, "dLegerTerm": str(term)} | more)
 
 
 def test_roles_over_time() -> None:
     broker = node("n0", 1)
-    broker.answered(info("n0", "FOLLOWER", 1), 1000)
-    broker.answered(info("n0", "FOLLOWER", 1), 1500)
-    broker.answered(info("n0", "LEADER", 2), 2000)
+    broker.record(info("n0", "FOLLOWER", 1), 1000)
+    broker.record(info("n0", "FOLLOWER", 1), 1500)
+    broker.record(info("n0", "LEADER", 2), 2000)
     broker.look(3000)
     broker.look(3600)  # silent for more than 1.5 s
-    broker.answered(info("n0", "FOLLOWER", 3), 4000)
+    broker.record(info("n0", "FOLLOWER", 3), 4000)
     assert [tuple(span) for span in broker.roles] == [
         (1000, "follower", 1),
         (2000, "leader", 2),
@@ -47,8 +48,8 @@ def test_members_are_those_of_the_leader(
 ) -> None:
     leader, other = node("n0", 1), node("n1", 2)
     listed = {"dLegerMatchIndexes": matches, "dLegerLearners": learners}
-    leader.answered(info("n0", "LEADER", 1) | listed, 1000)
-    other.answered(info("n1", "FOLLOWER", 1), 1000)
+    leader.record(info("n0", "LEADER", 1, **listed), 1000)
+    other.record(info("n1", "FOLLOWER", 1), 1000)
     assert voters_of([leader, other]) == {"n0", "n1"}  # before the first look at the leader
     assert leader_of([leader, other]) is leader
     other.leader = leader.info
@@ -62,11 +63,11 @@ def test_members_are_those_of_the_leader(
 
 def test_a_node_that_has_moved_is_not_missed_at_its_old_address() -> None:
     old, new = node("n0", 1), node("n0", 2)
-    old.answered(info("n0", "FOLLOWER", 1), 1000)
+    old.record(info("n0", "FOLLOWER", 1), 1000)
     old.problem = "connection refused"
     old.look(2000)
     assert not has_left(old, [old], 2000)
-    new.answered(info("n0", "FOLLOWER", 1), 2000)
+    new.record(info("n0", "FOLLOWER", 1), 2000)
     assert has_left(old, [old, new], 2000)
 
 
@@ -74,18 +75,18 @@ def test_standalone_brokers_are_masters_and_slaves() -> None:
     for broker_id, role in ((0, "master"), (1, "slave")):
         broker = Broker("c", "g", broker_id, "127.0.0.1:1")
         assert broker.role == "unknown"
-        broker.answered({}, 1000)
+        broker.record(BrokerStatus(), 1000)
         assert broker.role == role
         assert broker.node == f"g:{broker_id}"
 
 
 def test_an_election_is_seen_with_the_time_without_a_leader() -> None:
     old, new = node("n0", 1), node("n1", 2)
-    old.answered(info("n0", "LEADER", 1), 1000)
-    new.answered(info("n1", "FOLLOWER", 1), 1000)
+    old.record(info("n0", "LEADER", 1), 1000)
+    new.record(info("n1", "FOLLOWER", 1), 1000)
     assert elections([old, new]) == []  # it began before the dashboard
     old.problem = "connection refused"
     old.look(2000)
-    new.answered(info("n1", "LEADER", 2), 3200)
+    new.record(info("n1", "LEADER", 2), 3200)
     [election] = elections([old, new])
     assert tuple(election) == (3200, "g", "n1", 2, 1200)

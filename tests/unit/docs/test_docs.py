@@ -21,6 +21,8 @@ NAMED = re.compile(
 # How comments cite: a page or an ADR by its path, and a section by its number or title behind it.
 CITED_PAGE = re.compile(r"\bdocs/[\w/-]+(?:\.md)?")
 CITED_SECTION = re.compile(r"([\w/-]+\.md)(?:\s\u00a7(\d+(?:\.\d+)?)|, \"([\w ]+)\")")
+MODULE = re.compile(r"`([\w/]+\.(?:py|pyx|pxd))`")
+CONTRIBUTOR_PAGES = {"architecture", "design", "extending", "formats", "glossary", "testing"}
 # A test as pages name it.
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 # Files that a user or a run makes.
@@ -86,16 +88,36 @@ def has_section(page: str, number: str, title: str) -> bool:
     return file.is_file() and bool(re.search(rf"(?m)^#+ {heading}", file.read_text()))
 
 
+def source_files() -> list[Path]:
+    """All sources and tests; `rglob` does not follow the links in ledgermq/."""
+    packages = (p.parent.rglob("*") for p in ROOT.glob("*/__init__.py"))
+    files = itertools.chain(*packages, ROOT.glob("bin/*"))
+    return [file for file in files if file.suffix in {".py", ".pyx", ".pxd", ".sh"}]
+
+
 def test_comments_cite_pages_and_sections_that_exist() -> None:
-    folders = [p.parent for p in ROOT.glob("*/__init__.py") if p.parent.name != "ledgermq"]
     wrong = []
-    for file in itertools.chain(*(f.rglob("*.py*") for f in folders), ROOT.glob("bin/*")):
-        if file.suffix in {".py", ".pyx", ".pxd", ".sh"}:
-            text = file.read_text()
-            cited = [p for p in CITED_PAGE.findall(text) if not any(ROOT.glob(f"{p}*"))]
-            cited += [" ".join(c) for c in CITED_SECTION.findall(text) if not has_section(*c)]
-            wrong += [f"{page_id(file)}: {what}" for what in cited]
+    for file in source_files():
+        text = file.read_text()
+        cited = [p for p in CITED_PAGE.findall(text) if not any(ROOT.glob(f"{p}*"))]
+        cited += [" ".join(c) for c in CITED_SECTION.findall(text) if not has_section(*c)]
+        wrong += [f"{page_id(file)}: {what}" for what in cited]
     assert not wrong, "write a page, and the number or title of a section that is there"
+
+
+def test_comments_and_internal_pages_name_modules_that_exist() -> None:
+    """A name may omit leading folders, as in `send/batcher.py`."""
+    sources = source_files()
+    paths = [file.relative_to(ROOT).parts for file in (*sources, *ROOT.glob("*.py"))]
+    known = {"/".join(parts[n:]) for parts in paths for n in range(len(parts))}
+    pages = [p for p in PAGES if p.parent.name == "adr" or p.stem in CONTRIBUTOR_PAGES]
+    wrong = [
+        f"{page_id(file)}: {name}"
+        for file in (*sources, *pages)
+        for name in MODULE.findall(file.read_text())
+        if name not in known
+    ]
+    assert not wrong
 
 
 def outline(page: Path) -> list[str]:

@@ -15,10 +15,10 @@ import pytest_asyncio
 from ledgermq.base.errors import CallerError
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.access import read_access
-from ledgermq.broker.operation.backup import back_up, restore
-from ledgermq.broker.operation.export_store import write_java_store
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.store_tools.backup import back_up, restore
+from ledgermq.broker.store_tools.export_store import write_java_store
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
@@ -29,7 +29,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.names import INTERNAL_TOPIC
 from ledgermq.remoting.response_codes import NOT_LEADER
 from tests.integration.broker.delivery.test_popped import pop_request
-from tests.integration.broker.operation.test_export_store import java_queues
+from tests.integration.broker.store_tools.test_export_store import java_queues
 from tests.support import until
 from tests.support.access import APP, signed, write_rules
 from tests.support.brokers import Brokers

@@ -8,7 +8,7 @@ import pytest
 
 from ledgermq import Consumer
 from ledgermq.broker.archive.generations import ArchiveReader
-from ledgermq.broker.operation.archive_restore import restore_from_archive
+from ledgermq.broker.store_tools.archive_restore import restore_from_archive
 from ledgermq.dashboard.server import Dashboard, Settings
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.dashboard.test_server import page_with

@@ -14,14 +14,14 @@ from ledgermq.broker.archive import downloads, lookup, sorting
 from ledgermq.broker.archive.format import decode_directory
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.log.retention_rules import RetentionRules
-from ledgermq.broker.operation.archive_restore import restore_from_archive
-from ledgermq.broker.operation.import_store import import_java_store
+from ledgermq.broker.store_tools.archive_restore import restore_from_archive
+from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.remoting.bodies.stats import ConsumeStats, TopicStatsTable
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.request_tasks import MAX_RUNNING
-from tests.integration.broker.operation.test_import_store import java_store, quiet
+from tests.integration.broker.store_tools.test_import_store import java_store, quiet
 from tests.support import until
 from tests.support.archives import uploaded
 from tests.support.requests import pull_request, send_request, topic_request

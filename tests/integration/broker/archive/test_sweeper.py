@@ -14,9 +14,9 @@ from ledgermq.broker.archive.names import Kind, Name
 from ledgermq.broker.group.archiving import sweeper, uploader
 from ledgermq.broker.group.archiving.status import archive_figures
 from ledgermq.broker.log.retention_rules import AgeClock
-from ledgermq.broker.operation import backup
+from ledgermq.broker.store_tools import backup
 from ledgermq.remoting.message import decode_records
-from tests.integration.broker.operation.test_archive_restore import next_ms, restore, verify
+from tests.integration.broker.store_tools.test_archive_restore import next_ms, restore, verify
 from tests.support import until
 from tests.support.archives import ARCHIVED, names_of, uploaded, using
 from tests.support.brokers import Brokers, pull_all

@@ -12,9 +12,9 @@ from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.names import Kind, manifest_name
 from ledgermq.broker.group.archiving import uploader
 from ledgermq.broker.group.keeper import Keeper
-from ledgermq.broker.operation import backup
 from ledgermq.broker.state import features
 from ledgermq.broker.state.archive_state import ArchiveState
+from ledgermq.broker.store_tools import backup
 from tests.support import until
 from tests.support.archives import (
     ARCHIVED,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ledgermq.broker.app import BrokerApp
-from ledgermq.broker.operation.backup import back_up, restore
+from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.ids import Standing
 from tests.integration.admin.conftest import mqadmin

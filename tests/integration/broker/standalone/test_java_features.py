@@ -3,8 +3,8 @@
 import pytest
 
 from ledgermq.base.errors import CallerError
-from ledgermq.broker.operation.import_store import import_java_store
-from tests.integration.broker.operation.test_import_store import SIZE, content, java_store, quiet
+from ledgermq.broker.store_tools.import_store import import_java_store
+from tests.integration.broker.store_tools.test_import_store import SIZE, content, java_store, quiet
 from tests.support.brokers import Brokers
 from tests.support.standalone import StandaloneBroker
 

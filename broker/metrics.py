@@ -1,4 +1,4 @@
-"""The figures of a broker for Prometheus, read from counters that exist.
+"""The Prometheus metrics of a broker, read from existing counters.
 
 Names and labels: BrokerMetricsConstant and DefaultStoreMetricsConstant of RocketMQ 5.3. What
 RocketMQ does not have begins with `ledgermq_`.

@@ -1,4 +1,4 @@
-"""Collects the state of the cluster, on which the moves are decided."""
+"""Collects the state of the cluster, on which the tools decide."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -34,7 +34,6 @@ from ledgermq.client.admin.topics import (
 from ledgermq.client.admin.users import list_users
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.registration import RETIRED_PREFIX, retired_topic
-from ledgermq.remoting.bodies.route import UNDELIVERED
 from ledgermq.remoting.headers.broker import RuntimeInfoRequest
 from ledgermq.remoting.names import (
     DLQ_PREFIX,
@@ -148,7 +147,7 @@ async def leading_brokers(session: Session) -> list[Broker]:
                 broker.cluster,
                 address,
                 followers=others,
-                stats=await runtime_stats(session, address),
+                status=await runtime_stats(session, address),
             )
         )
     return found
@@ -219,14 +218,14 @@ async def remaining(session: Session, broker: Broker) -> Remaining:
     """Return what a broker must still deliver."""
     address = broker.address
     known = await runtime_stats(session, address, RuntimeInfoRequest(read_delayed=True))
-    stored = known.get("msgPutTotalTodayNow", "")
+    stored = known.stored.total
     if broker.is_own:
-        if known.get("brokerActive") == "false":  # it would report nothing as undelivered
+        if not known.is_active:  # it would report nothing as undelivered
             raise NoLeaderError(f"{address} no longer leads {broker.name}", "Repeat the command")
         left = await _own_backlog(session, await with_details(session, broker))
-        return replace(left, stored=stored, undelivered=known.get(UNDELIVERED, ""))
+        return replace(left, stored=stored, undelivered=known.undelivered)
     groups = await unread(session, address)
-    broker = await with_config(session, replace(broker, stats=known))
+    broker = await with_config(session, replace(broker, status=known))
     delivered = await delay_offsets(session, address)
     checked = (await progress_at(session, address, TRANSACTION_GROUP)).offset_table
     # Java creates the topic of half messages only at its first check, so `_ends` may miss them.
@@ -263,7 +262,7 @@ async def _own_backlog(session: Session, broker: Broker) -> Remaining:
     read = {topic for topic, _ in readers}
     return Remaining(
         {g: sum(n.values()) for g, n in backlogs.items() if not await is_broadcasting(session, g)},
-        stored="",
+        stored=0,
         topics={group: list(found) for group, found in backlogs.items()},
         without_reader={t: n for t, n in counts.items() if t not in read and needs_reader(t)},
     )
@@ -275,7 +274,7 @@ async def _timers(session: Session, broker: Broker) -> int:
         return 0
     counts = await timer_counts(session, broker.address)
     # They omit the messages that the timer has not read from its topic yet.
-    counts.append(int(broker.stats.get("timerOffsetBehind", "0")))
+    counts.append(broker.status.timers_unread)
     # A count can be negative after a crash; it must not cancel that of another topic.
     return sum(count for count in counts if count > 0)
 

@@ -1,15 +1,12 @@
-"""The state of a cluster as its servers report it: the input of all migration decisions."""
+"""The state of a cluster as its servers report it: the input of the tools' decisions."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.bodies.route import NODE
-
-# Prefix of the version that a ledgermq broker reports.
-_OWN_VERSION = "ledgermq"
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +35,7 @@ class Broker:
         cluster: its cluster.
         address: host:port.
         config: its configuration (request 26).
-        stats: its runtime information (request 28).
+        status: its status (request 28).
         topics: its topics, without system, retry and dead-letter topics (request 21).
         static_topics: names of the topics whose queues are numbered across brokers.
         groups: its consumer groups, without system groups (request 201).
@@ -52,7 +49,7 @@ class Broker:
     cluster: str
     address: str
     config: Mapping[str, str] = field(default_factory=dict)
-    stats: Mapping[str, str] = field(default_factory=dict)
+    status: BrokerStatus = field(default_factory=BrokerStatus)
     topics: Mapping[str, TopicConfig] = field(default_factory=dict)
     static_topics: frozenset[str] = frozenset()
     groups: Mapping[str, SubscriptionGroupConfig] = field(default_factory=dict)
@@ -64,18 +61,18 @@ class Broker:
     @property
     def is_own(self) -> bool:
         """Whether it is a broker of ledgermq."""
-        return self.stats.get("brokerVersionDesc", "").startswith(_OWN_VERSION)
+        return self.status.is_own
 
     @property
     def user_stores(self) -> tuple[str, ...]:
         """The addresses that store users; in a ledgermq group, only the leader."""
-        return (self.address,) if NODE in self.stats else (self.address, *self.followers)
+        return (self.address,) if self.status.node else (self.address, *self.followers)
 
     @property
     def is_full(self) -> bool:
         """Whether a ledgermq broker rejects sends because its disk is full."""
         limit = float(self.config.get("diskSpaceWarningLevelRatio", 100)) / 100
-        return self.is_own and float(self.stats.get("commitLogDiskRatio", 0)) > limit
+        return self.is_own and (self.status.disk_used or 0) > limit
 
     def is_on(self, *keys: str) -> bool:
         """Whether one of these keys of the configuration is true."""

@@ -17,7 +17,7 @@ from ledgermq.broker.archive.folder_store import FolderStore
 from ledgermq.broker.archive.generations import ArchiveReader
 from ledgermq.broker.archive.names import Kind
 from ledgermq.broker.archive.verify import Verified, Verifier
-from ledgermq.broker.operation.archive_restore import Restored, restore_from_archive
+from ledgermq.broker.store_tools.archive_restore import Restored, restore_from_archive
 from ledgermq.dledger.errors import CallerError
 from tests.integration.admin.conftest import mqadmin
 from tests.support import until

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.operation.export_store import write_java_store
-from ledgermq.broker.operation.import_store import import_java_store
-from ledgermq.broker.operation.log_files import LogFiles
 from ledgermq.broker.queues.consume_queue import pack_unit
+from ledgermq.broker.store_tools.export_store import write_java_store
+from ledgermq.broker.store_tools.import_store import import_java_store
+from ledgermq.broker.store_tools.log_files import LogFiles
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.pop import RequestMode
@@ -21,7 +21,7 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.message import MessageExt, decode_records
 from tests.integration.broker.delivery.test_delivery import delays
 from tests.integration.broker.delivery.test_popped import ack_request, pop_request
-from tests.integration.broker.operation.test_import_store import (
+from tests.integration.broker.store_tools.test_import_store import (
     CLEAN,
     KILLED,
     SIZE,

@@ -12,10 +12,10 @@ from typing import Any
 
 import pytest
 
-from ledgermq.broker.operation.backup import stopped
-from ledgermq.broker.operation.import_store import import_java_store
 from ledgermq.broker.queues.consume_queue import pack_unit
 from ledgermq.broker.state.topics import REQUEST_MODE_ID
+from ledgermq.broker.store_tools.backup import stopped
+from ledgermq.broker.store_tools.import_store import import_java_store
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupTable

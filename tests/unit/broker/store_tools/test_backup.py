@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
-from ledgermq.broker.operation.backup import back_up, restore
 from ledgermq.broker.queues.queue_snapshot import Progress, encode_head, encode_queues
 from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.store_tools.backup import back_up, restore
 from ledgermq.dledger.errors import CallerError, DamagedError
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store.member_store import MemberStore

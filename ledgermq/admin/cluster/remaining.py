@@ -33,7 +33,7 @@ class Remaining:
     """
 
     unread: Mapping[str, int]
-    stored: str
+    stored: int
     delayed: int = 0
     transactions: int = 0
     timers: int = 0

@@ -1,1 +1,0 @@
-"""What operators need of a running or stopped broker: figures and backups."""

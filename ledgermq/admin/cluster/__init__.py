@@ -1,0 +1,1 @@
+"""The state of a cluster as the tools read it, and the decisions that follow from it."""
