@@ -258,6 +258,7 @@ class Registrar:
 
     async def _body(self, topics: dict[str, TopicConfig], version: DataVersion) -> bytes:
         mask = self._config.broker_permission
+        # Name servers forget a wiped write permission (205) at each changed registration.
         if retired_topic(self._config.broker_name) in self._metadata.topics:
             mask &= ~PERM_WRITE
         topics.pop(INTERNAL_TOPIC, None)

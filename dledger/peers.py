@@ -1,5 +1,6 @@
 """The connections of one member: two to every peer, and a listener.
 
+Votes, heartbeats and acknowledgements have their own connection, so they never wait behind entries.
 The core decides which stores may connect (`raft/identity.py`). Under each id, this module keeps the
 connections of one store at a time.
 """

@@ -25,7 +25,7 @@ _TOP = {
 }
 # Pages for contributors, whose many hits would hide the guides.
 _NOT_SEARCHED = re.compile(
-    r"adr/|internals/(architecture|testing|performance|formats)"
+    r"adr/|internals/(architecture|extending|glossary|testing|performance|formats)"
     r"|reference/(remoting|message-format|archive-format|broker-behaviour|client-quirks|java-peer)"
 )
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)")

@@ -53,6 +53,8 @@ nav:
       - contributing.md
       - security-policy.md
       - internals/architecture.md
+      - internals/extending.md
+      - internals/glossary.md
       - internals/testing.md
       - internals/performance.md
       - internals/differences.md

@@ -3,7 +3,6 @@
 The leader holds new sends, transfers leadership, forwards the held sends to the new leader, and
 waits until name servers list it. When all nodes are stopped at once no other node can lead, and the
 last one must not wait: docker and systemd kill processes that take long to stop.
-Source: docs/internals/architecture.md, "SIGTERM".
 
 Java and Go producers ask for the route every 30 s. Until then they send to the old leader, unless
 their route has a group address or write aliases; Go producers never get aliases. While such a

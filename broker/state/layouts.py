@@ -1,6 +1,6 @@
 """The rules of layout changes: their steps, which sends they reject, and where reads stop. No I/O.
 
-See docs/internals/architecture.md, "Layouts and cuts". Stored layouts are replaced, never modified.
+See docs/adr/0008. Stored layouts are replaced, never modified.
 """
 
 from collections.abc import Collection, Mapping

@@ -118,7 +118,10 @@ async def _with_details(session: Session, group: str) -> dict[str, GroupHealth]:
 async def _stacks(
     session: Session, reports: Mapping[str, GroupReport]
 ) -> dict[str, dict[int, str]]:
-    """Return the stacks of blocking messages, by group and position of the cause."""
+    """Return the stacks of blocking messages, by group and position of the cause.
+
+    Only the causes in the final reports get one, because taking a stack pauses a JVM.
+    """
     stacks: dict[str, dict[int, str]] = defaultdict(dict)
 
     async def ask(group: str, position: int, cause: Cause) -> None:

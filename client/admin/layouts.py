@@ -1,7 +1,7 @@
 """Changes the broker groups and queues of a topic while the messages of each key stay in order.
 
 The leaders run the steps that pause senders, so a caller may be interrupted at any time. See
-docs/internals/architecture.md, "Layouts and cuts".
+docs/adr/0008.
 """
 
 import asyncio

@@ -291,6 +291,8 @@ class Ledger(LogReader):
     def truncate(self, first: int) -> None:
         """Remove entry `first` and all behind it; the cut is on disk when this returns.
 
+        The removed bytes are zeroed, or an old entry could reappear behind a rewritten one.
+
         Raises:
             InvariantError: `first` is before the log's begin.
             DamagedError: the entry before `first` is damaged; nothing was cut.

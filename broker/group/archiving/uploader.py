@@ -1,4 +1,4 @@
-"""The leader copies committed entries to the archive; see docs/internals/architecture.md.
+"""The leader copies committed entries to the archive.
 
 Tails keep the archive close to the log's end. They add no entry to the log, so an idle group falls
 silent. A piece replaces them, and counts once its `ArchivePut` is committed.

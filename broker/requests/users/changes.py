@@ -1,4 +1,8 @@
-"""Changes the users of a broker, one change at a time."""
+"""Changes the users of a broker, one change at a time.
+
+The leader validates a change before it appends it. Applying the record validates nothing, so limits
+may differ between releases.
+"""
 
 import asyncio
 import logging

@@ -1,5 +1,5 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
-"""The layout of a topic and its cuts; see docs/internals/architecture.md, "Layouts and cuts"."""
+"""The layout of a topic and its cuts; see docs/adr/0008."""
 
 import re
 import zlib

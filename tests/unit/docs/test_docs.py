@@ -22,7 +22,7 @@ NAMED = re.compile(
 CITED_PAGE = re.compile(r"\bdocs/[\w/-]+(?:\.md)?")
 CITED_SECTION = re.compile(r"([\w/-]+\.md)(?:\s\u00a7(\d+(?:\.\d+)?)|, \"([\w ]+)\")")
 MODULE = re.compile(r"`([\w/]+\.(?:py|pyx|pxd))`")
-CONTRIBUTOR_PAGES = {"architecture", "design", "extending", "formats", "glossary", "testing"}
+CONTRIBUTOR_PAGES = {"architecture", "extending", "formats", "glossary", "testing"}
 # A test as pages name it.
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 # Files that a user or a run makes.
