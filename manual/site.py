@@ -25,7 +25,8 @@ _TOP = {
 }
 # Pages for contributors, whose many hits would hide the guides.
 _NOT_SEARCHED = re.compile(
-    r"adr/|internals/(architecture|testing|performance|formats)|reference/archive-format"
+    r"adr/|internals/(architecture|extending|glossary|testing|performance|formats)"
+    r"|reference/archive-format"
 )
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)")
 # Links to the notes on RocketMQ, which the site omits; only their text stays.

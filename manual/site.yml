@@ -57,6 +57,8 @@ nav:
       - contributing.md
       - security-policy.md
       - internals/architecture.md
+      - internals/extending.md
+      - internals/glossary.md
       - internals/testing.md
       - internals/performance.md
       - internals/formats.md
