@@ -7,11 +7,13 @@ arrived, or until this node no longer leads.
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import islice
 
 from msgspec import Struct
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.interfaces import AppendResult, OnDone
+from ledgermq.remoting.names import POP_GROUP
 
 from .offset_keys import FlatOffsets
 from .parts.base import Offsets
@@ -19,7 +21,8 @@ from .parts.groups import OffsetsPut
 
 # Size of an offset in a record without its names: numbers and lengths.
 _OFFSET_BYTES = 32
-
+# The periodic write takes so many groups, and the next ones when these are applied.
+_GROUPS_AT_ONCE = 128
 
 # Group, topic, queue id and offset.
 _Row = tuple[str, str, int, int]
@@ -60,6 +63,8 @@ class OffsetBuffer:
         self._write = write
         self._moved: dict[str, dict[str, dict[int, _Moved]]] = {}
         self._writes = 0
+        # The groups that the periodic write has not reached yet.
+        self._due: Iterator[str] = iter(())
         self._timer: asyncio.TimerHandle | None = None
 
     def get(self, group: str, topic: str, queue_id: int) -> int | None:
@@ -69,8 +74,11 @@ class OffsetBuffer:
 
     def __iter__(self) -> Iterator[_Row]:
         """Group, topic, queue id and offset of each that changed."""
-        for group, by_topic in self._moved.items():
-            for topic, queues in by_topic.items():
+        return self._rows(self._moved)
+
+    def _rows(self, groups: Iterable[str]) -> Iterator[_Row]:
+        for group in groups:
+            for topic, queues in self._moved[group].items():
                 for queue_id, moved in queues.items():
                     yield group, topic, queue_id, moved.offset
 
@@ -105,7 +113,25 @@ class OffsetBuffer:
     def _arm(self) -> None:
         if self._timer is None:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._interval_s, self.flush)
+            self._timer = loop.call_later(self._interval_s, self._on_interval)
+
+    def _on_interval(self) -> None:
+        self._timer = None
+        if len(self._moved) <= _GROUPS_AT_ONCE:
+            self.flush()
+        else:
+            self._due = iter(list(self._moved))
+            self._write_due()
+
+    def _write_due(self, last: AppendResult | PeerError | None = None) -> None:
+        if isinstance(last, PeerError) or not self._may_write():
+            return
+        due = (group for group in self._due if group in self._moved and group != POP_GROUP)
+        if groups := list(islice(due, _GROUPS_AT_ONCE)):
+            self._write_all(self._rows(groups), self._write_due)
+        elif POP_GROUP in self._moved:
+            # It says which pops the other offsets include, so it must not precede any of them.
+            self.flush()
 
     def flush(self) -> None:
         """Write the changed offsets now, in one record unless it would be too large."""
@@ -151,24 +177,23 @@ class OffsetBuffer:
                         moved = waiting.get(queue_id)
                         if moved is not None and moved.writes < write:
                             del waiting[queue_id]
-            self._drop_empty()
+            self._drop_empty(record)
         if self._moved and self._may_write():
             self._arm()
         if on_done is not None:
             on_done(result)
 
-    def _drop_empty(self) -> None:
-        self._moved = {
-            group: kept
-            for group, by_topic in self._moved.items()
-            if (kept := {topic: queues for topic, queues in by_topic.items() if queues})
-        }
+    def _drop_empty(self, groups: Iterable[str]) -> None:
+        for group in groups:
+            by_topic = self._moved.pop(group, {})
+            if kept := {topic: queues for topic, queues in by_topic.items() if queues}:
+                self._moved[group] = kept
 
     def drop_topic(self, topic: str) -> None:
         """Remove the offsets of a deleted topic."""
         for by_topic in self._moved.values():
             by_topic.pop(topic, None)
-        self._drop_empty()
+        self._drop_empty(list(self._moved))
 
     def drop_group(self, group: str) -> dict[str, dict[int, int]]:
         """Remove and return the offsets of a group that is being deleted; see `put_back`."""

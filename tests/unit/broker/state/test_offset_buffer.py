@@ -12,6 +12,7 @@ from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.state.offset_buffer import OffsetBuffer, OnDone
 from ledgermq.broker.state.parts.base import Offsets
 from ledgermq.broker.state.parts.groups import OffsetsPut
+from ledgermq.remoting.names import POP_GROUP
 from tests.support import until
 
 APPLIED = AppendResult(0, 0)
@@ -168,6 +169,33 @@ async def test_offsets_are_split_into_records_of_limited_size(log: Log) -> None:
         assert 1 <= len(offsets["G"]["T"]) <= 2
         merged |= offsets["G"]["T"]
     assert merged == {queue: queue for queue in range(5)}
+
+
+@pytest.mark.parametrize("groups", [300, 5000])
+async def test_the_periodic_write_takes_some_groups_at_a_time(log: Log, groups: int) -> None:
+    moved, written = buffer(log, interval_ms=1), []
+    for number in range(groups):
+        moved.put(f"G{number}", "T", 0, 1)
+    await until(lambda: log.records)
+    while log.records:
+        [(offsets, _)] = log.records
+        assert len(offsets) <= 128
+        written += offsets
+        log.answer(APPLIED)
+    assert written == [f"G{number}" for number in range(groups)]
+    assert list(moved) == []
+
+
+async def test_the_position_of_pops_precedes_no_offset_that_it_counts(log: Log) -> None:
+    moved = buffer(log, interval_ms=1)
+    for group in (POP_GROUP, *(f"G{number}" for number in range(300))):
+        moved.put(group, "T", 0, 1)
+    await until(lambda: log.records)
+    moved.put("G0", "T", 0, 2)
+    moved.put(POP_GROUP, "T", 0, 2)
+    while POP_GROUP not in log.records[0][0]:
+        log.answer(APPLIED)
+    assert log.records[0][0] == {POP_GROUP: {"T": {0: 2}}, "G0": {"T": {0: 2}}}
 
 
 async def test_offsets_of_an_operator_are_written_at_once_without_the_others(log: Log) -> None:
