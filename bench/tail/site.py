@@ -16,6 +16,7 @@ from ledgermq.remoting.command import request
 from tests.support.certificates import Authority
 from tests.support.cluster import Node, ask
 from tests.support.ports import reserve_port
+from tests.support.users import ROOT
 
 from . import Size
 
@@ -93,7 +94,8 @@ class Site:
     def info(self, address: str = "") -> Mapping[str, str]:
         """Return the runtime information of a broker, by default of the leader."""
         command = request(RequestCode.GET_BROKER_RUNTIME_INFO)
-        reply = ask(address or self.peer.leader_address(), command, _HTTP_S)
+        with programs.environment(ours.variables_of(ROOT)):  # the load's user may not ask
+            reply = ask(address or self.peer.leader_address(), command, _HTTP_S)
         return dict(json.loads(reply.body)["table"])
 
 
