@@ -28,7 +28,7 @@ class CompileError(Exception):
     def __init__(self, cause: BaseException) -> None:
         reason = textwrap.shorten(str(cause), 100)
         super().__init__(
-            f"The faster, compiled functions could not be built ({reason}). They need a C compiler"
+            f"The faster C extensions could not be built ({reason}). They need a C compiler"
             " and the headers of Python and zlib; Debian, Ubuntu:"
             " apt-get install gcc python3-dev zlib1g-dev"
         )

@@ -139,7 +139,7 @@ place_compiled() {
     else
         rm -f ledgermq/compiled/*.so
         ! has_compiler || { ensure_venv test && ours hatch_build; } ||
-            finish "FAILED: the build of the compiled functions, after"
+            finish "FAILED: the build of the C extensions, after"
     fi
 }
 

@@ -99,7 +99,7 @@ def run_command(
 def costs_command(patterns: tuple[str, ...], only: str | None, pairs: int, seconds: float) -> None:
     """Measure the CPU time per message, by process; for work on the speed.
 
-    The brokers run the sources as they are, with the compiled functions.
+    The brokers run the sources as they are, with the C extensions.
     """
     groups = [
         replace(group, sides=tuple(s for s in group.sides if s.startswith(only or "")))

@@ -325,7 +325,7 @@ def _sizing_group() -> Group:
 
 
 def _pure_group() -> Group:
-    """The CPU time that the compiled functions save."""
+    """The CPU time that the C extensions save."""
     loads = tuple(load for load in lean_loads(128) if load.name in {"64x1", "1x64"})
     rows = tuple(
         Row(f"pure-cpu-{load.name}", "pure", load.name, "all_cpu_us", PURE, OURS, at_most=True)

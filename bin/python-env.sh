@@ -5,7 +5,7 @@
 # Environment variables:
 #   PYTHON              the interpreter for the virtual environment
 #   LEDGERMQ_VENV       folder of the virtual environment, default <checkout>/.venv
-#   LEDGERMQ_COMPILE=0  install pure Python, now and later; 1: compiled functions again
+#   LEDGERMQ_COMPILE=0  install pure Python, now and later; 1: C extensions again
 # pip's own settings (index, proxy, certificates) apply unchanged.
 
 EXIT_FAILED=1
@@ -149,7 +149,7 @@ fingerprint() (
         LC_ALL=C sort | cksum
 )
 
-# has_compiler: true if the compiled functions can be built with this environment's Python.
+# has_compiler: true if the C extensions can be built with this environment's Python.
 has_compiler() {
     printf '#include <Python.h>\n#include <zlib.h>\n' | "${CC:-cc}" -E -x c - -o /dev/null \
         -I "$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')" 2>/dev/null

@@ -28,7 +28,7 @@ _HELP = """usage: mqbroker [-c <arg>] [-h] [-m] [-n <arg>] [-p] [-v] [--check]
  -m,--printImportantConfig   Print important config item
  -n,--namesrvAddr <arg>      Name server address list, eg: '192.168.0.1:9876;192.168.0.2:9876'
  -p,--printConfigItem        Print all config item
- -v,--version                Print the version, and whether it runs compiled functions
+ -v,--version                Print the version, and whether it runs C extensions
     --check                  Check the configuration, this machine and the archive, then exit
     --bootstrap              The group continues with this node's log; see below
     --force                  With --bootstrap: even if another node has a longer log

@@ -1,6 +1,6 @@
 """Replicates new entries without a step of the Raft core for each message; see `raft.steady`.
 
-This needs the compiled functions. Without them, and whenever a decision may be needed, `server`
+This needs the C extensions. Without them, and whenever a decision may be needed, `server`
 steps the core.
 
 A commit needs only a majority. While messages follow each other closely, the other followers get

@@ -49,7 +49,7 @@ def _is_built() -> bool:
     except ModuleNotFoundError:
         return False
     except (ImportError, OSError) as e:
-        log.warning("the compiled functions cannot be loaded, pure Python replaces them: %s", e)
+        log.warning("the C extensions cannot be loaded, pure Python replaces them: %s", e)
         return False
     if built.INTERFACE != INTERFACE:
         log.warning("%s was built for another version and is not used; rebuild it", built.__file__)
@@ -83,7 +83,7 @@ def twin_in(module: str, **needs: object) -> Callable[[T], T]:
 
 
 def describe_mode() -> str:
-    """Describe whether this process uses compiled functions and, if not, how to build them."""
+    """Describe whether this process uses C extensions and, if not, how to build them."""
     if IS_COMPILED:
         return "compiled"
     if wants_pure():

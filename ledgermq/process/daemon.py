@@ -167,7 +167,7 @@ def tune_malloc() -> bool:
 
     By default glibc gives each thread its own heap and returns little of it to the system. One heap
     is enough, because only one thread at a time runs Python: under load a broker uses about 3 MB
-    less; see docs/internals/performance.md.
+    less.
 
     Returns:
         False with another C library, which keeps its defaults.

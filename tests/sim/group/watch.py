@@ -195,7 +195,7 @@ class Watch:
         peers.send_push = send_push
 
     def _wrap_steady(self) -> None:
-        """Wrap what replicates without a step of the core, if the compiled functions are built."""
+        """Wrap what replicates without a step of the core, if the C extensions are built."""
         steady: Any = self._server._steady
         if steady is None:
             return
