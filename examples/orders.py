@@ -21,7 +21,7 @@ from ledgermq import Admin, ClientError, Consumer, MessageExt, Producer, Transac
 
 BUGS = ("not-idempotent", "acknowledges-first", "ignores-failed-send", "no-key", "always-commits")
 BUG = os.environ.get("BUG", "")
-ORDERS = int(os.environ.get("ORDERS", "80"))
+ORDERS = int(os.environ.get("ORDERS", "120"))
 STEPS = ("placed", "paid", "shipped")
 
 # `ledgermq chaos` gives each run an empty folder.
