@@ -134,7 +134,7 @@ def chaos(
     record, program = _run(plan, toxiproxy)
     _tell_result(record, program)
     page = write_report(out, [record])
-    if shrinks and record.violations:
+    if shrinks and record.violations and program.own_exit_code != INTERRUPTED:
         program.shrunk = _shrink(plan, toxiproxy, record, program, out / "shrunk")
         _tell(program.shrunk)
         write_report(out, [record])

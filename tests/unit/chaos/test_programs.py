@@ -257,6 +257,16 @@ def test_the_report_of_an_interrupted_run_has_no_check_mark() -> None:
     assert "<h1>Interrupted</h1>" in as_html([record])
 
 
+def test_an_interrupted_run_is_not_shrunk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    record = run_with(Audit())
+    record.program.exit_code = program.INTERRUPTED
+    record.violations.append("--expect consumed: the consumer group stock left 2 messages")
+    records = [record]
+    monkeypatch.setattr(program, "run", lambda *_: records.pop())
+    with pytest.raises(SystemExit, match="130"):
+        chaos.main(["--shrink", "--only", "rebalance", "--out", str(tmp_path), "true"])
+
+
 @pytest.mark.parametrize(
     ("option", "path", "expected"),
     [("--out", "file/report", "Cannot write the report"), ("--toxiproxy", "file", "chmod")],
