@@ -58,7 +58,7 @@ def report_of(
         lag_ms=max((now.age_ms(queue.stored_ms) for queue in queues), default=0),
     )
     causes = list(causes)
-    if not members:
+    if not members and not any(cause.kind == Kind.CRASH_LOOP for cause in causes):
         report.state = State.WITHOUT_MEMBERS
     elif any(cause.blocks for cause in causes):
         report.state = State.STUCK

@@ -8,6 +8,7 @@ from ledgermq.remoting.bodies.health import Cause, GroupReport
 
 from .causes import Suspicion
 from .facts import CONFIRM, Now, QueueFacts
+from .restarts import Restarts
 from .state import Sample
 
 # Confirmed causes are checked again after this many rounds, unless members or queues change.
@@ -23,11 +24,13 @@ class Track:
     Attributes:
         queues: those with a lag, by their places.
         report: the result of the last survey.
+        restarts: the only part that outlasts the members.
     """
 
     queues: dict[tuple[str, int], QueueFacts] = field(default_factory=dict)
     samples: list[Sample] = field(default_factory=list)
     report: GroupReport = field(default_factory=GroupReport)
+    restarts: Restarts = field(default_factory=Restarts)
     # A hash of the members and the stalled queues, when the last inspection was requested.
     _inspected: int = 0
     _inspected_ms: int = 0

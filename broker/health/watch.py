@@ -30,6 +30,7 @@ from .members import ask_members
 from .obstacles import Obstacles
 from .pacer import Pacer
 from .queues import Queues, Reading
+from .restarts import Restarts
 from .retries import Retries
 from .state import report_of, with_sample
 from .track import Track
@@ -172,7 +173,8 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     async def _visit(self, group: str) -> None:
         """Measure a group's queues, and replace its report."""
-        members = len(self._clients.consumer_ids(group))
+        ids = self._clients.consumer_ids(group)
+        members = len(ids)
         await self.pacer.spend(_GROUP_UNITS + members)
         now, tracks = self.now(), self._tracks
         rejection = self._obstacles.rejection(group, now)
@@ -184,15 +186,18 @@ class ConsumerWatch(LeaderTask, BrokerService):
             tracks[group] = Track(report=GroupReport(state=State.UNKNOWN, members=members))
             return
         track = tracks.get(group)
+        restarts = track.restarts if track else Restarts()
         if track and bool(track.report.members) != bool(members):
             track = None  # the first member gets the full time, and the last one's causes end
         readings = list(self.queues.readings(group))
         queues = [q for r in readings for q in await self._measure(group, r, track, now)]
         retried = await self._retries.causes(group, queues, now) if members else []
-        track = tracks[group] = track or Track()
+        track = tracks[group] = track or Track(restarts=restarts)
         track.queues = {queue.place: queue for queue in queues}
         track.samples = with_sample(track.samples, queues, now)
-        causes = track.causes() + retried
+        causes, crashes = track.causes() + retried, restarts.causes(ids, queues, now)
+        if not any(cause.blocks for cause in causes):
+            causes += crashes
         kept_ms = partial(self._obstacles.kept_ms, group)
         report = report_of(members, queues, causes, track.samples, kept_ms, now)
         report.topics = [t for t in self.queues.subscribed(group) if not topics.is_retry(t)]

@@ -48,6 +48,11 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Find the message id in the consumer's log, and fix the handler, or let it dead-letter such"
         " a message (Python: raise Reject)",
     ),
+    Kind.CRASH_LOOP: (
+        "is stuck on {topic}: its members end again and again",
+        "They end before they commit an offset. Usually this message or a later one crashes them",
+        "Find the reason in the log of the consumer or its supervisor, such as a lack of memory",
+    ),
     Kind.CUT: (
         "is stuck on {topic}: it waits at a cut",
         "An ordered group must finish all messages from before a change of the topic's queues",

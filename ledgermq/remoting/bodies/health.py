@@ -33,6 +33,7 @@ class Kind(StrEnum):
     SILENT_MEMBER = "silent_member"
     BLOCKING_MESSAGE = "blocking_message"
     RETRIED_MESSAGE = "retried_message"
+    CRASH_LOOP = "crash_loop"
     CUT = "cut"
     UNREAD_QUEUE = "unread_queue"
     SHARED_QUEUE = "shared_queue"

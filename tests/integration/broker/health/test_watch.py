@@ -91,6 +91,26 @@ async def test_four_views_name_the_message_that_blocks_a_queue(tmp_path) -> None
         await until(is_healthy, what="the end of the finding")
 
 
+async def test_members_that_end_again_and_again_on_a_message(tmp_path) -> None:
+    async with Brokers(tmp_path, **QUICK, **ALONE) as group:
+        where = await group.name_server()
+        await group.create_topic("Orders")
+        await group.send("Orders")
+        async with Admin(where) as admin:
+
+            async def crashes():
+                async with AsyncExitStack() as stack:
+                    await hanging(stack, where, "mail")
+                    await admin.health("mail")
+                health = await admin.health("mail")
+                return health if health.findings and not health.members else None
+
+            health = await until(crashes, what="the finding")
+            [found] = health.findings
+            assert (health.state, found.kind, found.offset) == ("stuck", "crash_loop", 0)
+            await finding(admin, "mail", "no_members")
+
+
 async def test_lag_times_are_right_directly_after_a_failover(tmp_path) -> None:
     async with Brokers(tmp_path, nodes=3, name_servers=1) as group, AsyncExitStack() as stack:
         where = await group.name_server()

@@ -4,6 +4,7 @@ import pytest
 
 from ledgermq.broker.health.causes import suspicions
 from ledgermq.broker.health.facts import GroupFacts, MemberFacts, Now, Obstacle, QueueFacts
+from ledgermq.broker.health.restarts import Restarts
 from ledgermq.broker.health.state import report_of, with_sample
 from ledgermq.broker.health.track import Track
 from ledgermq.client.admin.findings import health_of
@@ -170,6 +171,26 @@ def test_a_healthy_group_is_inspected_only_when_its_members_change() -> None:
         for n, s in enumerate(shapes)
     ]
     assert [n for n, is_due in enumerate(due) if is_due] == [1, 6]
+
+
+@pytest.mark.parametrize(
+    ("surveys", "step", "more", "is_found"),
+    [
+        ("a,,b,,c,", 0, {}, True),
+        ("a,,a,,a,", 0, {}, True),
+        ("a,b,c,d,e,f", 0, {}, True),
+        ("a,b,c,d", 0, {}, False),
+        ("a,,b,,c,", 1, {}, False),
+        ("a,,b,,c,", 0, {"is_popped": True}, False),
+        ("abcd,bcde,cdef,defg,efgh,efgh", 0, {}, False),
+    ],
+    ids=["crashes", "one id", "no gaps", "brief", "progress", "a pop", "a rolling restart"],
+)
+def test_restarts(surveys: str, step: int, more: dict, is_found: bool) -> None:
+    restarts = Restarts()
+    for number, ids in enumerate(surveys.split(",")):
+        found = restarts.causes(ids, [queue(head=step * number, **more)], at(10 * number))
+    assert bool(found) == is_found
 
 
 def after(lags, age_s=60, members=1, kept_ms=None) -> GroupReport:

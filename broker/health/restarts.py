@@ -1,0 +1,49 @@
+"""Finds the queues that do not move while a group's members are replaced again and again. No I/O.
+
+A member that crashes on a message ends before any other cause is confirmed.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from ledgermq.remoting.bodies.health import Cause, Kind
+
+from .facts import MANY_FAILURES, STUCK, Now, QueueFacts
+
+
+@dataclass(slots=True)
+class Restarts:
+    """Counts how often all members of one group have left."""
+
+    # The client ids of which none may remain for the next count.
+    _members: frozenset[str] = frozenset()
+    # By topic, queue id and head: the count, and since when that is the head.
+    _heads: dict[tuple[str, int, int], tuple[int, int]] = field(default_factory=dict)
+
+    def causes(self, members: Sequence[str], queues: Sequence[QueueFacts], now: Now) -> list[Cause]:
+        """Add a survey, and return the causes, the oldest message first."""
+        have_left = bool(self._members) and self._members.isdisjoint(members)
+        if have_left or not self._members:
+            self._members = frozenset(members)
+        before, self._heads = self._heads, {}
+        found = []
+        for queue in queues:
+            key = *queue.place, queue.head
+            count, since_ms = before.get(key, (0, now.ms))
+            count += have_left
+            self._heads[key] = count, since_ms
+            # The head of a pop may wait for its retry, and blocks nothing.
+            is_suspect = count >= MANY_FAILURES and not queue.is_unordered_pop
+            if is_suspect and now.has_passed(STUCK, since_ms):
+                found.append((queue, count))
+        return [
+            Cause(
+                kind=Kind.CRASH_LOOP,
+                blocks=True,
+                topic=queue.topic,
+                queue_ids=[queue.queue_id],
+                offset=queue.head,
+                detail=f"all members have left at least {count} times",
+            )
+            for queue, count in sorted(found, key=lambda one: one[0].stored_ms)
+        ]
