@@ -23,6 +23,8 @@ def state_badge(ask: Ask, health: GroupHealth) -> Badge:
     text = ask.t(f"state_{state}")
     if health.time_left is not None:
         text = ask.t("state_with_time", state=text, time=duration(health.time_left * 1000))
+    if state == State.KEEPING_UP and any(_tone(found.kind) == "bad" for found in health.findings):
+        return Badge(text, "warn")
     return Badge(text, _TONES.get(state, "bad" if health.findings else "plain"))
 
 

@@ -1,5 +1,7 @@
 """The pure rules about consumer groups: suspicions, their confirmation, and the state."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from ledgermq.broker.health.causes import suspicions
@@ -9,6 +11,7 @@ from ledgermq.broker.health.state import report_of, with_sample
 from ledgermq.broker.health.track import Track
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.health import combined
+from ledgermq.dashboard.pages.consumer_health import state_badge
 from ledgermq.dashboard.texts import catalogue
 from ledgermq.remoting.acl.rejections import MAX_GROUPS, PAUSE_MS, Rejections
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, HandlerInfo, ProcessQueueInfo
@@ -240,6 +243,12 @@ def test_each_kind_and_state_has_its_texts() -> None:
     *known, newer = health_of("g", report, {}).findings
     assert len({finding.problem for finding in known}) == len(Kind)
     assert [finding.cause for finding in known].count(newer.cause) == 0
+
+
+def test_a_group_that_loses_messages_is_not_green() -> None:
+    for kind, tone in ((Kind.DIFFERENT_SUBSCRIPTIONS, "warn"), (Kind.IDLE_MEMBERS, "good")):
+        report = GroupReport(state=State.KEEPING_UP, causes=[Cause(kind=kind)])
+        assert state_badge(Mock(), health_of("g", report, {})).tone == tone
 
 
 def test_a_client_id_is_one_word_of_the_command_in_a_repair() -> None:
