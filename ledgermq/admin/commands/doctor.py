@@ -24,6 +24,7 @@ from ledgermq.client.admin.name_servers import cluster_infos
 from ledgermq.client.admin.session import Session, Unreachable
 from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.client.errors import AdminError
+from ledgermq.client.outgoing import check_group
 from ledgermq.remoting.bodies.route import LOAD_BALANCER, BrokerData, ClusterInfo, TopicRouteData
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 from ledgermq.remoting.response_codes import ResponseCode
@@ -175,9 +176,11 @@ def _wants_account(error: LedgerMQError) -> bool:
 def _without_account(kind: str, address: str, error: LedgerMQError) -> Finding:
     return Finding(
         f"the {kind} {address} refuses this program",
-        "It serves only accounts or users, and this program has no keys, or wrong ones",
+        "It serves only accounts or users, and this program has no keys, wrong ones, or too few"
+        " rights",
         str(error),
-        "Set LEDGERMQ_ACCESS_KEY and LEDGERMQ_SECRET_KEY to the keys of an account",
+        "Set LEDGERMQ_ACCESS_KEY and LEDGERMQ_SECRET_KEY to the keys of an account. A user needs"
+        " Get on the cluster and on the consumer groups",
     )
 
 
@@ -475,6 +478,9 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
 @click.option("-g", "--groupName", "group", help="Only this consumer group.")
 async def doctor(common: CommonOptions, topic: str | None, group: str | None) -> None:
     """Ask all name servers and brokers, then apply the checks."""
+    group = (group or "").strip()
+    if group:
+        check_group(group)
     async with common.session() as session:
         facts = await _examine(session, topic, group)
     found = [finding for check in CHECKS for finding in check(facts)]
@@ -503,7 +509,7 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
         sys.exit(1)
 
 
-async def _examine(session: Session, topic: str | None, group: str | None) -> Facts:
+async def _examine(session: Session, topic: str | None, group: str) -> Facts:
     facts = Facts(*await cluster_infos(session))
     if not facts.infos:
         return facts
@@ -518,12 +524,13 @@ async def _examine(session: Session, topic: str | None, group: str | None) -> Fa
     if topic is not None:
         await _add_route(session, facts, topic.strip())
     try:
-        name = (group or "").strip()
         facts.consumers = (
-            {name: await group_health(session, name)} if name else await health_of_all(session)
+            {group: await group_health(session, group)} if group else await health_of_all(session)
         )
     except AdminError as e:  # of a cluster without a leader, which is a finding of its own
         output.warn(f"the consumer groups were not checked: {e}")
+    if (health := facts.consumers.get(group)) and not (health.members or health.lag):
+        output.warn(f"the group {group} has no members and no lag; is its name right?")
     await _add_subscribed_topics(session, facts)
     return facts
 

@@ -22,12 +22,17 @@ def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -
 
 
 def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:
-    """Yield sentences about groups that need no repair."""
+    """Yield sentences about groups that need no repair, or have no cause yet."""
     for group, health in groups.items():
         if health.time_left is not None:
             yield (
                 f"The group {group} is catching up: {health.lag} messages, about"
                 f" {health.time_left:.0f} s left."
+            )
+        elif health.lag and not health.findings and health.state != State.KEEPING_UP:
+            yield (
+                f"The group {group} has {health.lag} unfinished messages, and no cause is known"
+                " yet. Look again in a minute."
             )
         for found in health.findings:
             if _is_harmless(health, found):

@@ -111,6 +111,20 @@ async def test_members_that_end_again_and_again_on_a_message(tmp_path) -> None:
             await finding(admin, "mail", "no_members")
 
 
+async def test_doctor_says_what_it_cannot_judge(tmp_path) -> None:
+    async with Brokers(tmp_path, name_servers=1, **ALONE) as group:
+        where = await group.name_server()
+        await group.create_topic("Orders")
+        await group.send("Orders")
+        async with Admin(where) as admin:
+            await admin.create_group("mail")
+            await admin.reset("mail", "Orders", "earliest")
+        doctor = partial(mqadmin, "doctor", "-n", where, "-g")
+        assert "no cause is known yet" in (await doctor("mail")).out
+        assert "is its name right?" in (await doctor("mial")).err
+        assert "not a valid group name" in (await doctor("*")).err
+
+
 async def test_lag_times_are_right_directly_after_a_failover(tmp_path) -> None:
     async with Brokers(tmp_path, nodes=3, name_servers=1) as group, AsyncExitStack() as stack:
         where = await group.name_server()
@@ -145,7 +159,9 @@ async def test_lag_times_are_right_directly_after_a_failover(tmp_path) -> None:
             )
 
 
-async def test_rejected_consumers_are_named_and_users_see_only_what_they_may(tmp_path) -> None:
+async def test_rejected_consumers_are_named_and_users_see_only_what_they_may(
+    tmp_path, monkeypatch
+) -> None:
     async with (
         Brokers(tmp_path, **QUICK, **ALONE, **WITH_USERS) as group,
         AsyncExitStack() as stack,
@@ -174,6 +190,9 @@ async def test_rejected_consumers_are_named_and_users_see_only_what_they_may(tmp
         assert (await finding(root, "mail", "blocking_message")).keys == "secret"
         hidden = await finding(shop, "mail", "blocking_message")
         assert (hidden.message_id, hidden.keys, hidden.offset) == ("", "", 0)
+        monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", SHOP.access_key)
+        monkeypatch.setenv("LEDGERMQ_SECRET_KEY", SHOP.secret_key)
+        assert "too few rights" in (await mqadmin("doctor", "-n", where, "-g", "mail")).out
         for forbidden in (shop.health_of_all, partial(shop.health, "other")):
             with pytest.raises(ClientError, match="no permission"):
                 await forbidden()
