@@ -1,13 +1,17 @@
 """The pure rules about consumer groups: suspicions, their confirmation, and the state."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from ledgermq.broker.health.causes import suspicions
 from ledgermq.broker.health.facts import GroupFacts, MemberFacts, Now, Obstacle, QueueFacts
+from ledgermq.broker.health.restarts import Restarts
 from ledgermq.broker.health.state import report_of, with_sample
 from ledgermq.broker.health.track import Track
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.health import combined
+from ledgermq.dashboard.pages.consumer_health import state_badge
 from ledgermq.dashboard.texts import catalogue
 from ledgermq.remoting.acl.rejections import MAX_GROUPS, PAUSE_MS, Rejections
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, HandlerInfo, ProcessQueueInfo
@@ -172,6 +176,26 @@ def test_a_healthy_group_is_inspected_only_when_its_members_change() -> None:
     assert [n for n, is_due in enumerate(due) if is_due] == [1, 6]
 
 
+@pytest.mark.parametrize(
+    ("surveys", "step", "more", "is_found"),
+    [
+        ("a,,b,,c,", 0, {}, True),
+        ("a,,a,,a,", 0, {}, True),
+        ("a,b,c,d,e,f", 0, {}, True),
+        ("a,b,c,d", 0, {}, False),
+        ("a,,b,,c,", 1, {}, False),
+        ("a,,b,,c,", 0, {"is_popped": True}, False),
+        ("abcd,bcde,cdef,defg,efgh,efgh", 0, {}, False),
+    ],
+    ids=["crashes", "one id", "no gaps", "brief", "progress", "a pop", "a rolling restart"],
+)
+def test_restarts(surveys: str, step: int, more: dict, is_found: bool) -> None:
+    restarts = Restarts()
+    for number, ids in enumerate(surveys.split(",")):
+        found = restarts.causes(ids, [queue(head=step * number, **more)], at(10 * number))
+    assert bool(found) == is_found
+
+
 def after(lags, age_s=60, members=1, kept_ms=None) -> GroupReport:
     samples = []
     for number, lag in enumerate(lags):
@@ -219,6 +243,12 @@ def test_each_kind_and_state_has_its_texts() -> None:
     *known, newer = health_of("g", report, {}).findings
     assert len({finding.problem for finding in known}) == len(Kind)
     assert [finding.cause for finding in known].count(newer.cause) == 0
+
+
+def test_a_group_that_loses_messages_is_not_green() -> None:
+    for kind, tone in ((Kind.DIFFERENT_SUBSCRIPTIONS, "warn"), (Kind.IDLE_MEMBERS, "good")):
+        report = GroupReport(state=State.KEEPING_UP, causes=[Cause(kind=kind)])
+        assert state_badge(Mock(), health_of("g", report, {})).tone == tone
 
 
 def test_a_client_id_is_one_word_of_the_command_in_a_repair() -> None:
