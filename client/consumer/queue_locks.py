@@ -12,8 +12,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from time import monotonic
 
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.logger import get_logger
-from ledgermq.client.errors import BrokerRefused, ClientError
+from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.bodies.consumer import LockBatchBody, LockOkBody
@@ -127,12 +128,12 @@ class QueueLocks:
         command = request(code, body=body.encode())
         try:
             reply = await self._instance.call("lock of queues", address, command, _TIMEOUT_MS)
-        except ClientError as e:
+            locked = LockOkBody.decode(reply.body).lock_ok_mq_set
+        except LedgerMQError as e:
             log.debug("group %s: %s", self._group, e)
             # Without an order, a broker that has no locks is no reason to wait.
             is_free = isinstance(e, BrokerRefused) and self._patience_s is not None
             return set(queues) if is_free else before
-        locked = LockOkBody.decode(reply.body).lock_ok_mq_set if reply.body else []
         return {MessageQueue(k.topic, k.broker_name, k.queue_id) for k in locked}
 
 

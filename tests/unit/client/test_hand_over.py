@@ -8,7 +8,8 @@ import pytest
 
 from ledgermq import Consumer, MessageExt, Reject
 from ledgermq.client.consumer import member as member_module
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import response
 from tests.support import until
 
 COUNT = 120
@@ -125,3 +126,14 @@ async def test_locks_of_others(cluster: Any, others: int, waits: bool) -> None:
             c._member._locks._patience_s = 0.3 if waits else 60  # type: ignore[union-attr]
             await until(lambda: queues(c), what="a queue")
             assert cluster.broker.count(RequestCode.LOCK_BATCH_MQ) > 1
+
+
+async def test_an_unreadable_response_to_a_lock_is_asked_again(cluster: Any) -> None:
+    hooks, lock = cluster.broker.hooks, RequestCode.LOCK_BATCH_MQ
+    hooks[lock] = lambda *_: response(ResponseCode.SUCCESS, body=b"<html>")
+    cluster.put("T", 0, b"x")
+    async with consumer(cluster, ordered=True) as c:
+        await until(lambda: cluster.broker.count(lock) > 2)
+        assert not queues(c)
+        del hooks[lock]
+        assert (await anext(aiter(c))).body == b"x"
