@@ -68,7 +68,7 @@ REBALANCE_S = 20.0
 _REBALANCE_RETRY_S = 1.0
 COMMIT_S = 5.0
 _MEMBERS_TIMEOUT_MS = 3000
-_CLOSE_COMMIT_TIMEOUT_MS = 1500
+_COMMIT_TIMEOUT_MS = 1500
 # Brokers release a lock on a queue after this time.
 LOCK_LIFE_S = 60.0
 # A member commits and unlocks in this time after the last message of a queue.
@@ -154,7 +154,7 @@ class Member:
         self._has_share = asyncio.Event()
         # The last offset sent per queue, to send each once. If a one-way commit is lost, the next
         # progress, the next pull or `close` repeats it.
-        self._sent_offsets: dict[MessageQueue, int] = {}
+        self._stored_offsets: dict[MessageQueue, int] = {}
         self.registry = registry = ProcessorRegistry()
         registry.add(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, self._members_changed)
         registry.add(RequestCode.GET_CONSUMER_RUNNING_INFO, self._running_info)
@@ -251,7 +251,7 @@ class Member:
         self.assignments.clear()
         try:
             if self._leaving:
-                await asyncio.wait(self._leaving.values(), timeout=_CLOSE_COMMIT_TIMEOUT_MS / 1000)
+                await asyncio.wait(self._leaving.values(), timeout=_COMMIT_TIMEOUT_MS / 1000)
             if self._options.auto_commit:
                 await asyncio.gather(*(self._commit_at_close(a) for a in mine))
             if self._locks is not None:
@@ -397,7 +397,7 @@ class Member:
 
     def _release(self, assignment: Assignment) -> None:
         """Stop reading a queue that another member gets."""
-        self._sent_offsets.pop(assignment.queue, None)
+        self._stored_offsets.pop(assignment.queue, None)
         if self._locks is None or self.ready.is_ordered:
             assignment.revoke()
         else:
@@ -442,12 +442,10 @@ class Member:
     async def _commit_loop(self) -> None:
         while True:
             await asyncio.sleep(COMMIT_S)
-            for queue, assignment in list(self.assignments.items()):
-                offset = self._committable(assignment)
-                if offset is None or self._sent_offsets.get(queue) == offset:
-                    continue
-                if await self.calls.commit_oneway(queue, offset):
-                    self._sent_offsets[queue] = offset
+            try:
+                await self.commit_all(_COMMIT_TIMEOUT_MS)
+            except (ClientError, PeerError) as e:
+                log.debug("group %s: %s", self.group, e)
 
     async def commit_all(self, timeout_ms: int) -> None:
         """Commit the offsets of all assigned queues and wait until the brokers have stored them.
@@ -466,9 +464,9 @@ class Member:
 
     async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
         offset = self._committable(assignment)
-        if offset is not None and self._sent_offsets.get(assignment.queue) != offset:
+        if offset is not None and self._stored_offsets.get(assignment.queue) != offset:
             await self.calls.commit(assignment.queue, offset, timeout_ms)
-            self._sent_offsets[assignment.queue] = offset
+            self._stored_offsets[assignment.queue] = offset
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:
@@ -477,7 +475,7 @@ class Member:
         if offset is None:
             return
         try:
-            await self.calls.commit(assignment.queue, offset, _CLOSE_COMMIT_TIMEOUT_MS)
+            await self.calls.commit(assignment.queue, offset, _COMMIT_TIMEOUT_MS)
         except (ClientError, PeerError) as e:
             log.warning("%s: offset %d not committed: %s", assignment.queue, offset, e)
 
@@ -488,11 +486,11 @@ class Member:
             return
 
         async def give_back(message: MessageExt) -> None:
-            await self.calls.send_back(message, _NO_LIMIT, _CLOSE_COMMIT_TIMEOUT_MS, failed=False)
+            await self.calls.send_back(message, _NO_LIMIT, _COMMIT_TIMEOUT_MS, failed=False)
             queue.acknowledge(message.queue_offset)
 
         try:
-            async with asyncio.timeout(_CLOSE_COMMIT_TIMEOUT_MS / 1000):
+            async with asyncio.timeout(_COMMIT_TIMEOUT_MS / 1000):
                 # Brokers drop what is sent back by a group without a queue for retries.
                 retries = await self.instance.routes.get(retry_topic(self.group))
                 if retries.read_queues:

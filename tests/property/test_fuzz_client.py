@@ -197,7 +197,7 @@ def only_the_liar(monkeypatch: pytest.MonkeyPatch, liar: Attacked[Liar]) -> None
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten all timeouts of the client."""
     ms = int(TIMEOUT_S * 1000)
-    monkeypatch.setattr(member, "_CLOSE_COMMIT_TIMEOUT_MS", ms)
+    monkeypatch.setattr(member, "_COMMIT_TIMEOUT_MS", ms)
     monkeypatch.setattr(member, "_MEMBERS_TIMEOUT_MS", ms)
     monkeypatch.setattr(instance, "_UNREGISTER_TIMEOUT_MS", ms)
     monkeypatch.setattr(instance, "_HEARTBEAT_TIMEOUT_MS", ms)

@@ -11,7 +11,7 @@ from ledgermq.client.consumer import assignment as assignment_module
 from ledgermq.client.consumer import member as member_module
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.errors import BackgroundFailure
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from tests.support import until
@@ -222,7 +222,7 @@ class TestOffsets:
             second = [(await anext(loop)).body for _ in range(6)]
         assert first + second == [b"%d" % i for i in range(10)]
 
-    async def test_commits_each_offset_once_by_oneway_requests(self, cluster, monkeypatch):
+    async def test_commits_each_offset_once(self, cluster, monkeypatch):
         monkeypatch.setattr(member_module, "COMMIT_S", 0.01)
         async with consumer(cluster) as c:
             await begun(c, 2)
@@ -234,9 +234,16 @@ class TestOffsets:
             await until(lambda: offset(cluster) == 1)
             await until(lambda: cluster.broker.count(COMMIT) > told)
             sent = cluster.broker.requests(COMMIT)
-        assert all(s.is_oneway for s in sent[: told + 1])
         per_queue = [(s.ext["topic"], s.ext["queueId"], s.ext["commitOffset"]) for s in sent]
         assert per_queue.count(("T", "0", "1")) <= 2
+
+    async def test_repeats_a_commit_that_the_broker_has_not_stored(self, cluster, monkeypatch):
+        monkeypatch.setattr(member_module, "COMMIT_S", 0.01)
+        cluster.broker.refuse(COMMIT, ResponseCode.SYSTEM_ERROR, "not stored")
+        async with consumer(cluster) as c:
+            await begun(c, 2)
+            await until(lambda: cluster.broker.count(COMMIT) >= 10)
+            assert {s.ext["commitOffset"] for s in cluster.broker.requests(COMMIT)} == {"0"}
 
     async def test_pulls_commit_the_offset(self, cluster, monkeypatch):
         monkeypatch.setattr(member_module, "COMMIT_S", 3600)
@@ -258,7 +265,7 @@ class TestOffsets:
         assert not cluster.broker.requests(COMMIT)[-1].is_oneway
 
     async def test_close_without_a_leader_logs_a_warning(self, cluster, monkeypatch, caplog):
-        monkeypatch.setattr(member_module, "_CLOSE_COMMIT_TIMEOUT_MS", 100)
+        monkeypatch.setattr(member_module, "_COMMIT_TIMEOUT_MS", 100)
         async with consumer(cluster) as c:
             await begun(c, 2)
             await cluster.kill_leader("RaftNode00")
