@@ -124,7 +124,14 @@ class Run:
         if len(group.nodes) > 1 and self._rng.random() < 0.5:
             group.kill9(old)
         _, peer = group.add(f"n{max(int(node.name[1:]) for node in group.nodes) + 1}")
-        await site.mqadmin(f"replacePeer -b {name} -i {old.name} -p {peer} --yes")
+        line = f"replacePeer -b {name} -i {old.name} -p {peer} --yes"
+        # A group of one has two voters for a moment, so its node needs the longer dLegerPeers.
+        advice = "restart one node at a time" if len(group.nodes) == 2 else None
+        output = await site.mqadmin(line, may_refuse=advice)
+        if advice and advice in output:
+            await asyncio.to_thread(group.terminate, old)
+            await site.start(name)
+            await site.mqadmin(line)
         group.remove(old)
         await site.registered()
 
