@@ -341,7 +341,8 @@ class Member:
                 owners = owners_of(route.read_queues, members)
                 mine = {q for q, owner in owners.items() if owner == self.instance.client_id}
                 if self._locks is not None:
-                    taken = await self._locks.take(topic, owners, members, self.assignments)
+                    in_use = self.assignments.keys() | self._leaving.keys()
+                    taken = await self._locks.take(topic, owners, members, in_use)
                     taken -= self._leaving.keys()
                     complete &= taken == mine and taken <= self._locks.held
                     mine = taken

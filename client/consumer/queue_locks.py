@@ -44,8 +44,8 @@ class QueueLocks:
         self._group = group
         self._patience_s = patience_s
         self.held: set[MessageQueue] = set()
-        # Queues whose lock request was cancelled or has no response yet; the broker may grant it.
-        self._requested: set[MessageQueue] = set()
+        # Queues whose last lock or unlock has no response; the broker may have them locked.
+        self._unanswered: set[MessageQueue] = set()
         # By topic: the owners of all queues at the last call of `take`, and since when this member
         # waits for a lock.
         self._owners: dict[str, dict[MessageQueue, str]] = {}
@@ -64,11 +64,12 @@ class QueueLocks:
             topic: their topic.
             owners: the member to which each queue of the topic belongs now.
             members: all members.
-            mine: the queues that this member reads already.
+            mine: the queues that this member reads or hands over.
         """
         me = self._instance.client_id
         wanted = {queue for queue, owner in owners.items() if owner == me}
         locked = await self.lock(wanted)
+        await self.unlock(self._unanswered.intersection(owners).difference(wanted, mine))
         if self._patience_s is None:
             return locked
         before, self._owners[topic] = self._owners.get(topic, {}), owners
@@ -89,33 +90,36 @@ class QueueLocks:
         While a broker does not answer, its queues stay as they are.
         """
         wanted = set(queues)
-        self._requested |= wanted
-        answers = await asyncio.gather(
-            *(self._ask(RequestCode.LOCK_BATCH_MQ, part) for part in _by_broker(wanted))
-        )
-        self._requested -= wanted
-        self.held = (self.held - wanted).union(*answers)
+        await self._change(RequestCode.LOCK_BATCH_MQ, wanted)
         return self.held & wanted
 
     async def unlock(self, queues: Iterable[MessageQueue]) -> None:
         """Let other members lock these queues."""
-        mine = self.held & set(queues)
+        mine = (self.held | self._unanswered).intersection(queues)
         self.held -= mine
-        await asyncio.gather(
-            *(self._ask(RequestCode.UNLOCK_BATCH_MQ, part) for part in _by_broker(mine))
-        )
+        await self._change(RequestCode.UNLOCK_BATCH_MQ, mine)
 
     async def unlock_all(self) -> None:
         """Release every lock that this member may have."""
-        self.held |= self._requested
-        await self.unlock(self.held)
+        await self.unlock(self.held | self._unanswered)
 
-    async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue]:
-        before = self.held.intersection(queues)
+    async def _change(self, code: RequestCode, queues: set[MessageQueue]) -> None:
+        self._unanswered |= queues
+        parts = _by_broker(queues)
+        answers = await asyncio.gather(*(self._ask(code, part) for part in parts))
+        for part, locked in zip(parts, answers, strict=True):
+            if locked is not None:
+                self._unanswered.difference_update(part)
+                self.held.difference_update(part)
+                if code == RequestCode.LOCK_BATCH_MQ:
+                    self.held |= locked
+
+    async def _ask(self, code: RequestCode, queues: list[MessageQueue]) -> set[MessageQueue] | None:
+        """Return the queues that the broker has locked; None if it has not answered."""
         route = self._instance.routes.cached(queues[0].topic)
         address = route.master(queues[0].broker_name) if route else None
         if address is None:
-            return before
+            return None
         keys = [
             QueueKey(topic=q.topic, broker_name=q.broker_name, queue_id=q.queue_id) for q in queues
         ]
@@ -133,7 +137,7 @@ class QueueLocks:
             log.debug("group %s: %s", self._group, e)
             # Without an order, a broker that has no locks is no reason to wait.
             is_free = isinstance(e, BrokerRefused) and self._patience_s is not None
-            return set(queues) if is_free else before
+            return set(queues) if is_free else None
         return {MessageQueue(k.topic, k.broker_name, k.queue_id) for k in locked}
 
 

@@ -137,3 +137,21 @@ async def test_an_unreadable_response_to_a_lock_is_asked_again(cluster: Any) -> 
         assert not queues(c)
         del hooks[lock]
         assert (await anext(aiter(c))).body == b"x"
+
+
+async def test_a_lock_whose_response_was_lost_is_released(cluster: Any) -> None:
+    broker, lock = cluster.broker, RequestCode.LOCK_BATCH_MQ
+    cluster.topics["T"] = 2
+
+    def lose_responses(connection: Any, command: Any) -> Any:
+        answer = broker._lock(connection, command)
+        if first._member.instance.client_id.encode() not in command.body:
+            return answer
+        return response(ResponseCode.SUCCESS, body=b"lost")
+
+    first = consumer(cluster, ordered=True, timeout=0.5)
+    broker.hooks[lock] = lose_responses
+    async with first:
+        await until(lambda: {q.queue_id for q in broker.locks if q.topic == "T"} == {0, 1})
+        async with consumer(cluster, ordered=True) as second:
+            await until(lambda: queues(second), what="a queue")
