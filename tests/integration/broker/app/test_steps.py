@@ -11,6 +11,7 @@ import pytest
 from ledgermq.base import iteration_limit
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.group.exports import Exports
+from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.requests.consumers.offsets import all_offsets
 from ledgermq.broker.requests.pull import long_polling
 from ledgermq.broker.requests.pull.long_polling import HeldPull
@@ -95,6 +96,7 @@ def jobs_of(group, app):
             await asyncio.sleep(0)
 
     async def scrape():
+        service_of(app, ConsumerWatch)._has_surveyed = False  # or it lists the groups from before
         await app._metrics._make_text()
 
     return {
@@ -121,6 +123,7 @@ async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, 
         # The broker must not do these jobs by itself before they are counted.
         app.dispatcher._keeper.active = False
         service_of(app, Exports)._task.cancel()
+        service_of(app, ConsumerWatch)._task.cancel()
         monkeypatch.setattr(long_polling, "_MAX_CHECKED", 50)
         for first, end in zip((0, *SIZES), SIZES, strict=False):
             grow(app, first, end)
