@@ -215,12 +215,12 @@ class Gate:
         if address is None:
             return None
         self._link_to(address)
+        if address in self._connecting:
+            return None  # also if it is open by now: the held requests must use it first
         connection = self._client.peek(address)
         if connection is not None and not connection.closed:
             return connection
-        if address not in self._connecting:
-            task = asyncio.get_running_loop().create_task(self._open(address))
-            self._connecting[address] = task
+        self._connecting[address] = asyncio.get_running_loop().create_task(self._open(address))
         return None
 
     def _link_to(self, address: str | None) -> None:

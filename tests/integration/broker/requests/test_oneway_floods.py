@@ -1,5 +1,7 @@
 """A broker carries out every one-way request, however small its queues are."""
 
+import asyncio
+
 import pytest
 
 from ledgermq.broker.delivery import transaction_ends
@@ -40,6 +42,29 @@ async def test_sends_wait_for_the_link_to_the_leader(tmp_path, monkeypatch):
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T")
         await send_all(group, (await group.followers())[0])
+        assert await stored(group) == BODIES
+
+
+async def test_no_send_overtakes_those_that_waited_for_the_link(tmp_path, monkeypatch):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        follower = (await group.followers())[0]
+        links, connection = (
+            follower.gate._client,
+            await group.client.connect(follower.config.address),
+        )
+        connect = links.connect
+
+        async def connect_and_send(address):
+            link = await connect(address)
+            for body in BODIES[1:]:
+                connection.oneway(send_request("T", body))
+            await asyncio.sleep(0.1)
+            return link
+
+        monkeypatch.setattr(links, "connect", connect_and_send)
+        monkeypatch.setattr(forward, "_SWEEP_S", 60)
+        connection.oneway(send_request("T", BODIES[0]))
         assert await stored(group) == BODIES
 
 
