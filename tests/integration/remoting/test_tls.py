@@ -291,6 +291,7 @@ async def test_silent_connections_are_closed(
         async with asyncio.timeout(30):
             assert await reader.read() == b""
         writer.close()
+        monkeypatch.undo()
         assert await ask(address, PLAIN) == "served"
 
 

@@ -123,7 +123,7 @@ async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, 
         # The broker must not do these jobs by itself before they are counted.
         app.dispatcher._keeper.active = False
         service_of(app, Exports)._task.cancel()
-        service_of(app, ConsumerWatch)._task.cancel()
+        await service_of(app, ConsumerWatch).close()
         monkeypatch.setattr(long_polling, "_MAX_CHECKED", 50)
         for first, end in zip((0, *SIZES), SIZES, strict=False):
             grow(app, first, end)

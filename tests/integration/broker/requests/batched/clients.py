@@ -42,7 +42,8 @@ class Client(Connection):
         """Wait for this many responses; return all that have arrived."""
 
         def decoded() -> list[RemotingCommand]:
-            return frame.CommandDecoder().feed(b"".join(self.received))
+            commands = frame.CommandDecoder().feed(b"".join(self.received))
+            return [command for command in commands if command.is_response]
 
         await until(lambda: len(decoded()) >= count)
         return decoded()
