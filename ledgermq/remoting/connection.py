@@ -4,6 +4,7 @@ import asyncio
 import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import Protocol, cast
 
 from ledgermq.base.clock import mono_ms
@@ -421,9 +422,8 @@ class Connection(asyncio.Protocol):
             RequestTimeoutError: no reply in time; it may still have been carried out.
             ConnectionLostError: closed before the reply came; it may still have been carried out.
         """
-        future: asyncio.Future[RemotingCommand] = asyncio.get_running_loop().create_future()
 
-        def settle(outcome: Outcome) -> None:
+        def settle(future: asyncio.Future[RemotingCommand], outcome: Outcome) -> None:
             if future.done():
                 if on_late is not None and isinstance(outcome, RemotingCommand):
                     on_late(self, outcome)
@@ -432,14 +432,16 @@ class Connection(asyncio.Protocol):
             else:
                 future.set_result(outcome)
 
-        self.call(command, timeout_ms, settle)
+        future: asyncio.Future[RemotingCommand] = asyncio.get_running_loop().create_future()
+        self.call(command, timeout_ms, partial(settle, future))
         try:
             return await future
         except asyncio.CancelledError:
             if not future.cancelled() and future.exception() is None:
-                settle(future.result())  # the reply came in the same loop iteration
+                settle(future, future.result())  # the reply came in the same loop iteration
             raise
         finally:
+            del future  # its error refers to this frame, and that cycle would keep the connection
             if on_late is None:
                 self._calls.forget(command.opaque)
 
