@@ -213,6 +213,8 @@ async def test_operators_read_and_change_rules(group: Brokers) -> None:
     assert (await ask(Code.UPDATE_GLOBAL_WHITE_ADDRS_CONFIG, {"globalWhiteAddrs": ""})).code == 0
     assert (await ask(Code.DELETE_ACL_CONFIG, {"accessKey": "newcomer"})).code == 0
     assert (await group.ask(node, signed(newcomer, send_request("Orders")))).code != 0
+    # The nodes share the file, and the next test must not meet the white address.
+    await until(lambda: all("newcomer" not in a.access.rules.accounts for a in group.apps.values()))
 
 
 async def test_a_changed_file_counts_without_a_restart(group: Brokers) -> None:
