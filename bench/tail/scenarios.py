@@ -19,7 +19,7 @@ from .site import Site, get
 
 Steps = Iterator[Mapping[str, float] | None]
 _LOG_FILE_BYTES = 1 << 30
-_PATIENCE_S = 900
+_PATIENCE_S = 300
 _POLL_S = 0.5
 
 
