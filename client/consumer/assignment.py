@@ -145,6 +145,12 @@ class Assignment:
         self._connection: Connection | None = None
         self._continued_ms = 0
         self._task = self._spawn(self._connect_and_pull())
+        self._committing: asyncio.Task[None] | None = None
+
+    def commit_in_background(self, commit: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Start a commit unless one runs. `pause` cancels it: a retry could undo a seek."""
+        if self._committing is None or self._committing.done():
+            self._committing = self._instance.spawn(f"commit {self.queue}", commit())
 
     def reset(self, offset: int) -> None:
         """Continue at another offset; messages pulled before are not delivered or committed."""
@@ -157,6 +163,8 @@ class Assignment:
         self._stops += 1
         self.is_full = False
         self._task.cancel()
+        if self._committing is not None:
+            self._committing.cancel()
 
     def retire(self) -> None:
         """Stop pulling; deliver none of the messages that no handler has yet."""

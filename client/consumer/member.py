@@ -152,8 +152,7 @@ class Member:
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
         self._has_share = asyncio.Event()
-        # The last offset sent per queue, to send each once. If a one-way commit is lost, the next
-        # progress, the next pull or `close` repeats it.
+        # The offset of the last acknowledged commit per queue, to commit each offset once.
         self._stored_offsets: dict[MessageQueue, int] = {}
         self.registry = registry = ProcessorRegistry()
         registry.add(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, self._members_changed)
@@ -443,10 +442,14 @@ class Member:
     async def _commit_loop(self) -> None:
         while True:
             await asyncio.sleep(COMMIT_S)
-            try:
-                await self.commit_all(_COMMIT_TIMEOUT_MS)
-            except (ClientError, PeerError) as e:
-                log.debug("group %s: %s", self.group, e)
+            for assignment in self.assignments.values():
+                assignment.commit_in_background(partial(self._try_commit, assignment))
+
+    async def _try_commit(self, assignment: Assignment) -> None:
+        try:
+            await self._commit_one(assignment, _COMMIT_TIMEOUT_MS)
+        except (ClientError, PeerError) as e:
+            log.debug("%s: %s", assignment.queue, e)
 
     async def commit_all(self, timeout_ms: int) -> None:
         """Commit the offsets of all assigned queues and wait until the brokers have stored them.
@@ -466,6 +469,7 @@ class Member:
     async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
         offset = self._committable(assignment)
         if offset is not None and self._stored_offsets.get(assignment.queue) != offset:
+            self._stored_offsets.pop(assignment.queue, None)  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, timeout_ms)
             self._stored_offsets[assignment.queue] = offset
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -244,6 +245,27 @@ class TestOffsets:
             await begun(c, 2)
             await until(lambda: cluster.broker.count(COMMIT) >= 10)
             assert {s.ext["commitOffset"] for s in cluster.broker.requests(COMMIT)} == {"0"}
+
+    async def test_a_seek_ends_the_retries_of_a_commit(self, cluster, monkeypatch):
+        monkeypatch.setattr(member_module, "COMMIT_S", 0.01)
+        monkeypatch.setattr(member_module, "_COMMIT_TIMEOUT_MS", 600_000)
+        cluster.topics["T"] = 1
+        cluster.put("T", 0, b"old")
+
+        def sent():
+            commits = cluster.broker.requests(COMMIT)
+            return "".join(s.ext["commitOffset"] for s in commits if s.ext["topic"] == "T")
+
+        async with consumer(cluster) as c:
+            await begun(c, 1)
+            (queue,) = (q for q in c._member.assignments if q.topic == "T")
+            await c._member.seek_queue(queue, 1, 1000)
+            cluster.broker.refuse(COMMIT, ResponseCode.SERVICE_NOT_AVAILABLE, "no leader")
+            await until(lambda: "11" in sent())
+            await c._member.seek_queue(queue, 0, 1000)
+            await until(lambda: sent().endswith("000"))
+            monkeypatch.setattr(member_module, "_COMMIT_TIMEOUT_MS", 1)
+        assert re.fullmatch("0*1+0+", sent())
 
     async def test_pulls_commit_the_offset(self, cluster, monkeypatch):
         monkeypatch.setattr(member_module, "COMMIT_S", 3600)
