@@ -10,6 +10,7 @@ offset at which the message has waited, see `internal_queues.py`.
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import Final
 
 from msgspec import structs
@@ -190,15 +191,16 @@ class DelayedMessages(LeaderService):
     async def _work(self) -> None:
         try:
             await self._empty_old_files()
-            await self._deliver_due()
+            if not await self._deliver_due():
+                await self._wait_for_next()
         except NotStoredError:
             raise
         except LedgerMQError:
             self._is_ready.clear()  # some copies may be in the log: recover
             raise
 
-    async def _deliver_due(self) -> None:
-        """Process the queues that are due; if there is none, wait for the next one."""
+    async def _deliver_due(self) -> bool:
+        """Process the queues that are due; False: there is none."""
         now_ms = self._rules.now_ms()
         if self._known_steps != self._steps.count:
             self._known_steps = self._steps.count
@@ -212,14 +214,17 @@ class DelayedMessages(LeaderService):
         for queue in due:
             self._wake_ms[queue] = now_ms + _PAUSE_MS  # `_deliver_from` sets the exact time
             await self._deliver_from(queue)
-        if due:
-            return
-        self._recalls.forget(now_ms)
+        if not due:
+            self._recalls.forget(now_ms)
+        return bool(due)
+
+    async def _wait_for_next(self) -> None:
+        """Wait until a queue is due, a message arrives, or `store_again` is called."""
         if self._emptied is None:
             self._changed.clear()
         sleep_ms = None
         if self._wake_ms:
-            sleep_ms = min(min(self._wake_ms.values()) - now_ms, _MAX_SLEEP_MS)
+            sleep_ms = min(min(self._wake_ms.values()) - self._rules.now_ms(), _MAX_SLEEP_MS)
         await self._wait_for_change(sleep_ms)
 
     async def _empty_old_files(self) -> None:
@@ -233,6 +238,9 @@ class DelayedMessages(LeaderService):
                 while await self._deliver_from(queue, only_old=True) < self._removal_pos:
                     if self._wake_ms.get(queue):  # its first message waits for a pending recall
                         await asyncio.sleep(_PAUSE_MS / 1000)
+                    # Copying can take minutes, and must continue if the disk rejects deliveries.
+                    with suppress(NotStoredError):
+                        await self._deliver_due()
             problem = None
         except LedgerMQError as e:
             problem = str(e)

@@ -137,6 +137,7 @@ class Retention:
         for (_, last_ms), (following, _) in pairwise(segments[: count + 1]):
             if following > decided:
                 if not await self._prepare_removal(following, starts.get(following, 0), last_ms):
+                    self._requested_checks += at_any_hour
                     break
                 begin = following
         if begin > decided:

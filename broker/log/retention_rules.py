@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 _HOUR_MS = 3_600_000
 # After an operator's request, this many checks remove files at any hour. Source: upstream's
-# MAX_MANUAL_DELETE_FILE_TIMES.
+# MAX_MANUAL_DELETE_FILE_TIMES. A check does not count if a file waits for copies of its messages.
 REQUESTED_CHECKS = 20
 # A clock that is set by less than this makes no difference to files that are kept for days.
 _STEP_MS = 600_000

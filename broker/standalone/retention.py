@@ -167,6 +167,7 @@ class Retention:
             if base is None:
                 return
             if not await self._before_removal(base + self._log.segments.segment_bytes):
+                self._requested_checks += at_any_hour
                 return
             if self._flushed is not None:
                 await self._flushed()  # else a power loss could take both the copies and the file

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from ledgermq import InvalidArgument, Message, Producer
+from ledgermq.broker.delivery import delayed
 from ledgermq.broker.delivery.recalls import Recalls
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
@@ -282,6 +283,30 @@ async def test_waiting_messages_outlive_their_log_file(tmp_path: Path) -> None:
         found = await broker.pull_all("T")
         assert len(found) == 150
         check_never_early(found)
+
+
+async def test_due_messages_are_delivered_while_others_are_copied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(delayed, "_MAX_BATCH", 1)
+    async with StandaloneBroker(tmp_path, message_delay_levels_ms=(3_600_000, 0)) as broker:
+        await broker.create_topic("T")
+        for _ in range(10):
+            await broker.send("T", b"waits", properties=delays(DELAY=1))
+        app = broker.app
+        queues, topics = app.delivery.delayed._queues, []
+        append = queues.append
+
+        async def append_and_send(batch: Any, **options: Any) -> None:
+            topics.append(batch[0].topic)
+            await append(batch, **options)
+            if len(topics) == 1:
+                await broker.send("T", b"due", properties=delays(DELAY=2))
+
+        monkeypatch.setattr(queues, "append", append_and_send)
+        assert await app.delivery.store_again(app.engine.end_pos)
+        assert len(topics) == 11
+        assert topics.index("T") < 5
 
 
 async def test_python_client_delays_messages(tmp_path: Path) -> None:

@@ -2,12 +2,13 @@
 
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.group.retention import Retention
+from ledgermq.broker.log.retention_rules import REQUESTED_CHECKS
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import encode_op
 from ledgermq.broker.state.parts.log import LogBegin
@@ -199,8 +200,14 @@ async def test_last_message_of_file_is_read_once(
     assert len(reads) == count == len(group.log.ledger.segment_begins()) - 1
 
 
-async def test_an_operator_may_remove_expired_files_at_any_hour(group: Group) -> None:
+@pytest.mark.parametrize("waits", [0, REQUESTED_CHECKS])
+async def test_an_operator_may_remove_expired_files_at_any_hour(group: Group, waits: int) -> None:
+    """Also if copying their messages takes many checks."""
     group.hour = 3
     group.retention.remove_expired()
+    for _ in range(waits):
+        with patch.object(group.retention, "_before_removal", AsyncMock(return_value=False)):
+            await group.retention.check()
+    assert group.asked == []
     await group.retention.check()
     assert len(group.asked) == 1

@@ -5,10 +5,12 @@ import errno
 import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from ledgermq.broker.config.load import BrokerConfig
+from ledgermq.broker.log.retention_rules import REQUESTED_CHECKS
 from ledgermq.broker.standalone.retention import ReadsUnderWay, Retention
 from ledgermq.dledger.errors import StorageError
 from ledgermq.dledger.host import Host
@@ -248,8 +250,13 @@ async def test_closed_before_it_was_started(tmp_path: Path) -> None:
     await Log(tmp_path, []).retention.close()
 
 
-async def test_an_operator_may_remove_expired_files_at_any_hour(tmp_path: Path) -> None:
+@pytest.mark.parametrize("waits", [0, REQUESTED_CHECKS])
+async def test_an_operator_may_remove_expired_files_at_any_hour(tmp_path: Path, waits: int) -> None:
+    """Also if copying their messages takes many checks."""
     log = Log(tmp_path, [90, 80, 1, 0])
     log.hour = 5
     log.retention.remove_expired()
+    for _ in range(waits):
+        with patch.object(log.retention, "_before_removal", AsyncMock(return_value=False)):
+            assert await log.gone() == 0
     assert await log.gone() == 2
