@@ -27,6 +27,8 @@ _START_S = 900
 _JAVA_CLIENTS = 20
 # The load ends by itself after this time, and the scenarios' own.
 _LONGEST_S = 1800
+# A message that has not arrived this long after its scenario counts as missing.
+_PATIENCE_S = 60
 
 
 def measure(
@@ -41,7 +43,7 @@ def measure(
         command = site.command(
             "crowd", topics=topics, groups=groups, connections=connections, size=MESSAGE_BYTES,
             rate=rate, seconds=_LONGEST_S + 2 * seconds, pause=side == "java-consumers",
-            address=side == "grpc" and site.peer.proxy_address,
+            address=side == "grpc" and site.peer.proxy_address, patience=_PATIENCE_S,
         )  # fmt: skip
         with Program(command) as crowd, _java_consumers(site, crowd, side) as java:
             crowd.await_word("ready", _START_S)

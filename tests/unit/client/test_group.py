@@ -248,7 +248,7 @@ class TestOffsets:
 
     async def test_a_seek_ends_the_retries_of_a_commit(self, cluster, monkeypatch):
         monkeypatch.setattr(member_module, "COMMIT_S", 0.01)
-        monkeypatch.setattr(member_module, "_COMMIT_TIMEOUT_MS", 600_000)
+        monkeypatch.setattr(member_module, "_COMMIT_TIMEOUT_MS", 60_000)
         cluster.topics["T"] = 1
         cluster.put("T", 0, b"old")
 
