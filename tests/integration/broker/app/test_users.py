@@ -141,7 +141,7 @@ async def test_ten_requests_repeated_at_every_node(group: Brokers) -> None:
     await everywhere(Code.AUTH_CREATE_USER, name, {"password": "first"})
     await everywhere(Code.AUTH_UPDATE_USER, name, {"password": "second"})
     assert await read(Code.AUTH_GET_USER, **name) == {**user, "password": "second"}
-    assert await read(Code.AUTH_LIST_USER, filter="te") == [user]
+    assert await read(Code.AUTH_LIST_USER, filter="en") == [user]
     assert await read(Code.AUTH_GET_ACL, **subject) is None
 
     def acl(*entries: object) -> dict[str, object]:
