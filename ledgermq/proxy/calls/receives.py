@@ -276,7 +276,10 @@ async def ack_message(caller: Caller, request: pb.AckMessageRequest) -> pb.AckMe
         except (Rejection, ClientError) as e:
             set_error(result.status, e)
 
-    await asyncio.gather(*map(acknowledge, request.entries))
+    if len(request.entries) == 1:  # the usual case needs no further task
+        await acknowledge(request.entries[0])
+    else:
+        await asyncio.gather(*map(acknowledge, request.entries))
     summarize(response)
     return response
 
