@@ -1,0 +1,47 @@
+"""How often the watch for silent brokers checks a connection, on a simulated clock."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from ledgermq.client.routing import silence
+
+
+class GaveUpError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("fault", ["host", "broker"])
+@pytest.mark.parametrize(("is_relaxed", "idle_checks"), [(False, 40), (True, 10)])
+async def test_idle_checks_and_the_time_until_it_gives_up(
+    monkeypatch, fault, is_relaxed, idle_checks
+):
+    """The broker holds a pull for 10 s; then a request is not acknowledged, or not answered."""
+    checks, fault_ms = [0], 10_001
+
+    async def sleep(seconds):
+        checks.append(checks[-1] + round(seconds * 1000))
+
+    def has_failed(part):
+        return fault == part and checks[-1] >= fault_ms
+
+    monkeypatch.setattr(silence, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(silence, "mono_ms", lambda: checks[-1])
+    connection = Mock(
+        last_activity_ms=0,
+        unacknowledged_ms=lambda: checks[-1] - fault_ms if has_failed("host") else None,
+        oldest_call_ms=lambda _: fault_ms if has_failed("broker") else None,
+    )
+    transport = Mock(connections=lambda: [("b:1", connection)])
+    transport.give_up.side_effect = GaveUpError
+    routes = Mock(all=lambda: [Mock(addresses=lambda **_: {"b:1"})])
+    routes.name_servers.known = ()
+    watch = silence.SilenceWatch(
+        transport, routes, Mock(), masters_only=False, is_relaxed=is_relaxed
+    )
+    with pytest.raises(GaveUpError):
+        await watch.run()
+    assert sum(0 < at < fault_ms for at in checks) == idle_checks
+    limits_ms = {"host": 1750 if is_relaxed else 1000, "broker": 2250}
+    assert checks[-1] - fault_ms < limits_ms[fault]
