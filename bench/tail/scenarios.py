@@ -19,7 +19,8 @@ from .site import Site, get
 
 Steps = Iterator[Mapping[str, float] | None]
 _LOG_FILE_BYTES = 1 << 30
-_PATIENCE_S = 300
+# A saturated leader copies a million timers in a quarter of an hour.
+_PATIENCE_S = 1200
 _POLL_S = 0.5
 
 
