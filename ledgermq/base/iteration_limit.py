@@ -11,6 +11,8 @@ from .clock import mono_ms
 T = TypeVar("T")
 
 _ITERATION_MS = 4
+# Maximum time for deferred work in one iteration of a saturated event loop.
+_MAX_DEFERRED_MS = 16
 # Maximum number of changes that start, or of items that a sweep visits, in one loop iteration.
 _AT_ONCE = 100
 
@@ -42,7 +44,7 @@ class Lane(IntEnum):
 class IterationLimit:
     """Limits the time spent on a backlog in one iteration of the event loop.
 
-    Deferred work gets as much time in each iteration as new work, so neither starves the other.
+    Deferred work gets as much time in each iteration as all other work, so neither starves.
     """
 
     def __init__(self) -> None:
@@ -96,15 +98,17 @@ class IterationLimit:
     def _plan(self) -> None:
         if not self._is_planned and any(self._deferred.values()):
             self._is_planned = True
-            asyncio.get_running_loop().call_soon(self._run)
+            asyncio.get_running_loop().call_soon(self._run, mono_ms())
 
-    def _run(self) -> None:
+    def _run(self, planned_ms: int) -> None:
         self._is_planned = False
         self._begin_ms = None
+        now_ms = mono_ms()
+        end_ms = now_ms + min(now_ms - planned_ms, _MAX_DEFERRED_MS)
         while lanes := [lane for lane in self._deferred.values() if lane]:
             for lane in lanes:
                 lane.popleft()()
-            if self.is_over():
+            if self.is_over() and mono_ms() >= end_ms:
                 break
         self._begin_ms = None
         self._plan()

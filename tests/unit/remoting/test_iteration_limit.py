@@ -36,6 +36,26 @@ async def test_a_send_waits_for_one_turn_of_each_other_lane(waiting):
     assert served[:6] == [Lane.SENDS, Lane.SINGLE, Lane.BACKLOG] * 2
 
 
+@pytest.mark.parametrize(("others_ms", "deferred_ms"), [(1, 5), (10, 10), (100, 16)])
+async def test_deferred_work_gets_as_much_time_as_all_other_work(
+    monkeypatch, others_ms, deferred_ms
+):
+    """Else the requests of consumers wait for minutes at a saturated leader."""
+    now_ms = 1000
+
+    def work():
+        nonlocal now_ms
+        now_ms += 1
+
+    monkeypatch.setattr(iteration_limit, "mono_ms", lambda: now_ms)
+    limit = IterationLimit()
+    for _ in range(100):
+        limit.put_off(work)
+    begin_ms = now_ms = now_ms + others_ms
+    await asyncio.sleep(0)
+    assert now_ms - begin_ms == deferred_ms
+
+
 @pytest.mark.parametrize("count", [250, 5000])
 async def test_a_sweep_visits_each_item_once_and_a_hundred_in_an_iteration(count):
     visited = []
