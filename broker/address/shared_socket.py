@@ -17,7 +17,7 @@ from pathlib import Path
 
 from ledgermq.base.errors import CallerError
 from ledgermq.base.net.acceptor import Acceptor
-from ledgermq.base.net.listening import EVERY_ADDRESS, cannot_listen
+from ledgermq.base.net.listening import BACKLOG, EVERY_ADDRESS, cannot_listen
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 
@@ -25,7 +25,6 @@ from .holder import Holder
 
 log = logging.getLogger(__name__)
 
-_BACKLOG = 1024
 # A follower accepts connections that have waited this long: the group may have no majority.
 # Clients can then read, and their sends get a clear error.
 _UNCLAIMED_S = 1.0
@@ -133,7 +132,7 @@ class SharedSocket(Holder):
         with ExitStack() as opened:
             sockets = [
                 opened.enter_context(
-                    socket.create_server((self._host, port), family=self._family, backlog=_BACKLOG)
+                    socket.create_server((self._host, port), family=self._family, backlog=BACKLOG)
                 )
                 for port in self._ports
             ]

@@ -11,7 +11,8 @@ from .command import RemotingCommand
 
 log = get_logger(__name__)
 
-_SWEEP_S = 0.1
+# Minimum time until the next search for late requests; a held request causes none while it waits.
+_SWEEP_MS = 100
 
 Outcome = RemotingCommand | Exception
 OnReply = Callable[[Outcome], None]
@@ -30,6 +31,7 @@ class PendingCalls:
         self.remote = "?"
         self._pending: dict[int, _Pending] = {}
         self._sweeper: asyncio.TimerHandle | None = None
+        self._sweep_ms = 0
 
     def add(
         self, opaque: int, code: int, timeout_ms: int, on_reply: OnReply, *, reads_fields: bool
@@ -39,8 +41,8 @@ class PendingCalls:
             raise CallerError(f"opaque {opaque} is in use on this connection")
         deadline_ms = mono_ms() + timeout_ms
         self._pending[opaque] = (on_reply, deadline_ms, code, timeout_ms, reads_fields)
-        if self._sweeper is None:
-            self._sweeper = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+        if self._sweeper is None or deadline_ms + _SWEEP_MS < self._sweep_ms:
+            self._sweep_at(deadline_ms)
 
     def add_all(self, opaques: list[int], code: int, timeout_ms: int, on_reply: OnReply) -> None:
         """Register one callback for several requests with new opaques; see `add`."""
@@ -99,4 +101,12 @@ class PendingCalls:
             on_reply, _, code, timeout_ms, _ = self._pending.pop(opaque)
             on_reply(RequestTimeoutError(self.remote, code, timeout_ms))
         if self._pending:
-            self._sweeper = asyncio.get_running_loop().call_later(_SWEEP_S, self._sweep)
+            self._sweep_at(min(entry[1] for entry in self._pending.values()))
+
+    def _sweep_at(self, deadline_ms: int) -> None:
+        if self._sweeper is not None:
+            self._sweeper.cancel()
+        now_ms = mono_ms()
+        self._sweep_ms = max(deadline_ms, now_ms + _SWEEP_MS)
+        delay_s = (self._sweep_ms - now_ms) / 1000
+        self._sweeper = asyncio.get_running_loop().call_later(delay_s, self._sweep)

@@ -15,7 +15,9 @@ from .addresses import join_address
 
 # Each of them means all IPv4 and IPv6 addresses of this machine, as in Java.
 EVERY_ADDRESS = ("0.0.0.0", "::")
-_BACKLOG = 1024
+# After a failover all clients connect at once, and those beyond the backlog wait for seconds.
+# The kernel limits it further: net.core.somaxconn.
+BACKLOG = 8192
 # From an accepted connection to the first step of a task that its protocol starts.
 _ITERATIONS_TO_OPEN = 3
 # Linux keeps the local port of a closed connection for 60 s (TIME_WAIT).
@@ -65,7 +67,7 @@ async def listen(factory: Callable[[], asyncio.Protocol], host: str, port: int) 
     for address in EVERY_ADDRESS if host in EVERY_ADDRESS else (host,):
         try:
             server = await loop.create_server(
-                factory, address, port, backlog=_BACKLOG, reuse_address=True
+                factory, address, port, backlog=BACKLOG, reuse_address=True
             )
         except OSError as e:
             if servers and _lacks_family(e):

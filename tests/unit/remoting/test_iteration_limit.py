@@ -47,6 +47,7 @@ async def test_deferred_work_gets_as_much_time_as_all_other_work(
         nonlocal now_ms
         now_ms += 1
 
+    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 4)
     monkeypatch.setattr(iteration_limit, "mono_ms", lambda: now_ms)
     limit = IterationLimit()
     for _ in range(100):
