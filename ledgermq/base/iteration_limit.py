@@ -11,8 +11,9 @@ from .clock import mono_ms
 T = TypeVar("T")
 
 _ITERATION_MS = 4
-# Maximum time for deferred work in one iteration of a saturated event loop.
-_MAX_DEFERRED_MS = 16
+# A backlog that lasts this long gets more time in each iteration, up to `_CATCH_UP_MS`.
+_BEHIND_MS = 1000
+_CATCH_UP_MS = 16
 # Maximum number of changes that start, or of items that a sweep visits, in one loop iteration.
 _AT_ONCE = 100
 
@@ -44,7 +45,8 @@ class Lane(IntEnum):
 class IterationLimit:
     """Limits the time spent on a backlog in one iteration of the event loop.
 
-    Deferred work gets as much time in each iteration as all other work, so neither starves.
+    Deferred work gets as much time in each iteration as new work. A saturated server also has
+    work without a limit, so a lasting backlog gets as much time as all other work together.
     """
 
     def __init__(self) -> None:
@@ -54,6 +56,8 @@ class IterationLimit:
         self._timed_ms = 0
         self._deferred = {lane: deque[Callable[[], None]]() for lane in Lane}
         self._is_planned = False
+        # While deferred work is left over: when it began to run, and when it last paused.
+        self._backlog_ms: tuple[int, int] | None = None
         # Held while a long response is built: an iteration has time for one part of one response.
         self._building = asyncio.Lock()
 
@@ -98,17 +102,20 @@ class IterationLimit:
     def _plan(self) -> None:
         if not self._is_planned and any(self._deferred.values()):
             self._is_planned = True
-            asyncio.get_running_loop().call_soon(self._run, mono_ms())
+            asyncio.get_running_loop().call_soon(self._run)
 
-    def _run(self, planned_ms: int) -> None:
+    def _run(self) -> None:
         self._is_planned = False
         self._begin_ms = None
-        now_ms = mono_ms()
-        end_ms = now_ms + min(now_ms - planned_ms, _MAX_DEFERRED_MS)
+        end_ms = now_ms = mono_ms()
+        since_ms, paused_ms = self._backlog_ms or (now_ms, now_ms)
+        if now_ms - since_ms >= _BEHIND_MS:
+            end_ms += min(now_ms - paused_ms, _CATCH_UP_MS)
         while lanes := [lane for lane in self._deferred.values() if lane]:
             for lane in lanes:
                 lane.popleft()()
             if self.is_over() and mono_ms() >= end_ms:
                 break
+        self._backlog_ms = (since_ms, mono_ms()) if any(self._deferred.values()) else None
         self._begin_ms = None
         self._plan()

@@ -37,7 +37,7 @@ async def test_a_send_waits_for_one_turn_of_each_other_lane(waiting):
 
 
 @pytest.mark.parametrize(("others_ms", "deferred_ms"), [(1, 5), (10, 10), (100, 16)])
-async def test_deferred_work_gets_as_much_time_as_all_other_work(
+async def test_a_lasting_backlog_gets_as_much_time_as_all_other_work(
     monkeypatch, others_ms, deferred_ms
 ):
     """Else the requests of consumers wait for minutes at a saturated leader."""
@@ -50,11 +50,14 @@ async def test_deferred_work_gets_as_much_time_as_all_other_work(
     monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 4)
     monkeypatch.setattr(iteration_limit, "mono_ms", lambda: now_ms)
     limit = IterationLimit()
-    for _ in range(100):
+    for _ in range(2000):
         limit.put_off(work)
-    begin_ms = now_ms = now_ms + others_ms
-    await asyncio.sleep(0)
-    assert now_ms - begin_ms == deferred_ms
+    shares_ms = []
+    while now_ms < 2300:
+        begin_ms = now_ms = now_ms + others_ms
+        await asyncio.sleep(0)
+        shares_ms.append(now_ms - begin_ms)
+    assert (shares_ms[1], shares_ms[-1]) == (5, deferred_ms)
 
 
 @pytest.mark.parametrize("count", [250, 5000])
