@@ -11,6 +11,8 @@ import gc
 import sys
 from typing import Final
 
+from ledgermq.base.heap import return_free_memory
+
 # Python's own trigger counts allocations minus deallocations. While held requests replace each
 # other it never fires, and then one collection visits all of them.
 _YOUNG_S: Final = 0.05
@@ -62,6 +64,12 @@ class Collector:
     def _run(self, round_number: int) -> None:
         asyncio.get_running_loop().call_later(_YOUNG_S, self._run, round_number + 1)
         gc.collect(1)
-        if round_number % _ROUNDS_PER_CHECK == 0 and self._sizes.is_due(sys.getallocatedblocks()):
+        if round_number % _ROUNDS_PER_CHECK == 0:
+            self._check()
+
+    def _check(self) -> None:
+        if self._sizes.is_due(sys.getallocatedblocks()):
             gc.collect()
             self._sizes.collected(sys.getallocatedblocks())
+        # A TLS connection needs 256 KiB in one piece, so clients that come and go leave gaps.
+        return_free_memory()

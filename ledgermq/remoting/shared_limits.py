@@ -1,15 +1,14 @@
 """Limits that all connections of a server share: their memory, and their time in one iteration."""
 
 import asyncio
-import ctypes
 import sys
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, Self
 
 from ledgermq.base.clock import mono_ms
+from ledgermq.base.heap import return_free_memory
 from ledgermq.base.iteration_limit import IterationLimit
 
 # Requests and answers up to this size never wait for memory.
@@ -221,12 +220,6 @@ class MemoryLimit:
             if size <= 0:
                 break
         return True
-
-
-def return_free_memory() -> None:
-    """Return all free heap pages to the system; by itself glibc returns only the last ones."""
-    with suppress(OSError, AttributeError, TypeError):
-        ctypes.CDLL(None).malloc_trim(0)
 
 
 class SharedLimits(NamedTuple):

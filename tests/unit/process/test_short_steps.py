@@ -1,5 +1,6 @@
 """The schedule of the garbage collector, and the report of long steps. Each needs a process."""
 
+import platform
 import subprocess
 import sys
 
@@ -8,7 +9,7 @@ import pytest
 from ledgermq.process.collector import HeapSizes
 
 PRELUDE = """
-import asyncio, gc, logging, sys, time
+import asyncio, gc, logging, mmap, sys, time
 from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.process import collector, steps
 logging.basicConfig(level=logging.INFO, stream=sys.stdout)
@@ -61,6 +62,24 @@ async def main():
     print(full[-1] > 100_000)
 """
     assert output_of(program).split() == ["0", "True", "True"]
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+def test_the_gaps_of_the_heap_return_to_the_system():
+    program = """
+def resident_mb():
+    return int(open("/proc/self/statm").read().split()[1]) * mmap.PAGESIZE >> 20
+
+async def main():
+    collector._YOUNG_S, collector._ROUNDS_PER_CHECK = 0, 1
+    collector.Collector()
+    blocks = [b"x" * size for _ in range(500) for size in (100_000, 5000)]
+    del blocks[::2]
+    before = resident_mb()
+    await asyncio.sleep(0.01)
+    print(before - resident_mb())
+"""
+    assert int(output_of(program)) > 30
 
 
 def test_a_long_step_is_measured_and_logged_with_its_work():
