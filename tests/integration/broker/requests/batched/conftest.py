@@ -1,10 +1,13 @@
-"""Runs a test with each encoder."""
+"""Runs a test with each encoder. No frame is deferred, so connections are served in its order."""
 
 import pytest
 
 from ledgermq.broker.requests.send import batcher as send_batcher
 from ledgermq.broker.requests.send.encoder import SendEncoder
 from ledgermq.compiled import PAIRS
+from tests.unit.remoting.conftest import endless_turns
+
+__all__ = ["endless_turns"]
 
 
 @pytest.fixture(params=["pure", pytest.param("compiled", marks=pytest.mark.compiled)])
