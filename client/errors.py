@@ -1,5 +1,7 @@
 """Errors of producers and consumers; each message names the cause and the next step."""
 
+import shlex
+
 from ledgermq.base.errors import CallerError, LedgerMQError, PeerError
 from ledgermq.remoting.codes import ResponseCode
 
@@ -85,7 +87,7 @@ class NoLeader(ClientError):
     def __init__(self, topic: str, waited_ms: int, detail: str, *, nameserver: str) -> None:
         super().__init__(
             f"no leader for topic {topic} within {waited_ms} ms: {detail}",
-            f"See which brokers run: mqadmin clusterList -n {nameserver};"
+            f"See which brokers run: mqadmin clusterList -n {shlex.quote(nameserver)};"
             " a group needs a majority of its nodes to have a leader (BID 0)",
         )
         self.topic = topic

@@ -48,7 +48,7 @@ _HISTORY = Inert(
     group="consumer offsets are records of the log; see offsetFlushIntervalMs",
     standalone="no history of consumer offsets is kept; see flushConsumerOffsetInterval",
 )
-_NAMESRV = _in_both("every registration sends the full topic table, uncompressed")
+_NAMESRV = _in_both("a broker registers all its topics in each period, uncompressed")
 _BUFFERS = _in_both("the operating system sizes socket buffers")
 _CLIENT = _in_both("the limits of connections to name servers are fixed")
 _COMMERCIAL = _in_both("there are no commercial statistics")

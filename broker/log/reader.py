@@ -200,7 +200,10 @@ class MessageReader:
         dispatched = self._dispatched
         is_served = dispatched.serving and topic in dispatched.metadata.topics
         known = dispatched.queues.by_key if is_served else {}
-        return [known.get((topic, pull[0])) or self.queue(topic, pull[0]) for pull in pulls]
+        return [
+            known.get((topic, queue_id)) or self.queue(topic, queue_id)
+            for queue_id, _, _, _, _ in pulls
+        ]
 
     # --- pulls --------------------------------------------------------------------------------
 

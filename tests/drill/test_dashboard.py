@@ -258,11 +258,11 @@ def test_a_failover_by_clicks(page: Page, cluster: Cluster, tmp_path: Path) -> N
     expect(row).to_contain_text("Down")
     row.get_by_role("button", name="Start").click()
     expect(row).to_contain_text("Follower")
-    row.get_by_role("button", name="Pause").click()
-    expect(row).to_contain_text("Down")
     page.mouse.move(0, 0)
     expect(page.locator("#toasts p")).to_have_count(0)
     save_picture(page, "dashboard.png", tmp_path)
+    row.get_by_role("button", name="Pause").click()
+    expect(row).to_contain_text("Down")
     row.get_by_role("button", name="Resume").click()
     expect(row).to_contain_text("Follower")
 

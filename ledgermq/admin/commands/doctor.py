@@ -40,6 +40,7 @@ _SKEW_MS = 5000
 _SHOWN_USERS = 5
 _MAX_ROUTES = 500
 _SILENT = BrokerStatus()
+_START_BROKER = "mqbroker -c <broker.conf>, or ledgermq start for a local cluster"
 
 # In a broker's report about missing nodes.
 _MOVED = re.compile(r"mqadmin (replacePeer -b \S+ -i \S+ -p \S+)")
@@ -148,7 +149,8 @@ def name_servers(facts: Facts) -> Iterator[Finding]:
             f"the name server {address} does not answer",
             "It is down, or a firewall is between. Clients wait for it at each start",
             str(error),
-            "Start it: mqnamesrv. Or remove its address from all clients and brokers",
+            "Start it: mqnamesrv, or ledgermq start for a local cluster. Or remove its address"
+            " from all clients and brokers",
         )
     known = {address: _addresses(info) for address, info in facts.infos.items()}
     for address, brokers in known.items():
@@ -225,7 +227,7 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
         if dead and not missing:
             missing = f"neither the leader nor this program reaches {', '.join(dead)}"
         is_reported = bool(dead) and all(_host(node) in down for node in dead)
-        repair = "Start the missing nodes: mqbroker -c <broker.conf>"
+        repair = f"Start the missing nodes: {_START_BROKER}"
         known = f"registered ids: {sorted(broker.broker_addrs)}"
         has_leader = broker.leader is not None
         if not has_leader and nodes and not any(s.role for s in nodes.values()):
@@ -233,7 +235,7 @@ def broker_groups(facts: Facts) -> Iterator[Finding]:
                 f"the master {name} is away, its slaves are there",
                 "It is down. Consumers read from its slave, and producers send to other masters",
                 known,
-                "Start it: mqbroker -c <broker.conf>",
+                f"Start it: {_START_BROKER}",
             )
         elif not has_leader and not any(s.needs_bootstrap for s in nodes.values()):
             yield Finding(

@@ -18,8 +18,8 @@ CASES = [
         e.TopicNotFound("Orders", "no route"), ["Orders", "no route", "updateTopic"], id="topic"
     ),
     pytest.param(
-        e.NoLeader("Orders", 3000, "route has none", nameserver="h:9"),
-        ["Orders", "3000 ms", "route has none", "clusterList -n h:9"],
+        e.NoLeader("Orders", 3000, "route has none", nameserver="h:9;i:9"),
+        ["Orders", "3000 ms", "route has none", "clusterList -n 'h:9;i:9'"],
         id="leader",
     ),
     pytest.param(
