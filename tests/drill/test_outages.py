@@ -17,14 +17,13 @@ import pytest
 
 from ledgermq import sync
 from tests.support import wait_until
-from tests.support.cluster import HOST, ROOT, Cluster
+from tests.support.cluster import ROOT, Cluster
 
 from .busy_program import Report
 
 pytestmark = pytest.mark.slow
 
 CONF = {
-    "bindAddress": HOST,
     "flushDiskType": "SYNC_FLUSH",
     "transactionTimeOut": "1000",
     "transactionCheckInterval": "1000",
@@ -101,7 +100,7 @@ def scene(folder, seed, *, brokers, name_servers):
                 admin.create_topic(topic, queues=2)
             admin.create_group("grpc", max_retries=1000)
             admin.reset("grpc", "T_grpc", "earliest")
-        proxy = cluster.add_proxy(bindAddress=HOST, minInvisibleTimeMillsForRecv="1000")
+        proxy = cluster.add_proxy(minInvisibleTimeMillsForRecv="1000")
         report = folder / "report.json"
         arguments = map(str, (cluster.name_server, proxy.port, seed, report))
         command = [sys.executable, "-m", "tests.drill.busy_program", *arguments]

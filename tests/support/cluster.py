@@ -285,7 +285,8 @@ class Cluster:
         """Start an endpoint for gRPC clients, with these keys in its configuration."""
         node = self._new_node(name, "proxy")
         self.proxies.append(node)
-        values = {"grpcServerPort": str(node.port), "namesrvAddr": self.name_server} | settings
+        values = {"bindAddress": HOST, "grpcServerPort": str(node.port)}
+        values |= {"namesrvAddr": self.name_server} | settings
         node.conf.write_text("".join(f"{k} = {v}\n" for k, v in values.items()), "utf-8")
         self.restart(node)
         return node
@@ -367,11 +368,13 @@ class Cluster:
 
     def write_conf(self, node: Node) -> None:
         """Write the configuration that the node's next start gets."""
+        # The default is every address. Other hosts are network namespaces of the test.
+        values = {"bindAddress": HOST} if node.host == HOST else {}
         if node.role == "namesrv":
-            values = {"listenPort": str(node.port)}
+            values["listenPort"] = str(node.port)
             values |= {k: v for k, v in self._extra_conf.items() if k == "aclEnable"}
         else:
-            values = self._broker_values(node) | self._extra_conf
+            values |= self._broker_values(node) | self._extra_conf
         node.conf.write_text("".join(f"{k} = {v}\n" for k, v in values.items()), "utf-8")
 
     def _broker_values(self, node: Node) -> dict[str, str]:

@@ -63,7 +63,6 @@ class Site:
             "brokerName": name,
             "dLegerGroup": name,
             "namesrvAddr": self.servers.name_server,
-            "bindAddress": "127.0.0.1",
             "mappedFileSizeCommitLog": str(8 << 20),
             "tieredStoreFilePath": str(self.folder / "archive"),
             "tieredStoreGroupCommitTimeout": "1000",
