@@ -8,13 +8,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from ledgermq.base.errors import CallerError
+from ledgermq.base.heap import return_free_memory
 from ledgermq.base.net.listening import wait_for_closing_ports
 from ledgermq.base.override import override
 from ledgermq.compiled import describe_mode
 from ledgermq.process.daemon import stop_signal, tune_malloc
 from ledgermq.process.program import Program
 from ledgermq.process.reading import NOT_SET, Reading
-from ledgermq.remoting.shared_limits import return_free_memory
 
 from .app import BrokerApp
 from .config.checks import listeners
