@@ -19,8 +19,8 @@ from .site import Site, get
 
 Steps = Iterator[Mapping[str, float] | None]
 _LOG_FILE_BYTES = 1 << 30
-# A saturated leader copies a million timers in a quarter of an hour.
-_PATIENCE_S = 1200
+# A saturated leader copies a million timers in up to half an hour.
+_PATIENCE_S = 2400
 _POLL_S = 0.5
 
 

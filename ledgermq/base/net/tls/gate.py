@@ -13,6 +13,7 @@ from ledgermq.base.override import override
 
 from .contexts import SHUTDOWN_S, ServerTls
 from .errors import why_no_tls
+from .pacer import HandshakePacer
 
 log = logging.getLogger(__name__)
 
@@ -34,8 +35,7 @@ class Gate(ABC):
         self._opening: dict[asyncio.Task[None], None] = {}
         self._max_unserved = max(max_connections() // 4, 16)
         self._once = LogOnce(log)
-        # Lets one handshake begin in each loop iteration: its signature takes up to a millisecond.
-        self._turn = asyncio.Lock()
+        self._pacer = HandshakePacer()
 
     def __call__(self) -> asyncio.Protocol:
         """Return the protocol of an accepted connection."""
@@ -88,8 +88,7 @@ class Gate(ABC):
         loop = asyncio.get_running_loop()
         try:
             if tls and first == HANDSHAKE:
-                async with self._turn:
-                    await asyncio.sleep(0)
+                await self._pacer.wait()
                 await loop.connect_accepted_socket(
                     serve,
                     opened,
