@@ -213,7 +213,11 @@ class DelayedMessages(LeaderService):
         due = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms <= now_ms]
         for queue in due:
             self._wake_ms[queue] = now_ms + _PAUSE_MS  # `_deliver_from` sets the exact time
-            await self._deliver_from(queue)
+            try:
+                await self._deliver_from(queue)
+            except NotStoredError:
+                self._wake_ms[queue] = 0  # it stays due, so that its recalls are not forgotten
+                raise
         if not due:
             self._recalls.forget(now_ms)
         return bool(due)

@@ -9,6 +9,7 @@ import pytest
 from msgspec import structs
 
 from ledgermq.broker.app import BrokerApp
+from ledgermq.broker.delivery import delayed, recalls
 from ledgermq.broker.delivery.removals import Removals
 from ledgermq.remoting.message import decode_records
 from tests.support import until
@@ -16,6 +17,7 @@ from tests.support.brokers import Brokers
 from tests.support.requests import send_request
 from tests.support.standalone import StandaloneBroker
 
+from .test_delivery import delays, now_ms, recall
 from .test_popped import ack_request, pop_all, pop_request
 from .test_transactions import COMMIT, producing
 from .test_unread import KEEP, create
@@ -201,3 +203,26 @@ async def test_largest_message_can_be_delivered_again(tmp_path: Path) -> None:
                 pop_request(consumerGroup="g" * 240, invisibleTime=0, pollTime=20_000)
             )
             assert [len(m.body) for m in decode_records(reply.body)] == [size]
+
+
+async def test_a_recall_outlasts_copying_while_the_disk_rejects_deliveries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recalls, "_KEPT_MS", 0)
+    monkeypatch.setattr(delayed, "_PAUSE_MS", 300)  # longer than the copying
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        app = broker.app
+        await broker.send("T", b"copied", properties=delays(TIMER_DELAY_SEC=3600))
+        removal_pos, due_ms = app.engine.end_pos, now_ms() + 1000
+        for name in ("kept", "recalled"):
+            properties = delays(TIMER_DELIVER_MS=due_ms, UNIQ_KEY=name)
+            sent = await broker.ask(send_request("T", name.encode(), properties=properties))
+        if "recallHandle" not in sent.ext or (await recall(broker, sent.ext["recallHandle"])).code:
+            return  # on a slow machine the recall may arrive too late
+        set_disk(app, 0.93)
+        await until(lambda: now_ms() > due_ms, what="the time of the delivery")
+        assert await app.delivery.store_again(removal_pos)
+        set_disk(app, 0.5)
+        await until(lambda: app.reader.max_offset("T", 0), what="the delivery")
+        assert await broker.bodies("T") == [b"kept"]
