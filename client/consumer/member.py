@@ -152,8 +152,6 @@ class Member:
         self._rebalance_due = asyncio.Event()
         self._rebalancing: asyncio.Task[None] | None = None
         self._has_share = asyncio.Event()
-        # The offset of the last acknowledged commit per queue, to commit each offset once.
-        self._stored_offsets: dict[MessageQueue, int] = {}
         self.registry = registry = ProcessorRegistry()
         registry.add(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, self._members_changed)
         registry.add(RequestCode.GET_CONSUMER_RUNNING_INFO, self._running_info)
@@ -397,7 +395,6 @@ class Member:
 
     def _release(self, assignment: Assignment) -> None:
         """Stop reading a queue that another member gets."""
-        self._stored_offsets.pop(assignment.queue, None)
         if self._locks is None or self.ready.is_ordered:
             assignment.revoke()
         else:
@@ -467,11 +464,11 @@ class Member:
                 raise outcome
 
     async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
-        offset = self._committable(assignment)
-        if offset is not None and self._stored_offsets.get(assignment.queue) != offset:
-            self._stored_offsets.pop(assignment.queue, None)  # a failed commit may be stored too
+        queue = assignment.process_queue
+        if queue is not None and (offset := queue.committable) != queue.committed:
+            queue.committed = None  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, timeout_ms)
-            self._stored_offsets[assignment.queue] = offset
+            queue.committed = offset
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:

@@ -21,6 +21,7 @@ class ProcessQueue:
         retired: the queue goes to another member; finish what is in progress, deliver no more.
         sending: the number of messages that are being sent back.
         last: offset and store time of the last message that was added.
+        committed: the offset of the last acknowledged commit, to commit each offset once.
 
     Invariant: every stored offset is < `next_pull`, and `committable` never decreases.
     """
@@ -33,6 +34,7 @@ class ProcessQueue:
         self.retired = False
         self.sending = 0
         self.last: tuple[int, int] | None = None
+        self.committed: int | None = None
         # By offset: how many messages came before, and the message.
         self._unacked: OrderedDict[int, tuple[int, MessageExt]] = OrderedDict()
         self._added = 0

@@ -116,6 +116,19 @@ async def test_seek_moves_all_members_of_the_group(brokers: Brokers) -> None:
             assert sorted(polled) == sent
 
 
+async def test_a_replay_is_committed_at_the_same_offset_as_before(brokers: Brokers) -> None:
+    await brokers.create_topic("T", 1)
+    where = nameserver(brokers)
+    async with Producer("pg", where) as producer:
+        await producer.send("T", "x")
+    async with PullConsumer("cg", "T", where, start="earliest") as consumer:
+        for _ in range(2):
+            assert await consumer.poll(timeout=10)
+            await consumer.commit()
+            assert await consumer.committed(*consumer.assigned()) == 1
+            await consumer.seek("earliest")
+
+
 async def test_request_and_reply(brokers: Brokers) -> None:
     await brokers.create_topic("T")
     where = nameserver(brokers)
