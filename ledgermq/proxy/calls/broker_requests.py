@@ -99,4 +99,6 @@ async def _stack_trace(client: Client) -> str:
 HANDLERS: Final[Handlers] = {
     RequestCode.CHECK_TRANSACTION_STATE: check_transaction,
     RequestCode.GET_CONSUMER_RUNNING_INFO: running_info,
+    # gRPC consumers pop, so they do not rebalance.
+    RequestCode.NOTIFY_CONSUMER_IDS_CHANGED: lambda *_: None,
 }

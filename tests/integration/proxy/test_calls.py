@@ -448,6 +448,21 @@ async def test_a_consumer_reports_its_status_and_thread_stacks(tmp_path):
             assert (await asking).jstack == "main"
 
 
+async def test_a_request_to_rebalance_is_ignored_without_a_log_line(tmp_path, caplog):
+    caplog.set_level("INFO")
+    status = request(
+        RequestCode.GET_CONSUMER_RUNNING_INFO, {"consumerGroup": "GT", "clientId": "c1"}
+    )
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        leader = await endpoint.group.leader()
+        with endpoint.telemetry(CONSUMER):
+            await until(lambda: leader.requests.clients.groups_of_topic("T"), what="the heartbeat")
+            leader.requests.manager.notify_of_layout("T")
+            assert (await endpoint.group.ask(leader, status)).code == 0
+    assert "not supported" not in caplog.text
+
+
 async def test_a_stop_waits_neither_for_receives_nor_for_telemetry(tmp_path):
     async with Endpoint(tmp_path) as endpoint:
         calls = [
