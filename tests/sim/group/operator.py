@@ -74,7 +74,7 @@ class Operator:
     def _empty_left_out_store(self, leader: "Member") -> None:
         """Follow the advice for a removed node whose group has replaced all other stores since."""
         for member in self._removed:
-            if member.running and member.whole and _is_left_out(member, leader):
+            if member.running and _is_left_out(member, leader):
                 give_empty_disk(self._group, member)
 
     def _advance(self, leader: "Member") -> None:
