@@ -22,17 +22,17 @@ async def admitted(monkeypatch, count, iteration_ms, cancelled=()):
     await asyncio.sleep(0)
     for number in cancelled:
         tasks[number].cancel()
-    for _ in range(2 * count):
+    for _ in range(3 * count):
         await asyncio.sleep(0)
         iteration += 1
     return [[number for _, number in some] for _, some in groupby(begun, lambda one: one[0])]
 
 
-async def test_an_idle_server_begins_one_handshake_per_iteration_the_newest_first(monkeypatch):
+async def test_an_idle_server_begins_one_handshake_at_a_time_the_newest_first(monkeypatch):
     assert await admitted(monkeypatch, 3, iteration_ms=1) == [[2], [1], [0]]
 
 
-@pytest.mark.parametrize(("iteration_ms", "at_once"), [(20, 6), (5000, 16)])
+@pytest.mark.parametrize(("iteration_ms", "at_once"), [(20, 4), (5000, 8)])
 async def test_a_busy_server_begins_more_handshakes_up_to_a_limit(
     monkeypatch, iteration_ms, at_once
 ):

@@ -1,14 +1,14 @@
-"""Spreads the TLS handshakes of a listener over loop iterations: each takes about a millisecond."""
+"""Spreads the TLS handshakes of a listener over loop iterations, so that requests run in between."""
 
 import asyncio
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 
-# An iteration begins one handshake, and one more for each such period that the previous one took.
-# So a busy server keeps its rate of handshakes.
-_SPACING_MS: Final = 4
-_MAX_AT_ONCE: Final = 16
+# Every second iteration begins one handshake, and one more for each such period that the two
+# took. So a busy server keeps a minimum rate. A new client costs up to a third of this period.
+_SPACING_MS: Final = 12
+_MAX_AT_ONCE: Final = 8
 
 
 class HandshakePacer:
@@ -35,7 +35,8 @@ class HandshakePacer:
     def _plan(self) -> None:
         if self._waiting and not self._is_planned:
             self._is_planned = True
-            asyncio.get_running_loop().call_soon(self._admit, mono_ms())
+            loop = asyncio.get_running_loop()
+            loop.call_soon(loop.call_soon, self._admit, mono_ms())
 
     def _admit(self, planned_ms: int) -> None:
         self._is_planned = False
