@@ -1,4 +1,4 @@
-"""Spreads the TLS handshakes of a listener over loop iterations, so that requests run in between."""
+"""Spreads the TLS handshakes of a listener over loop iterations, so that requests run between."""
 
 import asyncio
 from typing import Final
