@@ -28,6 +28,7 @@ _SPLIT = {
     "tests/chaos/test_payments.py": 3,
     "tests/chaos/test_orders.py": 10,
     "tests/drill/test_celery_control.py": 2,
+    "tests/interop/test_moving.py": 2,
 }
 
 _PURE = {"LEDGERMQ_PURE": "1"}
