@@ -17,7 +17,7 @@ from .clocks import Clocks
 from .greetings import greeting_of, with_greeting
 from .host import Host
 from .ids import Greeting, NodeId
-from .member_list import Member, MemberList, Members, decode_list
+from .member_list import MemberList, Members, decode_list
 from .raft.core import RaftCore
 from .raft.identity import Verdict, may_follow
 from .raft.messages import HeartbeatReply, InstallSnapshotReply, Message, VoteReply
@@ -355,7 +355,7 @@ class Peers:
                 f"its log files have {hello.segment_bytes} bytes, this node's"
                 f" {mine.segment_bytes} (mappedFileSizeCommitLog must be equal in the group)"
             )
-        return None
+        return self._check_stores(hello)
 
     def _newer_list(self, hello: Hello) -> MemberList | None:
         """Return the sender's list if it is newer than this node's and has both nodes.
@@ -395,14 +395,12 @@ class Peers:
                 hello.sender,
                 f"it has no certificate for its host {member[0]} (peerNeedsCertificate)",
             )
-        return self._check_stores(hello, member, newer)
+        return None
 
-    def _check_stores(
-        self, hello: Hello, member: Member, newer: MemberList | None
-    ) -> Refusal | None:
+    def _check_stores(self, hello: Hello) -> Refusal | None:
         """Return why the sender's store and this node's do not belong together, or None."""
-        peer = NodeId(hello.sender)
-        greeting = greeting_of(hello)
+        peer, greeting, newer = NodeId(hello.sender), greeting_of(hello), self._newer_list(hello)
+        member = (newer.members if newer is not None else self._everyone)[peer]
         if refusal := self._judge(peer, greeting):
             return refusal
         if self._is_occupied(peer, greeting, member[:2]):

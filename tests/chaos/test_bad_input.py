@@ -209,6 +209,6 @@ def test_peer_with_another_configuration_is_refused(
     finally:
         process.terminate()
         out, _ = process.communicate(timeout=20)
-    assert reason in log.read_text()
+    assert reason in log.read_text().partition("refuses this node")[2]
     assert "Traceback" not in out
     assert any(reason in (n.folder / "logs/broker.log").read_text() for n in cluster.nodes[1:])
