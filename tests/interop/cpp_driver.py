@@ -36,8 +36,9 @@ class Step:
             self.report("failed", error=repr(e))
 
     def report(self, event: str, **fields: Any) -> None:
-        """One JSON object a line."""
-        sys.stdout.write(json.dumps({"event": event, "step": self.label, **fields}) + "\n")
+        """One JSON object on a new line: another thread may have printed half a traceback."""
+        line = json.dumps({"event": event, "step": self.label, **fields})
+        sys.stdout.write(f"\n{line}\n")
         sys.stdout.flush()
 
 
