@@ -90,11 +90,14 @@ class ClientTable(Generic[C]):
         inherited: consumers that another node has reported, and that have sent this node no
             heartbeat yet. Their key in a group is the client id.
         hidden: group and client id of the consumers that must drop their queues, see `shown_ids`.
+        senders: the language of each connection that has sent a message. A producer's first
+            heartbeat may come 30 s after its first message.
     """
 
     def __init__(self) -> None:
         self.inherited: dict[str, ConsumerGroup[str]] = {}
         self.hidden: set[tuple[str, str]] = set()
+        self.senders: dict[C, str] = {}
         self._consumers: dict[str, ConsumerGroup[C]] = {}
         self._producers: dict[str, dict[C, Member]] = {}
         # The connections of each client that has a producer, by the age of their heartbeats.
@@ -173,7 +176,8 @@ class ClientTable(Generic[C]):
 
     def producer_languages(self) -> set[str]:
         """The languages of the connected producers."""
-        return {member.language for group in self._producers.values() for member in group.values()}
+        members = (member for group in self._producers.values() for member in group.values())
+        return {*self.senders.values(), *(member.language for member in members)}
 
     def producer_connections(self, group: str) -> list[C]:
         """Connections of a producer group's members."""
@@ -365,6 +369,7 @@ class ClientTable(Generic[C]):
     ) -> HeartbeatChange:
         """Remove a client from the groups that it names."""
         if producer_group:
+            self.senders.pop(connection, None)
             self._drop_producer(producer_group, connection)
         if consumer_group and self._drop_consumer(consumer_group, connection):
             return HeartbeatChange([consumer_group])
@@ -372,6 +377,7 @@ class ClientTable(Generic[C]):
 
     def connection_closed(self, connection: C) -> HeartbeatChange:
         """Remove a closed connection from all groups."""
+        self.senders.pop(connection, None)
         if connection in self._requester_ids:
             del self._requesters[self._requester_ids.pop(connection)]
         joined = self._joined.pop(connection, {})

@@ -15,6 +15,7 @@ from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import OpenBatch
+from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -22,6 +23,7 @@ from ledgermq.remoting.connection import Connection
 from .batch_rules import BatchRules
 from .encoder import SendBatch, SendEncoder
 from .recent_sends import RecentSends, Sent
+from .sends import record_sender
 
 # The sends of one read: its connection, the number of its first message in the batch, and its
 # entry in the window of recent sends.
@@ -38,12 +40,14 @@ class SendBatcher(OpenBatch):
         rules: BatchRules,
         recent: RecentSends,
         gate: Gate,
+        senders: dict[Connection, str],
     ) -> None:
         """Append to `node` while it has room; otherwise offer the sends to `gate`."""
         self._node = node
         self._config = config
         self._recent = recent
         self._gate = gate
+        self._senders = senders
         self._encoder = SendEncoder(rules)
         self._is_open = False
         self._opened_ms = 0
@@ -63,6 +67,8 @@ class SendBatcher(OpenBatch):
                 sent = Sent(connection, keys, hosts)
                 recent.add_new(sent, self._opened_ms)
                 self._parts.append((connection, first, sent))
+                if connection not in self._senders:
+                    record_sender(self._senders, connection, frame.decode(frames[at - 1]))
         finally:
             if is_first and self._was_alone and not pending.pending_count:
                 pending.log.flush_now()

@@ -14,10 +14,11 @@ from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
-from ledgermq.remoting.forwarding import client_address
+from ledgermq.remoting.forwarding import HOP_FIELD, client_address
 from ledgermq.remoting.headers.send import SendMessageRequest, SendMessageRequestV2
 from ledgermq.remoting.message.batch import decode_batch
 from ledgermq.remoting.message.ids import pack_host
@@ -69,6 +70,12 @@ def client_lost(broker: RequestContext, _connection: Connection, command: Remoti
     broker.appender.recent.client_lost(pack_host(command.ext.get("client", "")))
 
 
+def record_sender(senders: dict[Connection, str], by: Connection, send: RemotingCommand) -> None:
+    """Add a connection to `ClientTable.senders`. A forwarded send is from another node."""
+    if not by.closed:
+        senders[by] = send.language if send.field(HOP_FIELD) is None else OWN_LANGUAGE
+
+
 def _header(command: RemotingCommand) -> SendMessageRequest:
     if command.code == RequestCode.SEND_MESSAGE_V2:
         return SendMessageRequestV2.of(command)
@@ -86,6 +93,7 @@ def _with_topic(
 ) -> HandlerResult:
     """Check the request, create its topic if that is allowed, then call `sender`."""
     check_send(broker.config, len(command.body), header)
+    record_sender(broker.clients.senders, connection, command)
     config = broker.metadata.topics.get(header.topic)
     if config is not None and header.topic not in broker.new_topics.running:
         sender(broker, connection, command, header, config)

@@ -12,6 +12,7 @@ from ledgermq.remoting.bodies.heartbeat import HeartbeatData, ProducerData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
+from ledgermq.remoting.forwarding import HOP_FIELD
 from tests.support import until
 from tests.support.brokers import Brokers, behind_its_commits
 from tests.support.requests import send_request
@@ -84,18 +85,32 @@ async def test_node_that_rebuilds_its_queues_gives_up_leadership(tmp_path: Path)
             leader.dispatcher.serving = True
 
 
+def heartbeat():
+    beat = HeartbeatData(client_id="a", producer_data_set=[ProducerData(group_name="shop")])
+    return request(RequestCode.HEART_BEAT, body=beat.encode())
+
+
+def send(topic="T", **fields):
+    command = send_request(topic, b"early")
+    command.ext.update(fields)
+    return command
+
+
 @pytest.mark.parametrize(
-    ("language", "aliases", "address", "forwards"),
+    ("language", "aliases", "address", "first", "forwards"),
     [
-        pytest.param("JAVA", True, "", False, id="Java has write aliases"),
-        pytest.param("JAVA", False, "", True, id="Java without aliases"),
-        pytest.param("GO", True, "", True, id="Go never has aliases"),
-        pytest.param("GO", False, "127.0.0.1:9", False, id="a group address"),
-        pytest.param("PYTHON", False, "", False, id="Python finds the leader"),
+        pytest.param("JAVA", True, "", heartbeat, False, id="Java has write aliases"),
+        pytest.param("JAVA", False, "", heartbeat, True, id="Java without aliases"),
+        pytest.param("GO", True, "", heartbeat, True, id="Go never has aliases"),
+        pytest.param("GO", False, "127.0.0.1:9", heartbeat, False, id="a group address"),
+        pytest.param("PYTHON", False, "", heartbeat, False, id="Python finds the leader"),
+        pytest.param("GO", True, "", send, True, id="before the first heartbeat"),
+        pytest.param("GO", True, "", lambda: send("New"), True, id="a send that creates its topic"),
+        pytest.param("GO", True, "", lambda: send(**{HOP_FIELD: "1"}), False, id="a follower"),
     ],
 )
 async def test_old_leader_forwards_sends_until_producers_know_the_new_one(
-    tmp_path, caplog, language, aliases, address, forwards
+    tmp_path, caplog, language, aliases, address, first, forwards
 ) -> None:
     """Java and Go producers ask for the route every 30 s."""
     caplog.set_level("INFO")
@@ -105,17 +120,17 @@ async def test_old_leader_forwards_sends_until_producers_know_the_new_one(
         address = leader.config.address
         await group.create_topic("T")
         java = RemotingClient()
-        beat = HeartbeatData(client_id="a", producer_data_set=[ProducerData(group_name="shop")])
-        command = request(RequestCode.HEART_BEAT, body=beat.encode())
+        command = first()
         command.language = language
-        await java.request(address, command, 3000)
+        assert (await java.request(address, command, 3000)).code == 0
+        stored = leader.reader.max_offset("T", 0)
         stopping = asyncio.create_task(group.stop(leader.config.dleger_self_id))
         successor = await group.leader(other_than=leader)
         if forwards:
             await until(lambda: "know only this node" in caplog.text)
             reply = await java.request(address, send_request("T", b"late"), 3000)
             assert reply.code == 0, reply.remark
-            assert successor.reader.max_offset("T", 0) == 1
+            assert successor.reader.max_offset("T", 0) == stored + 1
             assert not stopping.done()
             await java.close()  # the last producer has left
         await stopping
