@@ -180,7 +180,8 @@ class OutgoingLink:
                 if loop.time() - begin_s >= _SHORT_S:
                     wait_s = _RETRY_MIN_S
                     continue  # connect immediately: the result shows whether the process has ended
-            else:
+            # A failure at another address would interrupt the count of a proxy's drops.
+            elif not 0 < self._drops < _DROPS_OF_A_PROXY:
                 self._other_addresses.append(self._address)
                 self._address = self._other_addresses.pop(0)
             await asyncio.sleep(_REFUSED_RETRY_S if refused else wait_s)

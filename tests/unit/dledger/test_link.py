@@ -106,6 +106,25 @@ async def test_a_proxy_in_front_of_a_dead_peer_only_drops(heard: int) -> None:
     await peer.close()
 
 
+async def test_other_addresses_do_not_hide_the_drops_of_a_proxy() -> None:
+    """Behind a proxy on another host, the peer's own host refuses connections to that port."""
+    peer, died, nothing = DyingPeer(greets=1), [], lambda *_: None
+    server = await asyncio.start_server(peer.serve, "127.0.0.1", 0)
+    address = server.sockets[0].getsockname()[:2]
+    link = OutgoingLink(
+        address, HELLO, on_up=nothing, on_down=nothing, on_died=lambda: died.append(peer.accepted)
+    )
+    link.start()
+    await until(lambda: link.up, what="the link")
+    link.may_be_at("::1")
+    peer.drop()
+    await until(lambda: died, what="the hint")
+    await link.close()
+    assert died == [1 + DROPS]
+    server.close()
+    await peer.close()
+
+
 def test_a_frame_for_an_ended_connection_is_dropped() -> None:
     """Brokers run on uvloop, which raises where asyncio ignores the write."""
 
