@@ -215,12 +215,14 @@ async def test_a_recall_outlasts_copying_while_the_disk_rejects_deliveries(
         app = broker.app
         await broker.send("T", b"copied", properties=delays(TIMER_DELAY_SEC=3600))
         removal_pos, due_ms = app.engine.end_pos, now_ms() + 1000
-        for name in ("kept", "recalled"):
-            properties = delays(TIMER_DELIVER_MS=due_ms, UNIQ_KEY=name)
-            sent = await broker.ask(send_request("T", name.encode(), properties=properties))
-        if "recallHandle" not in sent.ext or (await recall(broker, sent.ext["recallHandle"])).code:
-            return  # on a slow machine the recall may arrive too late
-        set_disk(app, 0.93)
+        with monkeypatch.context() as stopped_clock:
+            stopped_clock.setattr(app.delivery.rules, "now_ms", lambda: due_ms - 1000)
+            stopped_clock.setattr(delayed, "_MAX_SKEW_MS", 0)
+            for name in ("kept", "recalled"):
+                properties = delays(TIMER_DELIVER_MS=due_ms, UNIQ_KEY=name)
+                sent = await broker.ask(send_request("T", name.encode(), properties=properties))
+            assert (await recall(broker, sent.ext["recallHandle"])).code == 0
+            set_disk(app, 0.93)
         await until(lambda: now_ms() > due_ms, what="the time of the delivery")
         assert await app.delivery.store_again(removal_pos)
         set_disk(app, 0.5)
