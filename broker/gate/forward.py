@@ -22,6 +22,7 @@ from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state.service import Event, Service
 from ledgermq.remoting import frame
 from ledgermq.remoting.acl.access import Access
+from ledgermq.remoting.bodies.route import OWN_LANGUAGE
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode, Where
 from ledgermq.remoting.command import ONEWAY_FLAG, RemotingCommand, request, response
@@ -427,14 +428,20 @@ class Gate:
         """Reject a request; leave a client's send without a response until `disconnect_senders`.
 
         Java clients repeat an asynchronous send after a lost connection, but not after an error.
-        They may also forget a send on a lost connection, so newer ones get GO_AWAY.
+        They may also forget a send on a lost connection, so newer ones get GO_AWAY. So does
+        ledgermq's client, which then need not wait for the reset. It takes GO_AWAY for "not
+        stored", so it gets none for a send that an earlier leader may have stored.
         """
         if held.command.code == RequestCode.GET_CONSUMER_LIST_BY_GROUP and self._knows_consumers:
             # The Go client takes an error for an empty list, and drops its queues.
             held.connection.serve(held.command, held.handler)
             return
         is_send = held.command.code in _SEND_CODES and held.command.field(HOP_FIELD) is None
-        if is_send and held.command.version <= _LAST_WITHOUT_GO_AWAY:
+        if held.command.language == OWN_LANGUAGE:
+            needs_reset = held.repeated
+        else:
+            needs_reset = held.command.version <= _LAST_WITHOUT_GO_AWAY
+        if is_send and needs_reset:
             self._unanswered.add(held.connection)
             return
         self._refused_ms = mono_ms()

@@ -28,10 +28,11 @@ _STATUS = {
     int(ResponseCode.SLAVE_NOT_AVAILABLE): "SLAVE_NOT_AVAILABLE",
     int(ResponseCode.FLUSH_SLAVE_TIMEOUT): "FLUSH_SLAVE_TIMEOUT",
 }
-# Temporary refusals: an election is in progress, or the broker is busy.
+# Temporary refusals: an election is in progress, or the broker is busy or stops.
 _RETRY_CODES = {
     int(ResponseCode.SYSTEM_BUSY),
     int(ResponseCode.SERVICE_NOT_AVAILABLE),
+    int(ResponseCode.GO_AWAY),
 }
 
 

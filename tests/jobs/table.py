@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.chaos import suite
+from tests.chaos import long_run, suite
 from tests.model.__main__ import CONTROLS_NAME, SEARCHES
 from tests.mutants.catalogue import FOLDER as MUTANTS
 from tests.sim.small_scope.__main__ import scopes
@@ -79,6 +79,8 @@ def _faults() -> Iterator[Job]:
     """Seeded faults and operations on real processes."""
     command = _python("tests.chaos", "run")
     yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, needs=["go"])
+    outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
+    yield Job("faults/outages", outages, Load.ALONE, needs=["go"])
     for first in COMBINED_SEEDS[::COMBINED_SEEDS_PER_JOB]:
         seeds = ("--first", first, "--seeds", COMBINED_SEEDS_PER_JOB)
         yield Job(f"combined/{first:02}", _python("tests.chaos.combined", *seeds), Load.ALONE)

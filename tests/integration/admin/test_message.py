@@ -117,8 +117,9 @@ async def test_send_reports_a_missing_topic(name_server, storing):
     assert "has no topic New" in result.err
 
 
-async def test_send_retries_a_busy_broker(name_server, broker):
-    refusals = [response(ResponseCode.SYSTEM_BUSY, "busy"), response(14, "no leader")]
+@pytest.mark.parametrize("code", [ResponseCode.SYSTEM_BUSY, ResponseCode.GO_AWAY])
+async def test_send_retries_a_broker_that_is_busy_or_stops(name_server, broker, code):
+    refusals = [response(code, "not now"), response(14, "no leader")]
     broker.answers[Code.SEND_MESSAGE_V2] = lambda c: refusals.pop() if refusals else stored(c)
 
     result = await mqadmin("sendMessage", "-n", name_server, "-t", "T", "-p", "x", "--json")

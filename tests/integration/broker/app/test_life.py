@@ -16,6 +16,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.group.dispatch import Dispatcher
 from ledgermq.dledger.store.last_run import LastRunFile
 from ledgermq.remoting.client import RemotingClient
+from ledgermq.remoting.codes import ResponseCode
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 from tests.support.output import read_line
@@ -182,8 +183,9 @@ async def test_stop_leaves_no_task_and_no_connection(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("who", ["leader", "follower", "alone"])
-async def test_stop_during_sends_loses_none(tmp_path: Path, who: str) -> None:
-    """Every stored send is answered; for the others the connection is lost."""
+@pytest.mark.parametrize("language", ["JAVA", "PYTHON"])
+async def test_stop_during_sends_loses_none(tmp_path: Path, who: str, language: str) -> None:
+    """Every stored send is acknowledged; the others get GO_AWAY, or lose their connection."""
     nodes = 1 if who == "alone" else 3
     async with Brokers(tmp_path, nodes=nodes, name_servers=1) as group:
         await group.create_topic("T")
@@ -197,9 +199,12 @@ async def test_stop_during_sends_loses_none(tmp_path: Path, who: str) -> None:
                 body = b"%d-%d" % (me, i)
                 try:
                     command = send_request("T", body)
+                    command.language = language
                     reply = await client.request(app.config.address, command, 5000)
                 except LedgerMQError:
                     return  # the node stops; a client uses another one
+                if language == "PYTHON" and reply.code == ResponseCode.GO_AWAY:
+                    return
                 assert reply.code == 0
                 sent[body] = int(reply.ext["queueOffset"])
 
@@ -244,8 +249,7 @@ async def test_failed_node_takes_no_sends_and_stops(tmp_path: Path) -> None:
         sending = asyncio.create_task(group.ask(app, send_request("T")))
         assert not app.node.ready
         await group.stop()
-        with pytest.raises(LedgerMQError):
-            await sending
+        assert (await sending).code == ResponseCode.GO_AWAY
         assert (tmp_path / "n0/abort").exists()
         take(app.config.listen_port).close()
 

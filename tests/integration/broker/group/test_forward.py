@@ -369,9 +369,17 @@ async def test_a_held_request_outlives_its_connection(tmp_path: Path, flag: int)
         assert [m.body for m in await pull_all(group, "T")] == [b"taken"]
 
 
-@pytest.mark.parametrize(("version", "code"), [(475, None), (476, ResponseCode.GO_AWAY)])
+@pytest.mark.parametrize(
+    ("language", "version", "repeated", "code"),
+    [
+        ("JAVA", 475, False, None),
+        ("JAVA", 476, False, ResponseCode.GO_AWAY),
+        ("PYTHON", 409, False, ResponseCode.GO_AWAY),
+        pytest.param("PYTHON", 409, True, None, id="an earlier leader may have stored it"),
+    ],
+)
 async def test_stopping_node_makes_clients_send_elsewhere(
-    tmp_path: Path, version: int, code: int | None
+    tmp_path: Path, language: str, version: int, repeated: bool, code: int | None
 ) -> None:
     """After any other refusal, Java clients do not repeat an asynchronous send."""
     async with Brokers(tmp_path) as group:
@@ -380,9 +388,10 @@ async def test_stopping_node_makes_clients_send_elsewhere(
         app.node.service.on(Event.HANDS_OVER)
         client = RemotingClient()
         command = send_request("T", b"x")
-        command.version = version
+        command.language, command.version = language, version
         held = asyncio.create_task(client.request(app.config.address, command, 60_000))
         await until(lambda: app.gate.holding)
+        app.gate._keep([one._replace(repeated=repeated) for one in app.gate._held])
         await group.stop()
         if code is None:
             with pytest.raises(ConnectionLostError):
