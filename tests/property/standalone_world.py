@@ -9,6 +9,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from ledgermq.base import iteration_limit
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
@@ -93,7 +94,11 @@ class StandaloneWorld:
 
     def run(self, lives: int) -> None:
         """Run the broker `lives` times, then start it once more to check its data."""
-        with self.world, patch.object(checkpoint, "Lock", lambda: _Lock(self.machine)):
+        with (
+            self.world,
+            patch.object(checkpoint, "Lock", lambda: _Lock(self.machine)),
+            patch.object(iteration_limit, "mono_ms", self.machine.mono_ms),
+        ):
             for _ in range(lives):
                 self._live()
                 self._harm()
