@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.standalone import tables
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -143,8 +143,7 @@ async def test_a_disk_that_fails_under_a_table_stops_the_broker(tmp_path: Path) 
             await broker.create_topic("T")
         assert "topics.json" in str(await broker.app.failed)
         sending = asyncio.create_task(broker.ask(send_request("TBW102")))
-    with pytest.raises(LedgerMQError):
-        await sending
+    assert (await sending).code == ResponseCode.GO_AWAY
 
 
 async def test_a_broker_that_stops_takes_no_change(tmp_path: Path) -> None:
