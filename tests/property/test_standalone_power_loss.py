@@ -16,7 +16,7 @@ from .standalone_world import StandaloneWorld
 
 pytestmark = pytest.mark.thorough
 
-SEEDS = int(os.environ.get("LEDGERMQ_STANDALONE_SEEDS", "17"))
+SEEDS = int(os.environ.get("LEDGERMQ_STANDALONE_SEEDS", "25"))
 LIVES = 5
 # Minimum number of runs that end in each phase; with fewer the test proves too little.
 LEAST = {
