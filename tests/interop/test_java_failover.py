@@ -1,6 +1,8 @@
 """The official Java clients, with their default settings, while leaders are killed or hand over."""
 
 import asyncio
+import gzip
+import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -31,11 +33,30 @@ GENEROUS_MS = 6000
 # A killed leader's connection ends differently when it has one request under way: old clients then
 # wait for the answer until the send's timeout.
 QUIET = {"quiet": "threads=1"}
-# When a machine is so slow that threads compete for a lost connection, the client itself forgets
-# sends on it, and they fail after 3 s.
 ALL_PRODUCERS = QUIET | {"busy": "threads=10,async=256"}
 # Position -> body; a position is a queue id and a queue offset.
 Messages = dict[tuple[str, str], str]
+
+
+class SendsTimedOutError(AssertionError):
+    """A producer got no response to some sends."""
+
+
+def _has_forgotten_a_connection(home: Path) -> bool:
+    """Whether the log of a 5.x client shows a lost connection that the client never closed.
+
+    If one thread replaces a lost connection before another handles the loss, the client does not
+    fail and retry the sends in flight, so they time out. No broker can prevent that.
+    """
+    log = b"".join(
+        gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()
+        for file in (home / "logs").rglob("rocketmq_client*")
+    )
+    lost, closed = (
+        set(re.findall(rb"PIPELINE: %b[^\n]* id=(\w+)" % event, log))
+        for event in (b"channelInactive", b"CLOSE")
+    )
+    return bool(lost - closed)
 
 
 def _client(version: str, name_server: str, home: Path) -> JavaClient:
@@ -90,9 +111,18 @@ def test_clients_do_not_notice_killed_leaders(
     seconds_down: list[int],
     longest_ms: int,
 ) -> None:
-    with Cluster(tmp_path) as cluster:
-        client = _client(version, cluster.name_server, tmp_path)
-        check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
+    def run(folder: Path) -> None:
+        folder.mkdir()
+        with Cluster(folder) as cluster:
+            client = _client(version, cluster.name_server, folder)
+            check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
+
+    try:
+        run(tmp_path / "first")
+    except SendsTimedOutError:
+        if not _has_forgotten_a_connection(tmp_path / "first"):
+            raise
+        run(tmp_path / "second")
 
 
 @pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
@@ -160,6 +190,8 @@ def _end(session: Session, producers: dict[str, str]) -> None:
     for name in producers:
         session.end(name)
         errors = [e["error"] for e in session.report.of("error", name)]
+        if errors and all("timeout" in error.lower() for error in errors):
+            raise SendsTimedOutError(name, errors)
         seconds = enumerate(session.report.of("second", name))
         assert (errors, [(n, s["failed"]) for n, s in seconds if s["failed"]]) == ([], []), name
 
