@@ -388,6 +388,9 @@ class Gate:
         self._offsets.flush()
         if self.is_open():
             self._link_to(None)
+        elif (address := self._node.leader_address) is not None:
+            # Requests in flight must leave a replaced leader, even if no further request arrives.
+            self._link_to(address)
         if not self._held:
             return
         if self._may_run(needs_lease=False) or self._link() is not None:

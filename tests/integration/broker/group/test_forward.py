@@ -211,6 +211,23 @@ async def test_the_next_leader_gets_the_sends_that_a_killed_one_has_not_answered
         assert [m.body for m in await pull_all(group, "T")] == [b"x", b"not answered"]
 
 
+async def test_lone_forwarded_send_follows_a_hand_over(tmp_path: Path) -> None:
+    """No later request makes the follower look for the leader again."""
+    async with Brokers(tmp_path, nodes=3) as group:
+        await group.create_topic("T")
+        leader = await group.leader()
+        follower, successor = await group.followers()
+        leader.node.service.on(Event.HANDS_OVER)
+        sending = asyncio.create_task(group.ask(follower, send_request("T")))
+        await until(lambda: leader.gate.holding)
+
+        leader.log.transfer(successor.config.dleger_self_id)
+
+        reply = await sending
+        assert reply.code == 0, reply.remark
+        assert len(await pull_all(group, "T")) == 1
+
+
 async def test_a_leader_without_its_lease_does_not_tell_the_present_state(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         await group.create_topic("T")
