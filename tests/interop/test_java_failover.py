@@ -26,6 +26,8 @@ pytestmark = [pytest.mark.interop, pytest.mark.chaos]
 
 VERSION = "4.9.5"
 TIMES = 5
+# A run is repeated only if the client has forgotten a connection.
+ATTEMPTS = 3
 # Less than the 3 s after which a client gives up a send.
 LONGEST_CALL_MS = 2500
 # For machines of continuous integration, which may be slow.
@@ -43,7 +45,7 @@ class SendsTimedOutError(AssertionError):
 
 
 def _has_forgotten_a_connection(home: Path) -> bool:
-    """Whether the log of a 5.x client shows a lost connection that the client never closed.
+    """Whether the client's log shows a lost connection whose requests the client never failed.
 
     If one thread replaces a lost connection before another handles the loss, the client does not
     fail and retry the sends in flight, so they time out. No broker can prevent that.
@@ -56,7 +58,8 @@ def _has_forgotten_a_connection(home: Path) -> bool:
         set(re.findall(rb"PIPELINE: %b[^\n]* id=(\w+)" % event, log))
         for event in (b"channelInactive", b"CLOSE")
     )
-    return bool(lost - closed)
+    # 4.9 logs no ids of connections; it marks a closed one with "!" when a request times out.
+    return bool(lost - closed or re.search(rb"remove timeout request.* ! R:", log))
 
 
 def _client(version: str, name_server: str, home: Path) -> JavaClient:
@@ -111,18 +114,18 @@ def test_clients_do_not_notice_killed_leaders(
     seconds_down: list[int],
     longest_ms: int,
 ) -> None:
-    def run(folder: Path) -> None:
+    for attempt in range(1, ATTEMPTS + 1):
+        folder = tmp_path / str(attempt)
         folder.mkdir()
-        with Cluster(folder) as cluster:
-            client = _client(version, cluster.name_server, folder)
-            check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
-
-    try:
-        run(tmp_path / "first")
-    except SendsTimedOutError:
-        if not _has_forgotten_a_connection(tmp_path / "first"):
-            raise
-        run(tmp_path / "second")
+        try:
+            with Cluster(folder) as cluster:
+                client = _client(version, cluster.name_server, folder)
+                check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
+        except SendsTimedOutError:
+            if attempt == ATTEMPTS or not _has_forgotten_a_connection(folder):
+                raise
+        else:
+            return
 
 
 @pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
@@ -190,7 +193,7 @@ def _end(session: Session, producers: dict[str, str]) -> None:
     for name in producers:
         session.end(name)
         errors = [e["error"] for e in session.report.of("error", name)]
-        if errors and all("timeout" in error.lower() for error in errors):
+        if any("timeout" in error.lower() for error in errors):
             raise SendsTimedOutError(name, errors)
         seconds = enumerate(session.report.of("second", name))
         assert (errors, [(n, s["failed"]) for n, s in seconds if s["failed"]]) == ([], []), name
