@@ -14,8 +14,7 @@ from .drills import KILL, STOP, drill
 FAULTS, FAULTS_A_RUN = 500, 50
 TRIALS, LEAST_TRIALS = 100, 30
 FIRST_SEED = 0x10000
-# Limits of the outage that our own client sees. Only STOP_MAX_MS excludes stalls of the disk, as
-# a single fsync can take longer than that.
+# Limits of the outage that our own client sees.
 KILL_P50_MS, KILL_P99_MS, STOP_P50_MS, STOP_MAX_MS = 600, 2000, 75, 150
 
 
@@ -41,20 +40,17 @@ def carry_out(
         [without_stalls] = outages_by_kind([disk_stalls.without(stalls, record)])
         for name, found in ((kind, outages), ("without stalls of the disk", without_stalls)):
             tell(f"{name}, ms: {' '.join(f'{ms:.0f}' for ms in found.samples_ms)}")
-        breaches += _too_long(outages, without_stalls)
+        breaches += _too_long(outages)
     return records, breaches
 
 
-def _too_long(outages: Outages, without_stalls: Outages) -> list[str]:
+def _too_long(outages: Outages) -> list[str]:
     """Compare outages with their limits if there are enough samples for a distribution."""
     if outages.count < LEAST_TRIALS:
         return []
     limits = {
         KILL: {"median": (outages.p50_ms, KILL_P50_MS), "p99": (outages.p99_ms, KILL_P99_MS)},
-        STOP: {
-            "median": (outages.p50_ms, STOP_P50_MS),
-            "longest without stalls of the disk": (without_stalls.max_ms, STOP_MAX_MS),
-        },
+        STOP: {"median": (outages.p50_ms, STOP_P50_MS), "longest": (outages.max_ms, STOP_MAX_MS)},
     }
     return [
         f"{outages.kind}: {name} {found:.0f} ms, not below {most}"

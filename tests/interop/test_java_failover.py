@@ -1,8 +1,6 @@
 """The official Java clients, with their default settings, while leaders are killed or hand over."""
 
 import asyncio
-import gzip
-import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -26,8 +24,6 @@ pytestmark = [pytest.mark.interop, pytest.mark.chaos]
 
 VERSION = "4.9.5"
 TIMES = 5
-# A run is repeated only if the client has forgotten a connection.
-ATTEMPTS = 3
 # Less than the 3 s after which a client gives up a send.
 LONGEST_CALL_MS = 2500
 # For machines of continuous integration, which may be slow.
@@ -35,31 +31,11 @@ GENEROUS_MS = 6000
 # A killed leader's connection ends differently when it has one request under way: old clients then
 # wait for the answer until the send's timeout.
 QUIET = {"quiet": "threads=1"}
+# When a machine is so slow that threads compete for a lost connection, the client itself forgets
+# sends on it, and they fail after 3 s.
 ALL_PRODUCERS = QUIET | {"busy": "threads=10,async=256"}
 # Position -> body; a position is a queue id and a queue offset.
 Messages = dict[tuple[str, str], str]
-
-
-class SendsTimedOutError(AssertionError):
-    """A producer got no response to some sends."""
-
-
-def _has_forgotten_a_connection(home: Path) -> bool:
-    """Whether the client's log shows a lost connection whose requests the client never failed.
-
-    If one thread replaces a lost connection before another handles the loss, the client does not
-    fail and retry the sends in flight, so they time out. No broker can prevent that.
-    """
-    log = b"".join(
-        gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()
-        for file in (home / "logs").rglob("rocketmq_client*")
-    )
-    lost, closed = (
-        set(re.findall(rb"PIPELINE: %b[^\n]* id=(\w+)" % event, log))
-        for event in (b"channelInactive", b"CLOSE")
-    )
-    # 4.9 logs no ids of connections; it marks a closed one with "!" when a request times out.
-    return bool(lost - closed or re.search(rb"remove timeout request.* ! R:", log))
 
 
 def _client(version: str, name_server: str, home: Path) -> JavaClient:
@@ -114,18 +90,9 @@ def test_clients_do_not_notice_killed_leaders(
     seconds_down: list[int],
     longest_ms: int,
 ) -> None:
-    for attempt in range(1, ATTEMPTS + 1):
-        folder = tmp_path / str(attempt)
-        folder.mkdir()
-        try:
-            with Cluster(folder) as cluster:
-                client = _client(version, cluster.name_server, folder)
-                check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
-        except SendsTimedOutError:
-            if attempt == ATTEMPTS or not _has_forgotten_a_connection(folder):
-                raise
-        else:
-            return
+    with Cluster(tmp_path) as cluster:
+        client = _client(version, cluster.name_server, tmp_path)
+        check_killed_leaders(cluster, client, producers, seconds_down, longest_ms)
 
 
 @pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
@@ -193,8 +160,6 @@ def _end(session: Session, producers: dict[str, str]) -> None:
     for name in producers:
         session.end(name)
         errors = [e["error"] for e in session.report.of("error", name)]
-        if any("timeout" in error.lower() for error in errors):
-            raise SendsTimedOutError(name, errors)
         seconds = enumerate(session.report.of("second", name))
         assert (errors, [(n, s["failed"]) for n, s in seconds if s["failed"]]) == ([], []), name
 
