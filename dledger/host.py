@@ -4,6 +4,7 @@ Simulations replace all of them.
 """
 
 import asyncio
+import logging
 import secrets
 import time
 from collections.abc import Callable
@@ -17,6 +18,8 @@ from ledgermq.base.clock import lease_ms, wall_ms
 
 from .disk import Disk, OsDisk
 from .worker import Worker
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -74,4 +77,6 @@ async def finish_in_thread(threads: Executor, function: Callable[..., T], *args:
         return await asyncio.shield(work)
     except asyncio.CancelledError:
         await asyncio.wait([work])
+        if not work.cancelled() and (error := work.exception()) is not None:
+            log.warning("a cancelled change of files has failed: %s", error)
         raise
