@@ -54,8 +54,13 @@ def members_in(entries: bytes) -> list[MemberList]:
     found: list[MemberList] = []
     if not may_have_internal(entries) or not _has_tag(entries):
         return found
+    name_at = entries.find(_INTERNAL)
     for at, header in entry.walk(entries):
-        record = entries[at + entry.HEADER_BYTES : at + header.size]
+        end = at + header.size
+        if not 0 <= name_at < end:
+            continue
+        name_at = entries.find(_INTERNAL, end)
+        record = entries[at + entry.HEADER_BYTES : end]
         if _has_tag(record) and peek_record(record).topic == _INTERNAL:
             op = decode_op(header.log_index, decode_record(record).body)
             if isinstance(op, MembersPut):

@@ -20,6 +20,7 @@ from ledgermq.broker.state.parts.log import MembersPut, Noop
 from ledgermq.broker.state.parts.topics import TopicPut
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.member_list import Member, MemberList, Members, configured
+from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.unit.broker.fakes import topic
 
 from .replicas import FakeLog
@@ -161,6 +162,18 @@ def test_stores_are_found_in_the_log_and_kept_in_snapshots(tmp_path: Path) -> No
     restored.restore(metadata.dump())
     assert (restored.newest_list, restored.members, restored.leader) == (stores, None, "n0")
     assert len(decode_rows(metadata.dump())) == len(decode_rows(Metadata().dump()))
+
+
+def test_every_list_is_found_among_messages_that_name_the_internal_topic(tmp_path: Path) -> None:
+    log = FakeLog(tmp_path)
+    log.apply(TopicPut(topic("T")))
+    for _ in range(2):
+        log.append("T", 0, b"plain")
+        log.append("T", 0, INTERNAL_TOPIC.encode() * 2 + b"\xa7members")
+        log.apply(MembersPut(THREE))
+        log.apply(MembersPut(THREE))
+    log.append("T", 0, b"plain")
+    assert [found.index for found in members_in(bytes(log.data))] == [3, 4, 7, 8]
 
 
 def test_lists_are_found_in_the_log_and_kept_in_snapshots(tmp_path: Path) -> None:
