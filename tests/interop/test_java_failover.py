@@ -31,9 +31,9 @@ GENEROUS_MS = 6000
 # A killed leader's connection ends differently when it has one request under way: old clients then
 # wait for the answer until the send's timeout.
 QUIET = {"quiet": "threads=1"}
-# When a machine is so slow that threads compete for a lost connection, the client itself forgets
-# sends on it, and they fail after 3 s.
-ALL_PRODUCERS = QUIET | {"busy": "threads=10,async=256"}
+# When threads compete for a lost connection, the client itself can forget the sends on it, and they
+# fail after 3 s. The driver corrects that race for the busy producer; the quiet one is unchanged.
+ALL_PRODUCERS = QUIET | {"busy": "threads=10,async=256,corrected=1"}
 # Position -> body; a position is a queue id and a queue offset.
 Messages = dict[tuple[str, str], str]
 
@@ -134,6 +134,7 @@ def check_killed_leaders(
             # Until it has caught up, the group cannot lose another node.
             end = _log_end(cluster.leader())
             wait_until(partial(_reaches, killed, end), 60, "the log to be complete")
+        print("forgotten connections:", len(session.report.of("forgotten", "busy")))
         _end(session, producers)
         for name, first in warm.items():
             later = session.report.of("second", name)[first:]

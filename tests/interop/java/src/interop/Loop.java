@@ -18,7 +18,8 @@ import org.apache.rocketmq.common.message.Message;
  *
  * <p>Options: those of {@link Sending}, and threads (10) that send synchronously; pause (ms after each
  * of their sends, 0); async (number of asynchronous sends that are kept in flight, 0); seconds (0:
- * until stopped); file (every acknowledged message: body, queue id, queue offset, see {@link Lines}).
+ * until stopped); file (every acknowledged message: body, queue id, queue offset, see {@link Lines});
+ * corrected (1: with {@link ForgottenRequests}, 0).
  */
 final class Loop {
     private final Step step;
@@ -48,6 +49,9 @@ final class Loop {
         Semaphore free = new Semaphore(inFlight);
         if (inFlight > 0) {
             senders.add(new Thread(() -> keepInFlight(free)));
+        }
+        if (step.number("corrected", 0) == 1) {
+            new Thread(() -> ForgottenRequests.watch(step, producer)).start();
         }
         senders.forEach(Thread::start);
         int seconds = step.number("seconds", 0);
