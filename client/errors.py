@@ -88,7 +88,8 @@ class NoLeader(ClientError):
         super().__init__(
             f"no leader for topic {topic} within {waited_ms} ms: {detail}",
             f"See which brokers run: mqadmin clusterList -n {shlex.quote(nameserver)};"
-            " a group needs a majority of its nodes to have a leader (BID 0)",
+            " a group needs a majority of its nodes to have a leader (BID 0), and their disks must"
+            " not be full",
         )
         self.topic = topic
 

@@ -372,10 +372,12 @@ class Gate:
         late = [h for h in self._held if h.deadline_ms <= now_ms]
         if late:
             self._keep([h for h in self._held if h.deadline_ms > now_ms])
+            # A leader with a full disk cannot write its first entry, so it never becomes ready.
+            cause = self._node.disk_refusal
             for held in late:
                 # After this code, Java clients of all versions send to another broker name.
                 is_send = held.command.code in _SEND_CODES
-                _refuse(held, ResponseCode.SYSTEM_ERROR if is_send else None)
+                _refuse(held, ResponseCode.SYSTEM_ERROR if is_send else None, cause)
         self.release()
 
     def _keep(self, held: Iterable[_Held]) -> None:
@@ -532,9 +534,10 @@ def _lost_leader(outcome: Outcome) -> bool:
     return outcome.code != ResponseCode.SUCCESS and (outcome.remark or "").startswith(NOT_LEADER)
 
 
-def _refuse(held: _Held, code: ResponseCode | None = None) -> None:
+def _refuse(held: _Held, code: ResponseCode | None, cause: str | None = None) -> None:
     error = not_leader()
-    held.connection.reply(held.command, response(code or error.code, error.remark))
+    remark = f"{error.remark}; {cause}" if cause else error.remark
+    held.connection.reply(held.command, response(code or error.code, remark))
 
 
 def _overload(held: _Held, reason: str) -> None:

@@ -132,6 +132,11 @@ class Node(BrokerNode):
             return None
         return _address_of(self.log, core.leader)
 
+    @property
+    @override
+    def disk_refusal(self) -> str | None:
+        return self._refuses()
+
     @override
     def require(self, feature: features.Feature) -> None:
         features.require(feature, self.log.members.announcements, self.metadata)

@@ -118,6 +118,11 @@ class BrokerNode(ABC):
         return None
 
     @property
+    def disk_refusal(self) -> str | None:
+        """Why the disk of a group's member accepts no messages; None if it does."""
+        return None
+
+    @property
     def pending_count(self) -> int:
         """The number of appends that wait for their response."""
         return self.pending.pending_count

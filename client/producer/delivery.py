@@ -162,6 +162,7 @@ class Delivery:
         "_queue",
         "_queue_of",
         "_refusals",
+        "_remark",
         "_sender",
         "_settled",
         "_task",
@@ -207,6 +208,7 @@ class Delivery:
         self._maybe_stored = False
         self._maybe_at: tuple[str, ...] = ()
         self._refusals = 0
+        self._remark = ""  # of the last refusal
         self._settled = False
 
     def start(self) -> None:
@@ -356,6 +358,8 @@ class Delivery:
         try:
             while not self._settled:
                 if failure is not None:
+                    if isinstance(failure.error, BrokerRefused):
+                        self._remark = failure.error.remark
                     await self._prepare_retry(failure)
                 failure = await self._try_once()
                 if failure is None:
@@ -448,7 +452,8 @@ class Delivery:
             if status is None:
                 return
             detail = f"{detail}; {status}"
-        if isinstance(failure.error, BrokerRefused) and not self._maybe_stored:
+        # GO_AWAY comes from a node that stops, and says nothing about the message.
+        if _code(failure) not in {None, ResponseCode.GO_AWAY} and not self._maybe_stored:
             raise failure.error
         raise self._timeout_error(detail)
 
@@ -460,6 +465,8 @@ class Delivery:
             routes.refresh_in_background(self._topic)
 
     def _timeout_error(self, detail: str) -> ClientError:
+        if self._remark not in detail:
+            detail = f"{detail}; an earlier attempt was refused: {self._remark}"
         if self._maybe_stored:
             return SendTimeout(self._topic, self._timeout_ms, detail, maybe_stored=True)
         names = self._sender.instance.name_servers.text

@@ -10,7 +10,7 @@ from ledgermq.client.errors import BrokerRefused, NoLeader, SendManyFailed, Send
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing import silence
-from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import response
 from ledgermq.remoting.headers.send import SendMessageRequestV2
 from tests.support import until
@@ -212,6 +212,19 @@ async def test_leader_busy_until_the_timeout_raises_its_refusal(producer, trio):
         await producer.send("T", b"x", timeout=0.3)
     assert caught.value.code == 2
     assert not caught.value.maybe_stored
+
+
+async def test_stopping_leader_without_successor_raises_no_leader(producer, trio):
+    trio.broker.refuse(SEND, ResponseCode.GO_AWAY, "this node stops")
+    with pytest.raises(NoLeader, match="this node stops"):
+        await producer.send("T", b"x", timeout=0.3)
+
+
+async def test_timeout_names_an_earlier_refusal(producer, trio):
+    replies = [response(ResponseCode.SERVICE_NOT_AVAILABLE, "the disk is full")]
+    trio.broker.hooks[SEND] = lambda _c, _r: replies.pop() if replies else None
+    with pytest.raises(SendTimeout, match="an earlier attempt was refused: the disk is full"):
+        await producer.send("T", b"x", timeout=1)
 
 
 async def test_does_not_retry_a_permanent_refusal(producer, trio):

@@ -228,6 +228,21 @@ async def test_lone_forwarded_send_follows_a_hand_over(tmp_path: Path) -> None:
         assert len(await pull_all(group, "T")) == 1
 
 
+async def test_send_that_waits_in_vain_names_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Brokers(tmp_path) as group:
+        await group.create_topic("T")
+        leader = await group.leader()
+        leader.gate.hold_ms = 50
+        with monkeypatch.context() as patch:
+            patch.setattr(Node, "takes_appends", False)
+            patch.setattr(leader.node, "_refuses", lambda: "the disk is full")
+            reply = await group.ask(leader, send_request("T"))
+    assert reply.remark.startswith("[NOT_LEADER]")
+    assert reply.remark.endswith("; the disk is full")
+
+
 async def test_a_leader_without_its_lease_does_not_tell_the_present_state(tmp_path: Path) -> None:
     async with Brokers(tmp_path) as group:
         await group.create_topic("T")
