@@ -132,6 +132,17 @@ def test_details_by_clicks(page: Page) -> None:
     expect(page.locator("pre.text")).to_have_text(MARKUP)
 
 
+def test_search_that_is_typed_before_the_scripts_arrive(page: Page) -> None:
+    held = []
+    page.route("**/live.js*", lambda route: held.append(route))  # noqa: PLW0108
+    page.get_by_role("link", name="Messages").click()
+    page.wait_for_url("**/messages", wait_until="commit")
+    page.get_by_placeholder("Topic").fill("Orders")
+    wait_until(lambda: page.wait_for_timeout(1) or held, 10, "the request for the script")
+    held[0].continue_()
+    page.get_by_role("cell", name=MARKUP).first.wait_for()
+
+
 def test_keyboard(page: Page) -> None:
     expect(page.locator("#live")).to_have_text("Live")
     page.keyboard.press("2")

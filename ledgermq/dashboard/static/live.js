@@ -14,6 +14,12 @@ export function keepCurrent() {
   main.addEventListener("close", () => waiting && show(waiting), true);
   main.addEventListener("input", chosen);
   main.addEventListener("submit", (event) => event.target.matches(".search") && event.preventDefault());
+  // The user may have typed before this script arrived.
+  for (const form of main.querySelectorAll(".search")) {
+    const served = form.cloneNode(true);
+    served.reset();
+    if (queryOf(form) !== queryOf(served)) chosen({ target: form });
+  }
 }
 
 function connect() {
@@ -73,8 +79,11 @@ function chosen(event) {
   if (!form) return;
   clearTimeout(timer);
   timer = setTimeout(() => {
-    const query = new URLSearchParams([...new FormData(form)].filter(([, value]) => value));
-    history.replaceState(null, "", `${location.pathname}?${query}`);
+    history.replaceState(null, "", `${location.pathname}?${queryOf(form)}`);
     connect();
   }, 150);
+}
+
+function queryOf(form) {
+  return new URLSearchParams([...new FormData(form)].filter(([, value]) => value)).toString();
 }
