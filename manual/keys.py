@@ -1,7 +1,7 @@
 """The rows of the tables of configuration keys."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from ledgermq.base.config.keys import Key, keys_of
 from ledgermq.base.config.values import show
@@ -16,34 +16,43 @@ from ledgermq.proxy.config import ProxyConfig
 def tables() -> dict[str, str]:
     """Return the rows of each table."""
     rows = {
-        "rocketmq": _broker_rows(ours=False),
-        "ours": _broker_rows(ours=True),
-        "namesrv": _name_server_rows(),
-        "proxy": _plain_rows(keys_of(ProxyConfig)),
-        "tls": _plain_rows(tls_settings.KEYS),
+        "rocketmq": _rows(_broker_cells(ours=False)),
+        "ours": _rows(_broker_cells(ours=True)),
+        "namesrv": _rows(_name_server_cells()),
+        "proxy": _rows(_plain_cells(keys_of(ProxyConfig))),
+        "tls": _rows(_plain_cells(tls_settings.KEYS)),
         "inert": _inert_rows(),
         "refused": _refused_rows(),
     }
     return {name: "".join(table).rstrip() for name, table in rows.items()}
 
 
-def _broker_rows(*, ours: bool) -> Iterator[str]:
+def _rows(cells_of_keys: Iterable[tuple[Key, str]]) -> Iterator[str]:
+    """Give keys with the same cells one row."""
+    names = defaultdict(list)
+    for k, cells in cells_of_keys:
+        names[cells].append(_name(k))
+    for cells, same in names.items():
+        yield f"| {', '.join(same)} | {cells} |\n"
+
+
+def _broker_cells(*, ours: bool) -> Iterator[tuple[Key, str]]:
     of_archive = keys_of(ArchiveKeys)  # a standalone broker does not start with an archive
     for field, k in KEYS.items():
         kinds = [kind for kind in ("group", "standalone") if kind not in k.inert]
         if k.ours == ours and kinds:
             where = kinds[0] if k.inert or field in of_archive else "both"
-            yield f"| {_name(k)} | {where} | {_live(k)} | {_default(k)} | {k.doc} |\n"
+            yield k, f"{where} | {_live(k)} | {_default(k)} | {k.doc}"
 
 
-def _name_server_rows() -> Iterator[str]:
+def _name_server_cells() -> Iterator[tuple[Key, str]]:
     for k in keys_of(NamesrvConfig).values():
-        yield f"| {_name(k)} | {_default(k)} | {_live(k)} | {k.doc} |\n"
+        yield k, f"{_default(k)} | {_live(k)} | {k.doc}"
 
 
-def _plain_rows(keys: Mapping[str, Key]) -> Iterator[str]:
+def _plain_cells(keys: Mapping[str, Key]) -> Iterator[tuple[Key, str]]:
     for k in keys.values():
-        yield f"| {_name(k)} | {_default(k)} | {k.doc} |\n"
+        yield k, f"{_default(k)} | {k.doc}"
 
 
 def _live(k: Key) -> str:
@@ -72,7 +81,7 @@ def _inert_rows() -> Iterator[str]:
 
 
 def _refused_rows() -> Iterator[str]:
-    for name, (harmless, means, instead) in sorted(RESTRICTIONS.items()):
+    for name, (harmless, means, _) in sorted(RESTRICTIONS.items()):
         if name not in FIELD_OF:
             accepted = f"`{harmless}`" if harmless else "none"
-            yield f"| `{name}` | {accepted} | {means} | {instead} |\n"
+            yield f"| `{name}` | {accepted} | {means} |\n"
