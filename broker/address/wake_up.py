@@ -118,11 +118,11 @@ class WakeUp:
         """Store a consumer's offsets: the Go client commits only the first queue that it drops."""
         broker = self._broker
         for queue, state in report.mq_table.items():
-            stored = broker.node.query_offset(group, queue.topic, queue.queue_id)
-            if queue.broker_name == broker.config.broker_name and state.commit_offset > (
-                stored or 0
-            ):
-                broker.commit_offsets(group, queue.topic, {queue.queue_id: state.commit_offset})
+            topic, queue_id, offset = queue.topic, queue.queue_id, state.commit_offset
+            is_own = queue.broker_name == broker.config.broker_name
+            has_moved = offset > (broker.node.query_offset(group, topic, queue_id) or 0)
+            if is_own and has_moved and broker.node.may_commit(topic, queue_id, offset):
+                broker.commit_offsets(group, topic, {queue_id: offset})
 
     async def _wake(self, group: str, client_id: str, lost: set[MessageQueue]) -> None:
         log.info("waking consumer %s of %s: %d of its pulls are lost", client_id, group, len(lost))

@@ -498,7 +498,7 @@ class Gate:
     def _apply_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         """Commit an offset that had to wait, unless the group has read further since."""
         known = self._node.query_offset(group, topic, queue_id)
-        if known is None or known < offset:
+        if (known is None or known < offset) and self._node.may_commit(topic, queue_id, offset):
             self._node.commit_offset(group, topic, queue_id, offset)
 
     async def close(self) -> None:

@@ -287,6 +287,23 @@ class BrokerNode(ABC):
 
     # --- consumer offsets ---------------------------------------------------------------------
 
+    def may_commit(self, topic: str, queue_id: int, offset: int) -> bool:
+        """Whether a consumer's offset may be stored; a follower leaves the decision to the leader.
+
+        An offset beyond the end is from before a restore, or from a deleted topic of the same name.
+        It would skip the messages that the queue gets until it reaches that offset. The same holds
+        for any offset in a topic that is being restored, because no consumer has read that one yet.
+        """
+        known = self.metadata.topics.get(topic)
+        if offset < 0 or (known is not None and not known.perm and known.is_restoring):
+            return False
+        if not self.ready:
+            return True
+        if known is None or not 0 <= queue_id < max(known.read_queue_nums, known.write_queue_nums):
+            return False
+        # The end includes pending appends: a follower may deliver them before this node does.
+        return offset <= self.pending.next_offset((topic, queue_id))
+
     def commit_offset(self, group: str, topic: str, queue_id: int, offset: int) -> None:
         """Store a consumer offset: `query_offset` returns it at once, the log gets it in a batch.
 

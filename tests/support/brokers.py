@@ -64,6 +64,9 @@ def behind_its_commits(app: BrokerApp) -> Iterator[None]:
 
 # Timeouts of a group with one member, which need not wait for others.
 ALONE: dict[str, Any] = {"election_timeout_min_ms": 100, "election_timeout_max_ms": 150}
+# Its lease then ends whenever the event loop stalls for 90 ms, and without a lease it corrects no
+# consumer's offset. Tests of such corrections take these timeouts.
+LONG_LEASE: dict[str, Any] = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 1050}
 
 
 def broker_config(folder: Path, peers: dict[str, tuple[str, int]], me: str, **more: Any) -> Any:

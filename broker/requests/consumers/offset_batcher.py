@@ -6,7 +6,6 @@ Invariant: the effect is that of the handler `update_offset`, which gets all unu
 
 from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.pull.rules import may_commit
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import ONEWAY_FLAG
 from ledgermq.remoting.connection import Connection
@@ -41,7 +40,7 @@ def store_offsets(
         if admits is not None and not admits(connection.remote, frame):
             break
         has_moved = node.query_offset(group, name, queue_id) != offset
-        if has_moved and may_commit(broker, name, queue_id, offset):
+        if has_moved and node.may_commit(name, queue_id, offset):
             node.commit_offset(group, name, queue_id, offset)
         at += 1
     return at

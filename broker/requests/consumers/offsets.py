@@ -5,13 +5,13 @@ from collections.abc import Iterator
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.pull.rules import may_commit
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
 from ledgermq.remoting.bodies.group import DelayOffsetTable
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
+from ledgermq.remoting.forwarding import CLIENT_FIELD, HOP_FIELD
 from ledgermq.remoting.headers.offset import (
     QueryConsumerOffsetRequest,
     QueryConsumerOffsetResponse,
@@ -60,21 +60,28 @@ def update_offset(
     """
     header = UpdateConsumerOffsetRequest.of(command)
     topics.refuse_internal(header.topic)
+    topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
     is_member = broker.clients.consumer_group(header.consumer_group) is not None
-    if not is_known or not (is_member or command.is_oneway):
-        return _set(broker, header, command)
-    _check_queue(broker, header)
-    if may_commit(broker, header.topic, header.queue_id, header.commit_offset):
+    # Only an operator may set an offset beyond the end.
+    is_operator = not is_member and not _is_from_consumer(command)
+    if is_operator or broker.node.may_commit(header.topic, header.queue_id, header.commit_offset):
+        if not is_known or not (is_member or command.is_oneway):
+            return _set(broker, header, command)
         broker.node.commit_offset(*_key(header), header.commit_offset)
     return _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
+
+
+def _is_from_consumer(command: RemotingCommand) -> bool:
+    """Whether no tool sends such a request; a new leader has no heartbeat of the consumer yet."""
+    came_with_pull = bool(command.field(HOP_FIELD)) and not command.field(CLIENT_FIELD)
+    return came_with_pull or command.is_oneway or command.language == "GO"
 
 
 async def _set(
     broker: RequestContext, header: UpdateConsumerOffsetRequest, command: RemotingCommand
 ) -> RemotingCommand:
     """Store the offset of a group without members, which may be new."""
-    _check_queue(broker, header)
     key = _key(header)
     await find_or_create(broker.node, broker.config, header.consumer_group)
     if header.commit_offset >= 0:
@@ -82,10 +89,6 @@ async def _set(
         async with broker.popped.overruled(lambda queue: queue == key):
             await broker.node.put_offsets({key: header.commit_offset})
     return await _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
-
-
-def _check_queue(broker: RequestContext, header: UpdateConsumerOffsetRequest) -> None:
-    topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
 
 
 def _key(header: UpdateConsumerOffsetRequest) -> tuple[str, str, int]:

@@ -32,7 +32,7 @@ from ledgermq.remoting.shared_limits import SMALL_BYTES
 from .batch_frames import Request, read_batch, read_pull
 from .pulls import Pull
 from .response import send_found
-from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms, may_commit
+from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms
 
 _CODES = frozenset({RequestCode.PULL_MESSAGE, RequestCode.LITE_PULL_MESSAGE})
 # After so many pulls the connection checks whether its share of the loop iteration is used up.
@@ -109,7 +109,8 @@ class _Batch(Struct, eq=False, gc=False):
             offsets = {
                 queue_id: offset
                 for (queue_id, _, offset, _, _), queue in zip(pulls, queues, strict=True)
-                if 0 <= offset <= queue.max_offset or may_commit(broker, topic, queue_id, offset)
+                if 0 <= offset <= queue.max_offset
+                or broker.node.may_commit(topic, queue_id, offset)
             }
             broker.commit_offsets(header.consumer_group, topic, offsets)
         if header.sys_flag & SUSPEND_BIT and self._are_plain(pulls):

@@ -34,7 +34,7 @@ from ledgermq.remoting.message.record import peek_record
 
 from .long_polling import HeldPull
 from .response import send_response
-from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms, may_commit
+from .rules import COMMIT_BIT, SUSPEND_BIT, CheckedPull, check_pull, hold_ms
 
 _AT_END = PullStatus.OFFSET_OVERFLOW_ONE
 _MOVED = (PullStatus.OFFSET_TOO_SMALL, PullStatus.OFFSET_OVERFLOW_BADLY)
@@ -78,7 +78,7 @@ def _start(
     checked = check_pull(broker, header, command.code)
     # Only now: when a held pull resumes, its offset may be outdated.
     topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
-    if header.sys_flag & COMMIT_BIT and may_commit(broker, topic, queue_id, offset):
+    if header.sys_flag & COMMIT_BIT and broker.node.may_commit(topic, queue_id, offset):
         broker.commit_offsets(header.consumer_group, topic, {queue_id: offset})
     return Pull(broker, connection, command, header, checked).run(connection, command)
 

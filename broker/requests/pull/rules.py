@@ -89,19 +89,6 @@ def check_pull(broker: RequestContext, header: PullMessageRequest, code: int) ->
     return CheckedPull(topic, group, codes, sql)
 
 
-def may_commit(broker: RequestContext, topic: str, queue_id: int, offset: int) -> bool:
-    """Whether a consumer's offset may be stored; a follower leaves the decision to the leader.
-
-    An offset beyond the end is from before a restore, or from a deleted topic of the same name. It
-    would skip the messages that the queue gets until it reaches that offset. The same holds for any
-    offset in a topic that is being restored, because no consumer has read that one yet.
-    """
-    known = broker.metadata.topics.get(topic)
-    if offset < 0 or (known is not None and not known.perm and known.is_restoring):
-        return False
-    return offset <= broker.reader.max_offset(topic, queue_id) or not broker.node.leads_surely
-
-
 def hold_ms(config: BrokerConfig, header: PullMessageRequest) -> int:
     """Return how long a pull waits for a message."""
     if config.long_polling_enable:

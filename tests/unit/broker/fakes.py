@@ -12,6 +12,7 @@ from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.pending_appends import PendingAppends
 from ledgermq.broker.requests.handlers import HANDLERS
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.metadata import Metadata
@@ -92,7 +93,8 @@ class FakeNode(BrokerNode):
     def __init__(self) -> None:
         unused: Any = None
         offsets = OffsetBuffer(1000, 1 << 20, may_write=lambda: self.ready, write=self._append_op)
-        super().__init__(BROKER, Metadata(), BrokerStats(lambda: 0, 0), unused, unused, offsets)
+        pending = PendingAppends(unused, queue_end=lambda *_: 100)
+        super().__init__(BROKER, Metadata(), BrokerStats(lambda: 0, 0), unused, pending, offsets)
         self.refusal: PeerError | None = None
         self.holds = False
         self.messages: list[OutgoingRecord] = []

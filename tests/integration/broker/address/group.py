@@ -46,11 +46,13 @@ class Consumer:
     Attributes:
         address: where it pulls and asks for members.
         queues: its state of each of its queues, by queue id.
+        positions: where it pulls, by queue id; 0 for the other queues.
         dropped: how many queues it has dropped.
         reports: how often it was asked for its state.
     """
 
-    def __init__(self, client_id, address, language="GO"):
+    def __init__(self, client_id, address, language="GO", positions=None):
+        self.positions = positions or {}
         self.client_id, self.address, self.language = client_id, address, language
         self.queues, self.dropped, self.reports = {}, 0, 0
         self.is_throttled = self.has_empty_reports = False
@@ -83,7 +85,8 @@ class Consumer:
             self.dropped += len(self.queues.keys() - share)
             for queue_id in share - self.queues.keys():
                 self.queues[queue_id] = ProcessQueueInfo(last_pull_timestamp=self.dropped)
-                self._spawn(self.ask(pull_request("T", 0, queue_id=queue_id, sys_flag=2)))
+                offset = self.positions.get(queue_id, 0)
+                self._spawn(self.ask(pull_request("T", offset, queue_id=queue_id, sys_flag=2)))
             self.queues = {queue_id: self.queues[queue_id] for queue_id in share}
 
     def _notified(self, _connection, _command):

@@ -29,11 +29,11 @@ async def join(group):
     """Return a function that starts consumers and waits until their pulls are held."""
     consumers = []
 
-    async def start(*kinds):
+    async def start(*kinds, positions=None):
         own = [app.config.address for app in group.apps.values()]
         for address, language in kinds:
             address = address or group.config("n0").group_address  # noqa: PLW2901
-            consumers.append(Consumer(f"client-{len(consumers)}", address, language))
+            consumers.append(Consumer(f"client-{len(consumers)}", address, language, positions))
         for consumer in consumers:
             # Rebalances wait, so that the shares are final from the start.
             await consumer._rebalancing.acquire()
@@ -65,9 +65,11 @@ async def end_of_watch(leader):
 
 @pytest.mark.thorough
 async def test_a_stalled_member_takes_its_queues_again_and_the_others_keep_theirs(group, join):
-    stalled, throttled, cpp = await join(("", "GO"), ("", "JAVA"), ("", "CPP"))
+    await asyncio.gather(*(group.send("T", queue_id=3) for _ in range(7)))
+    stalled, throttled, cpp = await join(("", "GO"), ("", "JAVA"), ("", "CPP"), positions={3: 7})
     throttled.is_throttled = True
     stalled.queues[3].commit_offset = 7
+    stalled.queues[0].commit_offset = 9  # from a deleted topic of this name
     leader = await kill_leader(group)
     await end_of_watch(leader)
     assert (
@@ -76,6 +78,7 @@ async def test_a_stalled_member_takes_its_queues_again_and_the_others_keep_their
     assert (stalled.dropped, throttled.dropped, cpp.dropped) == (2, 0, 0)
     assert cpp.reports == 0
     assert leader.node.query_offset("CG", "T", 3) == 7
+    assert leader.node.query_offset("CG", "T", 0) is None
     assert await stalled.members() == ["client-0", "client-1", "client-2"]
 
 

@@ -209,6 +209,7 @@ async def test_a_stop_loses_no_offset_of_an_answered_pull(tmp_path: Path) -> Non
     """A SIGTERM loses nothing."""
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T")
+        await asyncio.gather(*(group.send("T") for _ in range(2000)))
         leader = await group.leader()
         await group.followers()
         answered = 0
@@ -240,6 +241,7 @@ async def test_a_leader_that_does_not_read_costs_a_bounded_amount(
     async with Brokers(tmp_path, nodes=3) as group:
         await group.create_topic("T")
         follower = (await group.followers())[0]
+        await asyncio.gather(*(group.send("T") for _ in range(19)))  # what the consumer has read
         await group.send("T", app=follower)  # the link is open now
         link = follower.gate._link()
         assert link is not None
@@ -258,8 +260,8 @@ async def test_a_leader_that_does_not_read_costs_a_bounded_amount(
         await until(lambda: link.closed, what="the link to be cut off")
         await until(lambda: follower.gate._link() is not None, what="a new link")
         leader = await group.leader()
-        await until(lambda: leader.reader.max_offset("T", 0) == 21, what="the one-way sends")
+        await until(lambda: leader.reader.max_offset("T", 0) == 40, what="the one-way sends")
         await sender.close()
-        assert await group.send("T", app=follower) == 21
+        assert await group.send("T", app=follower) == 40
         await until(lambda: not follower.gate.busy, what="the offset to arrive")
         assert leader.node.query_offset("CG", "T", 0) == 19

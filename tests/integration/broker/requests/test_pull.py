@@ -23,7 +23,7 @@ from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records
 from ledgermq.remoting.names import INTERNAL_TOPIC
 from tests.support import until
-from tests.support.brokers import Brokers, behind_its_commits
+from tests.support.brokers import LONG_LEASE, Brokers, behind_its_commits
 from tests.support.requests import pull_request, send_request
 from tests.support.standalone import StandaloneBroker
 
@@ -101,7 +101,7 @@ async def test_found(tmp_path: Path, code: int) -> None:
 async def test_nothing_found(
     tmp_path: Path, messages: int, offset: int, code: int, remark: str, following: int
 ) -> None:
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
         app = await filled(group, messages)
         reply = await group.ask(app, pull_request("T", offset))
         assert (reply.code, reply.remark) == (code, remark)
@@ -427,7 +427,7 @@ async def test_without_long_polling_the_configured_time_is_the_limit(tmp_path: P
 
 
 async def test_pull_without_the_suspend_flag_is_not_held(tmp_path: Path) -> None:
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
         app = await filled(group)
         assert (await group.ask(app, waiting(5, sys_flag=SUBSCRIPTION))).code == 19
         assert (await group.ask(app, waiting(9))).code == 21  # nor one with a wrong offset
@@ -472,7 +472,7 @@ async def test_pull_with_large_unknown_fields_is_not_held(tmp_path: Path) -> Non
 
 
 async def test_topic_deleted_while_a_pull_is_held(tmp_path: Path) -> None:
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
         app = await filled(group)
         asking = asyncio.create_task(group.ask(app, waiting(5)))
         await held(app)
@@ -488,7 +488,7 @@ async def test_consumer_beyond_the_end_continues_at_the_stored_offset(
     tmp_path: Path, stored: int | None
 ) -> None:
     """As after a restore, or in a topic that was deleted and created again."""
-    async with Brokers(tmp_path) as group:
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
         app = await filled(group)
         if stored is not None:
             app.node.commit_offset("CG", "T", 0, stored)
