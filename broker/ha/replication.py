@@ -58,9 +58,10 @@ class Replication(BrokerService):
         committed = await committed_at(slaves, self._sign, self._security.client)
         own = from_table(dict(engine.node.offset_rows()))
         moved = {
-            # A slave may have messages that this master has lost.
-            key: min(offset, engine.reader.max_offset(*key[1:]))
+            key: offset
             for key, offset in ahead_of(own, committed).items()
+            # A higher one may be from a deleted topic of that name; see `BrokerNode.may_commit`.
+            if offset <= engine.reader.max_offset(*key[1:])
         }
         await engine.node.take_offsets(nested(moved))
 

@@ -244,7 +244,11 @@ class TablesCopier:
         self, address: str, group: str, topic: str, queue_id: int, offset: int
     ) -> None:
         header = UpdateConsumerOffsetRequest(
-            consumer_group=group, topic=topic, queue_id=queue_id, commit_offset=offset
+            consumer_group=group,
+            topic=topic,
+            queue_id=queue_id,
+            commit_offset=offset,
+            of_consumer=True,
         )
         command = request(RequestCode.UPDATE_CONSUMER_OFFSET, header.to_ext())
         reply = await self._client.request(address, command, _TIMEOUT_MS)

@@ -229,6 +229,7 @@ class QueueCalls(LeaderCalls):
             topic=queue.topic,
             queue_id=queue.queue_id,
             commit_offset=offset,
+            of_consumer=True,
         )
 
     async def _queue_offset(self, queue: MessageQueue, code: int, timeout_ms: int) -> int:

@@ -55,33 +55,38 @@ def update_offset(
 ) -> HandlerResult:
     """Store a consumer offset. Java clients send it one-way, others wait for the response.
 
-    Admin tools send it, too, for a group without members. They get the response once no failover
-    can undo the change. Members lose little: they commit again soon.
+    Admin tools send it, too, for a topic that no member reads. They get the response once no
+    failover can undo the change. Members lose little: they commit again soon.
     """
     header = UpdateConsumerOffsetRequest.of(command)
     topics.refuse_internal(header.topic)
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
-    is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
-    is_member = broker.clients.consumer_group(header.consumer_group) is not None
-    # Only an operator may set an offset beyond the end.
-    is_operator = not is_member and not _is_from_consumer(command)
-    if is_operator or broker.node.may_commit(header.topic, header.queue_id, header.commit_offset):
+    if not _is_from_consumer(broker, header, command):
+        return _set(broker, header, command)
+    if broker.node.may_commit(header.topic, header.queue_id, header.commit_offset):
+        is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
+        is_member = broker.clients.consumer_group(header.consumer_group) is not None
         if not is_known or not (is_member or command.is_oneway):
             return _set(broker, header, command)
         broker.node.commit_offset(*_key(header), header.commit_offset)
     return _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
 
 
-def _is_from_consumer(command: RemotingCommand) -> bool:
-    """Whether no tool sends such a request; a new leader has no heartbeat of the consumer yet."""
+def _is_from_consumer(
+    broker: RequestContext, header: UpdateConsumerOffsetRequest, command: RemotingCommand
+) -> bool:
+    """Whether a consumer commits the offset, and not a tool, which may set any offset."""
+    if broker.clients.subscription(header.consumer_group, header.topic) is not None:
+        return True
+    # A new leader has no heartbeat of the consumer yet, but no tool sends these requests.
     came_with_pull = bool(command.field(HOP_FIELD)) and not command.field(CLIENT_FIELD)
-    return came_with_pull or command.is_oneway or command.language == "GO"
+    return header.of_consumer or came_with_pull or command.is_oneway or command.language == "GO"
 
 
 async def _set(
     broker: RequestContext, header: UpdateConsumerOffsetRequest, command: RemotingCommand
 ) -> RemotingCommand:
-    """Store the offset of a group without members, which may be new."""
+    """Store an offset in the log, and then respond; the group may be new."""
     key = _key(header)
     await find_or_create(broker.node, broker.config, header.consumer_group)
     if header.commit_offset >= 0:

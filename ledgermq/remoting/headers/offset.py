@@ -13,12 +13,16 @@ class QueryConsumerOffsetRequest(Header):
 
 
 class UpdateConsumerOffsetRequest(Header):
-    """Code 15, one-way from Java clients."""
+    """Code 15, one-way from Java clients.
+
+    `of_consumer` is ledgermq's own: a consumer commits, not a tool. Other brokers ignore it.
+    """
 
     consumer_group: str
     topic: str
     queue_id: Int32
     commit_offset: Int64
+    of_consumer: bool | None = None
 
 
 class QueueOffsetRequest(Header):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Producer, SimpleConsumer, TransactionProducer
+from ledgermq import Admin, Producer, PullConsumer, SimpleConsumer, TransactionProducer
 from ledgermq.admin.commands import topic_restore
 from ledgermq.admin.move import draining
 from ledgermq.admin.restore import copies, target
@@ -102,6 +102,18 @@ async def test_a_deleted_topic_comes_back_with_its_offsets(shop):
     assert await stored(shop) == before
     assert [q.committed for q in await shop.admin.lag("stock")] == [q.committed for q in lag]
     assert await shop.queues() == {GROUP: 2}
+
+
+async def test_offsets_come_back_while_their_group_reads_another_topic(shop):
+    await shop.create("Other")
+    await fill(shop, 4)
+    await shop.admin.reset("stock", "T", "latest")
+    await shop.admin.delete_topic("T")
+    leader = await shop.groups[GROUP].leader()
+    async with PullConsumer("stock", "Other", nameserver=shop.name_server):
+        await until(lambda: leader.clients.subscription("stock", "Other"))
+        await shop.run("restoreTopic -t T --offsets")
+    assert [leader.node.query_offset("stock", "T", queue_id) for queue_id in (0, 1)] == [2, 2]
 
 
 @thorough

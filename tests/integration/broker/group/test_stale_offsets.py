@@ -8,6 +8,7 @@ import asyncio
 
 import pytest
 
+from ledgermq import PullConsumer
 from ledgermq.broker.state.service import Event
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
@@ -90,3 +91,17 @@ async def test_only_a_tool_sets_it_for_a_group_without_members(tmp_path, languag
         command.language = language
         reply = await group.ask(follower, command)
         assert (reply.code, leader.node.query_offset("CG", "T", 0)) == (0, stored)
+
+
+async def test_from_a_python_consumer_before_its_heartbeat(tmp_path):
+    async with Brokers(tmp_path, name_servers=1) as group:
+        await group.name_server()
+        leader = await fill(group)
+        address = await group.name_server()
+        async with PullConsumer("CG", "T", start="earliest", nameserver=address) as consumer:
+            await until(lambda: leader.clients.subscription("CG", "T"))
+            (queue,) = [queue for queue in consumer._member.assignments if queue.topic == "T"]
+            before = leader.node.query_offset("CG", "T", 0)
+            leader.clients.consumer_group("CG").subscriptions.clear()
+            await consumer._member.calls.commit(queue, STALE, 10_000)
+            assert leader.node.query_offset("CG", "T", 0) == before

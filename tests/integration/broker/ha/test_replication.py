@@ -474,6 +474,22 @@ async def test_a_master_that_no_slave_answers_gets_offsets_later(
     assert await offset_of(pair.master) == 3
 
 
+async def test_a_master_takes_no_offset_beyond_its_end_from_a_slave(pair: Pair) -> None:
+    """It is from a deleted topic of that name, and would skip the new one's messages."""
+    await pair.start()
+    await pair.master.create_topic("T")
+    await pair.master.fill(3)
+    await pair.master.commit(1)
+    await pair.same()
+    await pair.tables()
+    await pair.master.stop()
+    await pair.slave.commit(9)
+    await pair.master.start()
+    assert await offset_of(pair.master) == 1
+    await pair.tables()
+    assert await offset_of(pair.master) == 1
+
+
 async def test_a_topic_is_at_the_slave_with_its_first_message(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
