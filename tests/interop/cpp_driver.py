@@ -17,6 +17,9 @@ from rocketmq.client import Message, Producer, PushConsumer, SendStatus
 
 PATIENCE_S = 30
 SEND_PAUSE_S = 0.04
+# A send fails at once, without a request, while the client's heartbeat thread connects to a broker.
+# The first heartbeat comes 10 ms after the start; before the first send it knows no broker.
+FIRST_HEARTBEAT_S = 0.2
 
 
 class Step:
@@ -48,6 +51,7 @@ def send(step: Step) -> None:
     producer.set_namesrv_addr(step.name_server)
     _sign(producer)
     producer.start()
+    time.sleep(FIRST_HEARTBEAT_S)
     messages = [_message(step, i) for i in range(step.count)]
     match step.name:
         case "produce":
