@@ -145,6 +145,7 @@ class RequestContext(BrokerService):
         self.layouts.topic_changed(name)
         if name not in self.metadata.topics:
             self.layouts.stored.deleted(name)
+            self.clients.topic_deleted(name)
             # Their consumers return to offset 0, before a new topic of this name has messages.
             # Not at once: a leader trusts its queue ends only after it has applied the record.
             asyncio.get_running_loop().call_soon(self.polling.wake_topic, name)

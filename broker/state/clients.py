@@ -53,6 +53,8 @@ class ConsumerGroup(Generic[C]):
         consume_type: CONSUME_PASSIVELY (push), CONSUME_ACTIVELY (pull) or CONSUME_POP.
         fingerprint: of the last heartbeat; 0 for the usual form, which names all topics.
         pulled: next offset after the last pull, by topic and queue id.
+        outlived: the topics that were deleted while the group subscribed them, each with the
+            queues that the group has pulled from their beginning since.
     """
 
     members: dict[C, Member] = field(default_factory=dict)
@@ -63,6 +65,7 @@ class ConsumerGroup(Generic[C]):
     consume_from_where: str = "CONSUME_FROM_LAST_OFFSET"
     fingerprint: int | None = None
     pulled: dict[str, dict[int, int]] = field(default_factory=dict)
+    outlived: dict[str, set[int]] = field(default_factory=dict)
 
     def clients(self) -> dict[C, Member]:
         """Return each client once, see `_one_per_client`."""
@@ -300,6 +303,17 @@ class ClientTable(Generic[C]):
         known = self._consumers.get(group)
         if known is not None:
             known.pulled.setdefault(topic, {}).update(offsets)
+
+    def topic_deleted(self, topic: str) -> None:
+        """Mark the groups that may still hold offsets of the topic, and that commit to brokers."""
+        for group in self._consumers.values():
+            if topic in group.subscriptions and group.message_model == "CLUSTERING":
+                group.outlived[topic] = set()
+
+    def outlived(self, group: str, topic: str) -> set[int] | None:
+        """See `ConsumerGroup.outlived`; None if the group has not outlived such a topic."""
+        known = self._consumers.get(group)
+        return known.outlived.get(topic) if known else None
 
     # --- consumers of other nodes -------------------------------------------------------------
 

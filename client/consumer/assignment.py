@@ -152,6 +152,17 @@ class Assignment:
         if self._committing is None or self._committing.done():
             self._committing = self._instance.spawn(f"commit {self.queue}", commit())
 
+    async def checked_offset(self, queue: ProcessQueue, timeout_ms: int) -> int:
+        """Return the offset to commit; it is lower if the queue has lost the pulled messages.
+
+        A broker rejects an offset of a deleted topic only if the consumer stayed connected.
+        """
+        offset, last = queue.committable, queue.last
+        if last is None or not (self._connection is None or self._connection.closed):
+            return offset
+        later = await self._calls.search_offset(self.queue, last[1] + 1, timeout_ms)
+        return min(later, offset) if later <= last[0] else offset
+
     def reset(self, offset: int) -> None:
         """Continue at another offset; messages pulled before are not delivered or committed."""
         self.pause()
@@ -215,6 +226,7 @@ class Assignment:
         if target.connection is not self._connection or now_ms - self._continued_ms > _UNWATCHED_MS:
             if queue.last is not None:
                 offset = queue.last[0]
+                commit = commit if target.connection is self._connection else None
             elif self._continued_ms and commit is not None:
                 self._task = self._spawn(self._return_to_committed(queue))
                 return

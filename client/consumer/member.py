@@ -424,17 +424,17 @@ class Member:
             del self._leaving[assignment.queue]
 
     async def _commit_released(self, assignment: Assignment) -> None:
-        if (offset := self._committable(assignment)) is not None:
-            await self.calls.commit_oneway(assignment.queue, offset)
+        if (queue := assignment.process_queue) is not None:
+            with suppress(ClientError, PeerError):  # the next member repeats messages
+                offset = await assignment.checked_offset(queue, _COMMIT_TIMEOUT_MS)
+                await self.calls.commit_oneway(assignment.queue, offset)
 
     # --- offsets ------------------------------------------------------------------------------
 
-    def _committable(self, assignment: Assignment) -> int | None:
-        return None if assignment.process_queue is None else assignment.process_queue.committable
-
     def _offset_for_pull(self, assignment: Assignment) -> int | None:
         """Return the offset to commit with the next pull."""
-        return self._committable(assignment) if self._options.auto_commit else None
+        queue = assignment.process_queue
+        return queue.committable if queue is not None and self._options.auto_commit else None
 
     async def _commit_loop(self) -> None:
         while True:
@@ -465,7 +465,8 @@ class Member:
 
     async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
         queue = assignment.process_queue
-        if queue is not None and (offset := queue.committable) != queue.committed:
+        if queue is not None and queue.committable != queue.committed:
+            offset = await assignment.checked_offset(queue, timeout_ms)
             queue.committed = None  # a failed commit may be stored too
             await self.calls.commit(assignment.queue, offset, timeout_ms)
             queue.committed = offset
@@ -473,10 +474,11 @@ class Member:
     async def _commit_at_close(self, assignment: Assignment) -> None:
         if not self.ready.is_ordered:
             await self._give_back_overtaken(assignment)
-        offset = self._committable(assignment)
-        if offset is None:
+        if (queue := assignment.process_queue) is None:
             return
+        offset = queue.committable
         try:
+            offset = await assignment.checked_offset(queue, _COMMIT_TIMEOUT_MS)
             await self.calls.commit(assignment.queue, offset, _COMMIT_TIMEOUT_MS)
         except (ClientError, PeerError) as e:
             log.warning("%s: offset %d not committed: %s", assignment.queue, offset, e)

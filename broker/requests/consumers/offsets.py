@@ -19,6 +19,7 @@ from ledgermq.remoting.headers.offset import (
 )
 
 from .group_creation import find_or_create
+from .old_offsets import accepts_commit, begin_queue, has_old_offset
 
 _GO_ANSWER_DELAY_S = 0.1
 
@@ -37,7 +38,9 @@ def query_offset(
     topics.refuse_internal(header.topic)
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     offset = broker.node.query_offset(group, topic, queue_id)
-    if offset is None and header.set_zero_if_not_found is not False:
+    if has_old_offset(broker, group, topic, queue_id):
+        offset = broker.reader.min_offset(topic, queue_id)
+    elif offset is None and header.set_zero_if_not_found is not False:
         is_young = broker.reader.min_offset(topic, queue_id) <= 0
         if is_young and broker.reader.first_in_memory(topic, queue_id):
             offset = 0
@@ -63,12 +66,17 @@ def update_offset(
     topics.check_queue(broker.metadata.topics, header.topic, header.queue_id)
     if not _is_from_consumer(broker, header, command):
         return _set(broker, header, command)
-    if broker.node.may_commit(header.topic, header.queue_id, header.commit_offset):
+    key, offset = _key(header), header.commit_offset
+    if _came_with_pull(command) and has_old_offset(broker, *key):
+        # Another node has served the pull that begins the queue.
+        if offset <= broker.reader.min_offset(header.topic, header.queue_id):
+            begin_queue(broker, *key, offset)
+    elif accepts_commit(broker, *key, offset):
         is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
         is_member = broker.clients.consumer_group(header.consumer_group) is not None
         if not is_known or not (is_member or command.is_oneway):
             return _set(broker, header, command)
-        broker.node.commit_offset(*_key(header), header.commit_offset)
+        broker.node.commit_offset(*key, offset)
     return _answer_to_go() if command.language == "GO" else response(ResponseCode.SUCCESS)
 
 
@@ -79,8 +87,13 @@ def _is_from_consumer(
     if broker.clients.subscription(header.consumer_group, header.topic) is not None:
         return True
     # A new leader has no heartbeat of the consumer yet, but no tool sends these requests.
-    came_with_pull = bool(command.field(HOP_FIELD)) and not command.field(CLIENT_FIELD)
-    return header.of_consumer or came_with_pull or command.is_oneway or command.language == "GO"
+    is_marked = header.of_consumer or _came_with_pull(command)
+    return is_marked or command.is_oneway or command.language == "GO"
+
+
+def _came_with_pull(command: RemotingCommand) -> bool:
+    """Whether another node relays the offset of a pull that it has served."""
+    return bool(command.field(HOP_FIELD)) and not command.field(CLIENT_FIELD)
 
 
 async def _set(

@@ -19,6 +19,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.recent import BatchedPull, Found
 from ledgermq.broker.queues.consume_queue import ConsumeQueue
 from ledgermq.broker.queues.pulls import PullStatus
+from ledgermq.broker.requests.consumers.old_offsets import accepts_commit, has_old_offset
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.topics import find_group
 from ledgermq.remoting.acl.credentials import decode_head
@@ -104,15 +105,16 @@ class _Batch(Struct, eq=False, gc=False):
     def serve(self, pulls: list[BatchedPull]) -> None:
         """Commit the offsets of the pulls; then hold each, respond to it, or pass it on."""
         broker, header, topic = self.broker, self.header, self.header.topic
-        queues = broker.reader.queues_of(topic, pulls)
+        group, queues = header.consumer_group, broker.reader.queues_of(topic, pulls)
         if header.sys_flag & COMMIT_BIT:
+            is_usual = broker.clients.outlived(group, topic) is None
             offsets = {
                 queue_id: offset
                 for (queue_id, _, offset, _, _), queue in zip(pulls, queues, strict=True)
-                if 0 <= offset <= queue.max_offset
-                or broker.node.may_commit(topic, queue_id, offset)
+                if (is_usual and 0 <= offset <= queue.max_offset)
+                or accepts_commit(broker, group, topic, queue_id, offset)
             }
-            broker.commit_offsets(header.consumer_group, topic, offsets)
+            broker.commit_offsets(group, topic, offsets)
         if header.sys_flag & SUSPEND_BIT and self._are_plain(pulls):
             pulls = self._hold(pulls, queues)
         for pull in self._respond(pulls) if pulls else ():
@@ -120,9 +122,13 @@ class _Batch(Struct, eq=False, gc=False):
             self.connection.serve(command, self._continued(pull, command).run)
 
     def _are_plain(self, pulls: list[BatchedPull]) -> bool:
-        """Whether they have no filter, none must stop at a cut, and this node does not stop."""
+        """Whether none has a filter, an old offset or a cut ahead, and this node does not stop."""
         broker, group, name = self.broker, self.header.consumer_group, self.header.topic
         if self.checked.has_filter or broker.node.service.refuses:
+            return False
+        if broker.clients.outlived(group, name) is not None and any(
+            has_old_offset(broker, group, name, queue_id) for queue_id, _, _, _, _ in pulls
+        ):
             return False
         # The layout may have changed while the pulls were held.
         if broker.metadata.topics.get(name, self.checked.topic).stored_layout is UNSET:

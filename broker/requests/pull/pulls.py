@@ -19,6 +19,11 @@ from ledgermq.broker.queues.pulls import (
     sql_limits,
     stop_at,
 )
+from ledgermq.broker.requests.consumers.old_offsets import (
+    accepts_commit,
+    begin_queue,
+    has_old_offset,
+)
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
@@ -77,9 +82,10 @@ def _start(
 ) -> Rest:
     checked = check_pull(broker, header, command.code)
     # Only now: when a held pull resumes, its offset may be outdated.
-    topic, queue_id, offset = header.topic, header.queue_id, header.commit_offset
-    if header.sys_flag & COMMIT_BIT and broker.node.may_commit(topic, queue_id, offset):
-        broker.commit_offsets(header.consumer_group, topic, {queue_id: offset})
+    group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    offset = header.commit_offset
+    if header.sys_flag & COMMIT_BIT and accepts_commit(broker, group, topic, queue_id, offset):
+        broker.commit_offsets(group, topic, {queue_id: offset})
     return Pull(broker, connection, command, header, checked).run(connection, command)
 
 
@@ -126,9 +132,18 @@ class Pull:
             # with the connection, and Go, C++ and Java 4 would wait 30 s. After an error they
             # pause first.
             raise PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, "this node stops; pull again")
+        group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+        if has_old_offset(broker, group, topic, queue_id):
+            first = broker.reader.min_offset(topic, queue_id)
+            if self._offset > first:
+                end = broker.reader.max_offset(topic, queue_id)
+                moved = PullResult(PullStatus.OFFSET_OVERFLOW_BADLY, [], first, first, end)
+                self._respond(ResponseCode.PULL_OFFSET_MOVED, moved, b"")
+                return None
+            begin_queue(broker, group, topic, queue_id, first)
         count, size = self._scan_limits()
         found = broker.reader.find(
-            header.topic, header.queue_id, self._offset,
+            topic, queue_id, self._offset,
             max_count=count, max_bytes=size, codes=self._checked.codes,
         )  # fmt: skip
         return self._find_in_thread() if found is None else self._read(found)

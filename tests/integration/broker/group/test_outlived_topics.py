@@ -1,0 +1,140 @@
+"""A consumer that outlives its topic skips no message of a new topic of that name.
+
+Its backlog is full, so that it has no pull in flight, and the new queue has passed its offset.
+"""
+
+import asyncio
+
+import pytest
+
+from ledgermq import PullConsumer
+from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import request
+from tests.support import until
+from tests.support.brokers import LONG_LEASE, Brokers
+from tests.support.requests import pull_request
+
+COMMIT, SUSPEND, SUBSCRIPTION = 1, 2, 4
+OLD, END = 5, 9
+QUEUE = {"consumerGroup": "CG", "topic": "T", "queueId": "0"}
+
+
+async def create(group, count):
+    await group.create_topic("T")
+    await asyncio.gather(*(group.send("T") for _ in range(count)))
+    await group.same_metadata()
+    await until(
+        lambda: all(a.engine.reader.max_offset("T", 0) == count for a in group.apps.values())
+    )
+
+
+async def join(group, model="CLUSTERING"):
+    consumer = ConsumerData(
+        group_name="CG", message_model=model, subscription_data_set=[SubscriptionData(topic="T")]
+    )
+    body = HeartbeatData(client_id="c", consumer_data_set=[consumer]).encode(standard=True)
+    await group.followers()
+    for app in list(group.apps.values()):
+        assert (await group.ask(app, request(RequestCode.HEART_BEAT, {}, body))).code == 0
+
+
+async def outlive(group, model="CLUSTERING"):
+    await create(group, OLD)
+    await join(group, model)
+    await group.delete_topic("T")
+    await create(group, END)
+
+
+async def pull(group, app, offset, commit=None):
+    flag = SUBSCRIPTION | (0 if commit is None else COMMIT)
+    command = pull_request("T", offset, sys_flag=flag, commit_offset=commit or 0, max_msg_nums=2)
+    reply = await group.ask(app, command)
+    return reply.code, int(reply.ext["nextBeginOffset"])
+
+
+async def commit(group, app, offset):
+    fields = QUEUE | {"commitOffset": str(offset)}
+    assert (await group.ask(app, request(RequestCode.UPDATE_CONSUMER_OFFSET, fields))).code == 0
+
+
+def stored(app):
+    return app.node.query_offset("CG", "T", 0)
+
+
+@pytest.mark.parametrize("where", ["leader", "follower", "next leader"])
+async def test_it_returns_to_the_beginning(tmp_path, where):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        if where == "next leader":
+            await group.crash((await group.leader()).config.dleger_self_id)
+        leader, follower = await group.leader(), (await group.followers())[0]
+        app = follower if where == "follower" else leader
+        for offset in (0, OLD):
+            await commit(group, app, offset)
+            assert await pull(group, app, OLD, offset) == (ResponseCode.PULL_OFFSET_MOVED, 0)
+        assert stored(leader) is None
+        query = QUEUE | {"setZeroIfNotFound": "false"}
+        reply = await group.ask(app, request(RequestCode.QUERY_CONSUMER_OFFSET, query))
+        assert reply.ext["offset"] == "0"
+
+        assert await pull(group, app, 0) == (0, 2)
+        assert await pull(group, app, 2) == (0, 4)
+        await until(lambda: stored(leader) == stored(follower) == 0)
+        for other in (leader, follower):
+            assert await pull(group, other, 4) == (0, 6)
+        await commit(group, app, 6)
+        assert stored(leader) == 6
+
+
+async def test_a_pull_that_waits_at_the_beginning_reads_each_message_once(tmp_path):
+    """Only a pull with a SQL92 filter stays held when its topic is deleted."""
+    async with Brokers(tmp_path, enable_property_filter=True, **LONG_LEASE) as group:
+        await create(group, 0)
+        await join(group)
+        leader = await group.leader()
+        sql = {"expression_type": "SQL92", "subscription": "a IS NULL"}
+        command = pull_request("T", 0, sys_flag=SUSPEND | SUBSCRIPTION, **sql)
+        held = asyncio.create_task(group.ask(leader, command))
+        await until(lambda: leader.requests.polling.holds("CG", "T", 0))
+        await group.delete_topic("T")
+        await create(group, END)
+        assert (await held).code == 0
+        assert await pull(group, leader, 1) == (0, 3)
+
+
+async def test_a_group_that_joins_later_starts_where_it_likes(tmp_path):
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
+        await create(group, OLD)
+        await group.delete_topic("T")
+        await create(group, END)
+        await join(group)
+        assert await pull(group, await group.leader(), OLD) == (0, OLD + 2)
+
+
+async def test_a_broadcasting_group_gets_no_offset(tmp_path):
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
+        await outlive(group, "BROADCASTING")
+        leader = await group.leader()
+        assert await pull(group, leader, 0) == (0, 2)
+        assert stored(leader) is None
+
+
+@pytest.mark.parametrize("is_replaced", [True, False])
+@pytest.mark.parametrize("restarts", [True, False])
+async def test_commit_of_a_python_consumer(tmp_path, restarts, is_replaced):
+    """After a restart the broker does not know that the consumer outlived the topic."""
+    async with Brokers(tmp_path, name_servers=1, **LONG_LEASE) as group:
+        address = await group.name_server()
+        await create(group, 100)
+        options = {"start": "earliest", "nameserver": address, "max_cached_messages": 10}
+        async with PullConsumer("CG", "T", **options) as consumer:
+            assert len(await consumer.poll(max=OLD, timeout=10)) == OLD
+            if is_replaced:
+                await group.delete_topic("T")
+                await create(group, END)
+            if restarts:
+                await group.stop()
+                await group.start()
+            await consumer.commit()
+            assert (stored(await group.leader()) or 0) == (0 if is_replaced else OLD)
