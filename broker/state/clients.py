@@ -54,7 +54,7 @@ class ConsumerGroup(Generic[C]):
         fingerprint: of the last heartbeat; 0 for the usual form, which names all topics.
         pulled: next offset after the last pull, by topic and queue id.
         outlived: the topics that were deleted while the group subscribed them, each with the
-            queues that the group has pulled from their beginning since.
+            queues that the group has begun since; see `old_offsets.py`.
     """
 
     members: dict[C, Member] = field(default_factory=dict)
@@ -93,6 +93,8 @@ class ClientTable(Generic[C]):
         inherited: consumers that another node has reported, and that have sent this node no
             heartbeat yet. Their key in a group is the client id.
         hidden: group and client id of the consumers that must drop their queues, see `shown_ids`.
+        abandoned: consumer groups whose last member has left, each with a topic that it had
+            outlived. The caller empties the list.
         senders: the language of each connection that has sent a message. A producer's first
             heartbeat may come 30 s after its first message.
     """
@@ -100,6 +102,7 @@ class ClientTable(Generic[C]):
     def __init__(self) -> None:
         self.inherited: dict[str, ConsumerGroup[str]] = {}
         self.hidden: set[tuple[str, str]] = set()
+        self.abandoned: list[tuple[str, str]] = []
         self.senders: dict[C, str] = {}
         self._consumers: dict[str, ConsumerGroup[C]] = {}
         self._producers: dict[str, dict[C, Member]] = {}
@@ -458,6 +461,7 @@ class ClientTable(Generic[C]):
             return False
         if not group.members:
             del self._consumers[name]
+            self.abandoned += [(name, t) for t in group.outlived if t in group.subscriptions]
         return True
 
 

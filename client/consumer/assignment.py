@@ -163,6 +163,10 @@ class Assignment:
         later = await self._calls.search_offset(self.queue, last[1] + 1, timeout_ms)
         return min(later, offset) if later <= last[0] else offset
 
+    def check_again(self) -> None:
+        """Let the next pull or commit check that the queue still has the pulled messages."""
+        self._connection = None
+
     def reset(self, offset: int) -> None:
         """Continue at another offset; messages pulled before are not delivered or committed."""
         self.pause()

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Self
 
+from ledgermq.base.override import override
 from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.connection.signing import keys_of
@@ -76,6 +77,11 @@ class PullConsumer(QueueReads):
             f'PullConsumer "{group}"', group, topics, nameserver, options
         )
         super().__init__(member.instance, member.calls, to_ms("timeout", timeout))
+
+    @override
+    def _before_read(self, queue: MessageQueue) -> None:
+        if (assignment := self._member.assignments.get(queue)) is not None:
+            assignment.check_again()  # the broker takes this pull for the group's
 
     @property
     def stats(self) -> ConsumerStats:

@@ -41,6 +41,9 @@ class QueueReads(ABC):
 
     __aenter__, __aexit__ = enter, leave
 
+    def _before_read(self, queue: MessageQueue) -> None:  # noqa: B027 (a `Reader` has no group)
+        """Prepare for a pull that is not that of an assigned queue."""
+
     async def queues(self, topic: str, *, timeout: Seconds | None = None) -> list[MessageQueue]:
         """Return the readable queues of a topic.
 
@@ -80,6 +83,7 @@ class QueueReads(ABC):
         suspend_ms = to_ms("timeout", timeout, least_ms=0)
         expression, kind = (tags, TAG) if sql is None else (sql, SQL)
         subscription = Subscription(queue.topic, expression, wall_ms(), kind)
+        self._before_read(queue)
         reply = await self._calls.pull(
             queue,
             offset,

@@ -64,10 +64,25 @@ class ClientManager:
 
     def notify(self, change: HeartbeatChange) -> None:
         """Schedule a rebalance notification to all members of the changed consumer groups."""
+        while self.clients.abandoned:
+            self._keep_beginning(*self.clients.abandoned.pop())
         for group in filter(self.may_notify, change.changed_groups):
             if not self.changed_groups:
                 asyncio.get_running_loop().call_later(_NOTIFY_S, self._notify_members)
             self.changed_groups[group] = None
+
+    def _keep_beginning(self, group: str, topic: str) -> None:
+        """Store offset 0 in the queues that the group has not begun; see `old_offsets.py`.
+
+        The group's commits were rejected, so its next member might start at the end.
+        """
+        node, known = self.node, self.node.metadata.topics.get(topic)
+        if known is None or known.is_restoring or not node.takes_appends:
+            return
+        if group in node.metadata.groups:
+            queues = range(known.read_queue_nums)
+            unread = (q for q in queues if node.query_offset(group, topic, q) is None)
+            node.commit_offsets(group, topic, dict.fromkeys(unread, 0))
 
     def may_notify(self, group: str) -> bool:
         """Whether the broker's and the consumer group's settings allow notifications."""

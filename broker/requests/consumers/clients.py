@@ -69,12 +69,12 @@ def unregister(
         header.consumer_group, header.client_id or ""
     ):
         change.changed_groups.append(header.consumer_group)
+    broker.manager.notify(change)
     if header.consumer_group:
         # The member's last commits should survive a failover, since it will not repeat them.
         broker.node.flush_offsets()
     # Several clients may share a connection.
     connection.unregistered = not broker.clients.has_member(connection)
-    broker.manager.notify(change)
     return response(ResponseCode.SUCCESS)
 
 

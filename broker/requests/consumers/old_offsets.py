@@ -13,7 +13,10 @@ def has_old_offset(broker: RequestContext, group: str, topic: str, queue_id: int
     begun = broker.clients.outlived(group, topic)
     if begun is None or queue_id in begun:
         return False
-    return broker.node.query_offset(group, topic, queue_id) is None
+    if broker.node.query_offset(group, topic, queue_id) is None:
+        return True
+    begun.add(queue_id)  # even if an operator removes the offset later
+    return False
 
 
 def begin_queue(broker: RequestContext, group: str, topic: str, queue_id: int, first: int) -> None:

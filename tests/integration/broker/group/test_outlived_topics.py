@@ -138,3 +138,34 @@ async def test_commit_of_a_python_consumer(tmp_path, restarts, is_replaced):
                 await group.start()
             await consumer.commit()
             assert (stored(await group.leader()) or 0) == (0 if is_replaced else OLD)
+
+
+@pytest.mark.parametrize("reads", [False, True])
+async def test_the_next_member_starts_at_the_beginning(tmp_path, reads):
+    """Without a stored offset it would start at the end. A `read` looks like the group's pull."""
+    async with Brokers(tmp_path, name_servers=1, **LONG_LEASE) as group:
+        address = await group.name_server()
+        await create(group, 100)
+        options = {"start": "earliest", "nameserver": address, "max_cached_messages": 10}
+        async with PullConsumer("CG", "T", **options) as consumer:
+            assert len(await consumer.poll(max=OLD, timeout=10)) == OLD
+            await group.delete_topic("T")
+            await create(group, END)
+            if reads:
+                await consumer.read((await consumer.queues("T"))[0], 0)
+            await consumer.commit()
+        leader = await group.leader()
+        await until(lambda: leader.clients.consumer_group("CG") is None)
+        assert stored(leader) == 0
+
+
+async def test_removed_offsets_do_not_return_it_again(tmp_path):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        leader, follower = await group.leader(), (await group.followers())[0]
+        await pull(group, leader, 0)
+        await until(lambda: stored(follower) == 0)
+        assert await pull(group, follower, 2) == (0, 4)
+        await leader.node.delete_group("CG", clean_offsets=True)
+        await until(lambda: stored(follower) is None)
+        assert await pull(group, follower, 4) == (0, 6)
