@@ -328,7 +328,10 @@ class GroupMembers:
 
         A learner cannot lead, and the voters of an older list do not ask it for its vote.
         """
-        return any(found.members[peer].votes for peer, found in self._peers.inviting.items())
+        return any(
+            found.members[peer].votes and self._peers.still_has(peer, found)
+            for peer, found in self._peers.inviting.items()
+        )
 
     @property
     def logged(self) -> Members:

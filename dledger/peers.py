@@ -261,6 +261,11 @@ class Peers:
         """The members whose release does not bind stores, by their last greetings."""
         return {peer for peer, greeting in self._greeted.items() if not greeting.can_bind}
 
+    def still_has(self, peer: NodeId, announced: MemberList) -> bool:
+        """Whether a member's last greeting names this list or a newer one; damage can remove it."""
+        greeting = self._greeted.get(peer)
+        return greeting is not None and greeting.version >= (announced.term, announced.index)
+
     def _died(self, peer: NodeId) -> None:
         """Drop a dead peer's connections: their unread data must not look like a living peer."""
         for channel in Channel:

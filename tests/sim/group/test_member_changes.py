@@ -15,6 +15,7 @@ from .calm import QUIET, Calm
 from .faults import Trouble
 from .faults_disk import _lose_power
 from .member import Member
+from .operator import asks_for_bootstrap
 
 
 @contextmanager
@@ -128,3 +129,21 @@ def test_leader_loses_power_at_the_promotion_in_a_replacement(is_dead: bool) -> 
         calm.wait(10 * S)
         net.heal()
         assert calm.group.world.run_until(lambda: calm.leader.whole, 10 * S)
+
+
+def test_bootstrap_is_advised_after_a_voter_loses_the_list_that_it_announced() -> None:
+    with calm_group(sync_flush=False) as calm:
+        (voter, third), world = calm.followers, calm.group.world
+        advance(calm, None, third)
+        calm.wait(2 * S)
+        third.end()
+        world.net.cut(calm.leader.name, voter.name)
+        advance(calm, third, None)
+        world.net.reset(calm.leader.name, voter.name)
+        world.net.heal()
+        assert world.run_until(lambda: voter.replica.log.members.is_outdated, 1 * S)
+        _lose_power(Trouble(calm.group, calm.group.rng), calm.leader, Loss.LOST)
+        calm.leader.start()
+        calm.wait(10 * S)
+        assert calm.leader.replica.log.core.standing is Standing.DAMAGED
+        assert asks_for_bootstrap(voter)
