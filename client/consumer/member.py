@@ -8,7 +8,7 @@ from functools import partial
 from time import monotonic
 from typing import NamedTuple
 
-from ledgermq.base.clock import wall_ms
+from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import wait_up_to
@@ -466,9 +466,10 @@ class Member:
     async def _commit_one(self, assignment: Assignment, timeout_ms: int) -> None:
         queue = assignment.process_queue
         if queue is not None and queue.committable != queue.committed:
+            deadline_ms = mono_ms() + timeout_ms
             offset = await assignment.checked_offset(queue, timeout_ms)
             queue.committed = None  # a failed commit may be stored too
-            await self.calls.commit(assignment.queue, offset, timeout_ms)
+            await self.calls.commit(assignment.queue, offset, max(deadline_ms - mono_ms(), 1))
             queue.committed = offset
 
     async def _commit_at_close(self, assignment: Assignment) -> None:
@@ -476,12 +477,11 @@ class Member:
             await self._give_back_overtaken(assignment)
         if (queue := assignment.process_queue) is None:
             return
-        offset = queue.committable
+        queue.committed = None  # repeat the last commit, which a failover may have lost
         try:
-            offset = await assignment.checked_offset(queue, _COMMIT_TIMEOUT_MS)
-            await self.calls.commit(assignment.queue, offset, _COMMIT_TIMEOUT_MS)
+            await self._commit_one(assignment, _COMMIT_TIMEOUT_MS)
         except (ClientError, PeerError) as e:
-            log.warning("%s: offset %d not committed: %s", assignment.queue, offset, e)
+            log.warning("%s: offset %d not committed: %s", assignment.queue, queue.committable, e)
 
     async def _give_back_overtaken(self, assignment: Assignment) -> None:
         """Have the broker store again what is unfinished, so that the commit can pass it."""

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from ledgermq.client.consumer import member as member_module
+from ledgermq.client.consumer.assignment import Assignment
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.errors import (
     BrokerRefused,
@@ -187,6 +188,23 @@ class TestCommit:
             cluster.broker.silent.add(COMMIT)
             with pytest.raises(RequestFailed, match="commit offset"):
                 await c.commit(timeout=0.15)
+
+    async def test_check_and_commit_share_the_timeout(self, cluster, monkeypatch):
+        async def slow_check(_assignment, queue, _timeout_ms):
+            await asyncio.sleep(0.2)
+            return queue.committable
+
+        async def commit(_queue, _offset, timeout_ms):
+            timeouts_ms.append(timeout_ms)
+
+        timeouts_ms = []
+        cluster.put("T", 0, b"x")
+        async with consumer(cluster) as c:
+            await poll_all(c, 1)
+            monkeypatch.setattr(Assignment, "checked_offset", slow_check)
+            monkeypatch.setattr(c._member.calls, "commit", commit)
+            await c.commit(timeout=1)
+            assert 0 < max(timeouts_ms) <= 801
 
 
 class TestSingleQueues:
