@@ -8,7 +8,7 @@ from functools import partial
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.iteration_limit import IterationLimit, sweep
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
@@ -64,8 +64,9 @@ class ClientManager:
 
     def notify(self, change: HeartbeatChange) -> None:
         """Schedule a rebalance notification to all members of the changed consumer groups."""
-        while self.clients.abandoned:
-            self._keep_beginning(*self.clients.abandoned.pop())
+        if self.clients.abandoned:
+            abandoned, self.clients.abandoned = self.clients.abandoned, []
+            sweep(abandoned, lambda names: self._keep_beginning(*names))
         for group in filter(self.may_notify, change.changed_groups):
             if not self.changed_groups:
                 asyncio.get_running_loop().call_later(_NOTIFY_S, self._notify_members)

@@ -29,11 +29,13 @@ async def create(group, count):
     )
 
 
-async def join(group, model="CLUSTERING"):
-    consumer = ConsumerData(
-        group_name="CG", message_model=model, subscription_data_set=[SubscriptionData(topic="T")]
-    )
-    body = HeartbeatData(client_id="c", consumer_data_set=[consumer]).encode(standard=True)
+async def join(group, model="CLUSTERING", names=("CG",)):
+    topics = [SubscriptionData(topic="T")]
+    consumers = [
+        ConsumerData(group_name=name, message_model=model, subscription_data_set=topics)
+        for name in names
+    ]
+    body = HeartbeatData(client_id="c", consumer_data_set=consumers).encode(standard=True)
     await group.followers()
     for app in list(group.apps.values()):
         assert (await group.ask(app, request(RequestCode.HEART_BEAT, {}, body))).code == 0
@@ -157,6 +159,25 @@ async def test_the_next_member_starts_at_the_beginning(tmp_path, reads):
         leader = await group.leader()
         await until(lambda: leader.clients.consumer_group("CG") is None)
         assert stored(leader) == 0
+
+
+async def test_many_groups_that_leave_at_once_get_their_offsets_in_several_steps(tmp_path):
+    names = [f"G{i}" for i in range(250)]
+    async with Brokers(tmp_path, **LONG_LEASE) as group:
+        await create(group, OLD)
+        await join(group, names=names)
+        leader = await group.leader()
+        await until(lambda: leader.node.metadata.groups.keys() >= {*names})
+        await group.delete_topic("T")
+        await create(group, END)
+
+        def count():
+            return sum(leader.node.query_offset(name, "T", 0) == 0 for name in names)
+
+        (connection,) = leader.clients.consumer_connections("G0")
+        leader.requests.manager.connection_closed(connection)
+        assert 0 < count() < len(names)
+        await until(lambda: count() == len(names))
 
 
 async def test_removed_offsets_do_not_return_it_again(tmp_path):
