@@ -381,6 +381,7 @@ def _on_durable(s: RaftState, e: Durable) -> None:
     s.durable = index
     if s.role is Role.LEADER:
         replication.evaluate_commit(s)
+        transfer.proceed(s)
     else:
         follower.on_durable(s)
 

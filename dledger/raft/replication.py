@@ -218,14 +218,9 @@ def evaluate_commit(s: RaftState) -> None:
     admission.admit(s, again=False)
 
 
-def held_by_quorum(s: RaftState) -> int:
-    """Return the highest index that a quorum has on disk."""
-    return s.reached(s.durable, lambda p: p.match)
-
-
 def _commit(s: RaftState) -> bool:
     """Commit entries; return whether an entry of the current term and list is committed."""
-    index = held_by_quorum(s)
+    index = s.held_by_quorum()
     if index < s.first_to_commit:
         return False
     s.advance_commit(index)

@@ -242,6 +242,10 @@ class RaftState:
             return quorum_value((value for _, value in claims), self.config.quorum)
         return group_value(claims, self.config.quorum)
 
+    def held_by_quorum(self) -> int:
+        """Leader: return the highest index that a quorum has on disk."""
+        return self.reached(self.durable, lambda p: p.match)
+
     @property
     def barred(self) -> bool:
         """Whether this member must leave leadership to others; see `bar`."""

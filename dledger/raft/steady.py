@@ -13,7 +13,6 @@ from ledgermq.dledger.ids import NONE, NodeId, Standing
 
 from .effects import Role
 from .progress import Phase
-from .replication import held_by_quorum
 from .state import RaftState
 
 
@@ -118,7 +117,7 @@ def state_of_leader(s: RaftState) -> LeaderSteadyState | None:
         counts = is_member and peer in s.config.voters
         session = p.session if p.linked else None
         followers.append(FollowerProgress(peer, session, p.match, p.in_flight_bytes, counts))
-    if sum(f.counts for f in followers) + 1 < s.config.quorum or held_by_quorum(s) > s.commit:
+    if sum(f.counts for f in followers) + 1 < s.config.quorum or s.held_by_quorum() > s.commit:
         return None
     return LeaderSteadyState(
         s.term,
@@ -175,7 +174,7 @@ def _end_leading(s: RaftState, steady: Leading) -> None:
         p.match, p.next = match, steady.last_index + 1
         p.in_flight = deque([(steady.last_index, in_flight_bytes)] if in_flight_bytes else ())
         p.in_flight_bytes = in_flight_bytes
-    _commit(s, steady, held_by_quorum(s))
+    _commit(s, steady, s.held_by_quorum())
 
 
 def _end_following(s: RaftState, steady: Following) -> None:

@@ -77,9 +77,12 @@ def _can_take_over(s: RaftState, p: Progress) -> bool:
 
 
 def proceed(s: RaftState) -> None:
-    """Send TimeoutNow once the target has caught up."""
+    """Send TimeoutNow once the target and a quorum have all entries.
+
+    The next term fails the sends that this leader has not committed by then.
+    """
     target = s.transfer_target
-    if target is None or s.transfer_sent:
+    if target is None or s.transfer_sent or s.held_by_quorum() < s.log.last_index:
         return
     p = s.progress[target]
     if p.match == s.log.last_index and p.standing is Standing.MEMBER:

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from ledgermq.base.errors import PeerError, StorageError
+from ledgermq.broker.interfaces import AppendResult
 from ledgermq.broker.state.parts.log import LogBegin
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store import entry
@@ -229,3 +230,15 @@ def test_group_recovers_although_only_a_learner_has_its_list(calm: Calm, is_empt
     assert asks_for_bootstrap(voter)
     calm.run.operator.start()
     assert calm.group.world.run_until(calm.group.leader, 5 * S)
+
+
+@pytest.mark.parametrize("sync_us", [5 * MS, 100 * MS])
+def test_transfer_answers_sends_that_wait_for_the_leaders_fsync(calm: Calm, sync_us: int) -> None:
+    leader, (target, absent) = calm.leader, calm.followers
+    absent.end()
+    calm.wait(1 * S)
+    leader.machine.disk.slow_us = sync_us
+    answers = calm.send([b"a", b"b"])
+    leader.call(leader.replica.log.transfer)
+    assert calm.group.world.run_until(lambda: target.ready, 2 * S)
+    assert [type(answer) for answer in answers] == [AppendResult] * 2

@@ -144,10 +144,19 @@ def test_target_with_all_entries_is_ordered_at_once():
     assert m.core.transferring
 
 
+def push_to_both(m, count):
+    m.step(Appended(count))
+    fetches = m.effects
+    for peer in (N1, N2):
+        m.effects = fetches
+        m.fetch(peer)
+
+
 def test_lagging_target_is_ordered_once_it_has_all_entries():
     m, sessions = synced()
-    m.step(Appended(2))
-    m.fetch(N1)
+    push_to_both(m, 2)
+    m.step(Durable(2))
+    m.ack(N2, sessions[N2], 2)
     m.step(TransferRequested(N1))
     m.ack(N1, sessions[N1], 1)
     assert not m.sent(TimeoutNow)
@@ -155,6 +164,20 @@ def test_lagging_target_is_ordered_once_it_has_all_entries():
     assert m.sent(TimeoutNow, N1) == [TimeoutNow(N0, 1)]
     m.ack(N1, sessions[N1], 2)
     assert not m.sent(TimeoutNow), "ordered once"
+
+
+@pytest.mark.parametrize("second", [N0, N2])
+def test_target_is_ordered_once_a_quorum_has_all_entries(second):
+    m, sessions = synced()
+    push_to_both(m, 1)
+    m.ack(N1, sessions[N1], 1)
+    m.step(TransferRequested(N1))
+    assert not m.sent(TimeoutNow)
+    if second == N0:
+        m.step(Durable(1))
+    else:
+        m.ack(N2, sessions[N2], 1)
+    assert (m.core.commit, ordered_by(m)) == (1, [N1])
 
 
 def ordered_by(m):
@@ -198,6 +221,7 @@ def test_reply_does_not_end_hand_over_before_order_is_sent():
     m.tick(1)
     m.step(Appended(1))
     m.fetch(N1)
+    m.step(Durable(1))
     m.step(TransferRequested(N1))
     m.receive(echo(N1, m.core.term, m.core._s.heartbeat_seq))
     assert (ended(m), m.core.transferring) == ([], True)
@@ -227,6 +251,7 @@ def test_without_a_target_the_best_follower_takes_over():
     m, sessions = synced()
     m.step(Appended(1))
     m.fetch(N2)
+    m.step(Durable(1))
     m.ack(N2, sessions[N2], 1)
     m.step(TransferRequested())
     assert ordered_by(m) == [N2]

@@ -287,6 +287,7 @@ def test_follower_with_most_entries_takes_over(best: Any) -> None:
     m, sessions = synced()
     m.step(Appended(1))
     m.fetch(best)
+    m.step(Durable(1))
     m.ack(best, sessions[best], 1)
     m.step(TransferRequested())
     assert m.sent(TimeoutNow, best)
