@@ -354,6 +354,7 @@ class LogServer:
 
     def give_way(self) -> None:
         """Let another node lead, if one can, because this one cannot serve."""
+        self.flush_now()
         self._step(ev.CannotServe())
 
     def report_disk(self, percent: int) -> None:

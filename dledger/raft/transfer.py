@@ -79,10 +79,14 @@ def _can_take_over(s: RaftState, p: Progress) -> bool:
 def proceed(s: RaftState) -> None:
     """Send TimeoutNow once the target and a quorum have all entries.
 
-    The next term fails the sends that this leader has not committed by then.
+    The next term fails the sends that this leader has not committed by then. The wait for the
+    quorum ends after half of the hand-over's time, because this leader's disk may have stalled.
     """
     target = s.transfer_target
-    if target is None or s.transfer_sent or s.held_by_quorum() < s.log.last_index:
+    if target is None or s.transfer_sent:
+        return
+    may_wait = s.now_ms < s.transfer_deadline_ms - s.config.timing.election_min_ms // 2
+    if may_wait and s.held_by_quorum() < s.log.last_index:
         return
     p = s.progress[target]
     if p.match == s.log.last_index and p.standing is Standing.MEMBER:
@@ -115,6 +119,7 @@ def on_tick(s: RaftState) -> None:
     """End a hand-over that takes too long; start one to a preferred member."""
     if s.transfer_target is not None and s.now_ms >= s.transfer_deadline_ms:
         _give_up(s, s.transfer_target)
+    proceed(s)
     _prefer(s)
 
 

@@ -232,13 +232,13 @@ def test_group_recovers_although_only_a_learner_has_its_list(calm: Calm, is_empt
     assert calm.group.world.run_until(calm.group.leader, 5 * S)
 
 
-@pytest.mark.parametrize("sync_us", [5 * MS, 100 * MS])
-def test_transfer_answers_sends_that_wait_for_the_leaders_fsync(calm: Calm, sync_us: int) -> None:
+@pytest.mark.parametrize("how", ["transfer", "give_way"])
+def test_transfer_answers_sends_that_wait_for_the_leaders_fsync(calm: Calm, how: str) -> None:
     leader, (target, absent) = calm.leader, calm.followers
     absent.end()
     calm.wait(1 * S)
-    leader.machine.disk.slow_us = sync_us
+    leader.machine.disk.slow_us = 100 * MS
     answers = calm.send([b"a", b"b"])
-    leader.call(leader.replica.log.transfer)
+    leader.call(getattr(leader.replica.log, how))
     assert calm.group.world.run_until(lambda: target.ready, 2 * S)
     assert [type(answer) for answer in answers] == [AppendResult] * 2

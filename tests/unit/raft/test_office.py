@@ -180,6 +180,17 @@ def test_target_is_ordered_once_a_quorum_has_all_entries(second):
     assert (m.core.commit, ordered_by(m)) == (1, [N1])
 
 
+def test_leader_with_a_stalled_fsync_still_hands_over():
+    m, sessions = synced()
+    push_to_both(m, 1)
+    m.ack(N1, sessions[N1], 1)
+    m.step(TransferRequested(N1))
+    m.tick(499)
+    assert not m.sent(TimeoutNow)
+    m.tick(1)
+    assert (m.core.commit, ordered_by(m)) == (0, [N1])
+
+
 def ordered_by(m):
     """Return the members that the last step ordered to take over."""
     return [e.peer for e in m.all(Send) if isinstance(e.message, TimeoutNow)]
