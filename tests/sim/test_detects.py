@@ -171,4 +171,4 @@ def test_runs_detect_a_vote_while_the_leader_sends_heartbeats(
 ) -> None:
     # Rare: usually the refusals of other members or the pre-vote prevent the election.
     monkeypatch.setattr(RaftState, "hears_leader", lambda s: False)
-    assert first_violation(range(200, 210)) == "lease_is_exclusive"
+    assert first_violation(range(250, 260)) == "lease_is_exclusive"
