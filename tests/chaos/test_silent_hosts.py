@@ -1,6 +1,7 @@
 """Hosts that fall silent or get another address: no connection is closed, packets just vanish."""
 
 import asyncio
+import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 from ledgermq import Consumer, Producer
 from ledgermq.client.admin.brokers import runtime_infos
 from ledgermq.client.admin.session import Session
-from tests.support import until, wait_until
+from tests.support import ports, until, wait_until
 from tests.support.cluster import Cluster, Node
 from tests.support.hosts import Hosts, spread
 from tests.support.masters import Masters
@@ -27,6 +28,16 @@ SOON_S = 20
 def hosts() -> Iterator[Hosts]:
     with Hosts("h0", "h1", "h2", "client") as made, made.inside("client"):
         yield made
+
+
+def test_ports_of_a_host_reserve_no_block_outside() -> None:
+    """Other test processes cannot see such a reservation, so they would use the same ports."""
+    with Hosts("client") as made, made.inside("client"):
+        for _ in range(ports.BLOCK):
+            ports.reserve_port()
+    block = (ports.reserve_port() - ports.FIRST_PORT) // ports.BLOCK
+    with pytest.raises(OSError, match="in use"), socket.socket() as other:
+        other.bind(("", ports.FIRST_PORT + block * ports.BLOCK))
 
 
 async def longest_send(producer: Producer, count: int, first: int = 0) -> float:

@@ -19,6 +19,7 @@ from typing import Self, TypeVar
 import pytest
 
 from tests.support.cluster import Cluster, Node, PythonLauncher
+from tests.support.ports import separate_blocks
 
 AnyCluster = TypeVar("AnyCluster", bound=Cluster)
 
@@ -121,7 +122,7 @@ class Hosts:
     @contextmanager
     def inside(self, name: str) -> Iterator[None]:
         """Open the sockets of this thread, and of threads that it starts, on a host."""
-        with Path("/proc/self/ns/net").open() as home:
+        with Path("/proc/self/ns/net").open() as home, separate_blocks():
             try:
                 with Path("/run/netns", self.namespace(name)).open() as host:
                     _enter(host.fileno())

@@ -4,6 +4,8 @@ import atexit
 import random
 import socket
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 # Below Linux's ephemeral range, so that no outgoing connection takes the port of a killed node.
 FIRST_PORT, LAST_PORT = 10_240, 27_000
@@ -56,6 +58,18 @@ def free_range() -> int:
             _range_guards.append(guard)
             return first
     raise OSError(f"no range of 100 ports is free from {_RANGES.start} to {_RANGES.stop}")
+
+
+@contextmanager
+def separate_blocks() -> Iterator[None]:
+    """Use other blocks in another network namespace: a guard there protects no port outside."""
+    outside = list(_left)
+    _left.clear()
+    try:
+        yield
+    finally:
+        _left.clear()
+        _left.extend(outside)
 
 
 def _new_block() -> range:

@@ -84,6 +84,9 @@ class Site:
         """Wait until each running name server lists exactly the running nodes, with leaders."""
 
         def problem() -> str:
+            for node in (node for group in self.groups.values() for node in group.nodes):
+                if node.process and not node.alive and not node.told_to_end:
+                    raise ViolationError("progress", f"a node has ended:\n{node.log_tail()}")
             for server in (s for s in self.servers.name_servers if s.alive):
                 for name, group in self.groups.items():
                     ids = self.servers.broker_ids(name, server)
