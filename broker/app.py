@@ -351,12 +351,14 @@ class BrokerApp:
         self.gate.connection_closed(connection)
 
     def _try_again(self) -> None:
+        self.requests.manager.departed.store_all()
         self.gate.release()
         self.node.flush_offsets()
 
     def _on_ready(self, ready: bool) -> None:
         self.services.lead(ready)
         if ready:
+            self.requests.manager.departed.store_all()
             self.gate.release()
         self.registrar.changed()
 

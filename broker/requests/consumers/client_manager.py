@@ -8,7 +8,7 @@ from functools import partial
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit, sweep
+from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
@@ -19,6 +19,7 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.client import NotifyConsumerIdsChangedRequest
 
+from .departed_groups import DepartedGroups
 from .group_creation import find_or_create
 
 log = logging.getLogger(__name__)
@@ -35,6 +36,7 @@ class ClientManager:
     Attributes:
         changed_groups: the consumer groups whose members are notified next.
         iteration: limits the time spent on notifications in one loop iteration.
+        departed: stores the offsets of groups that leave a re-created topic.
     """
 
     clients: ClientTable[Connection]
@@ -43,6 +45,10 @@ class ClientManager:
     now_ms: Callable[[], int] = mono_ms
     changed_groups: dict[str, None] = field(default_factory=dict)
     iteration: IterationLimit = field(default_factory=IterationLimit)
+    departed: DepartedGroups = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.departed = DepartedGroups(self.clients, self.node, self.now_ms)
 
     def connection_closed(self, connection: Connection) -> None:
         """Remove a client; call it when a connection of the broker's listener has closed."""
@@ -50,6 +56,7 @@ class ClientManager:
 
     def expire(self) -> None:
         """Disconnect clients without a recent heartbeat; call it about every 10 s."""
+        self.departed.forget_old()
         self._expire(self.clients.group_names())
 
     def _expire(self, groups: list[str]) -> None:
@@ -64,26 +71,11 @@ class ClientManager:
 
     def notify(self, change: HeartbeatChange) -> None:
         """Schedule a rebalance notification to all members of the changed consumer groups."""
-        if self.clients.abandoned:
-            abandoned, self.clients.abandoned = self.clients.abandoned, []
-            sweep(abandoned, lambda names: self._keep_beginning(*names))
+        self.departed.collect()
         for group in filter(self.may_notify, change.changed_groups):
             if not self.changed_groups:
                 asyncio.get_running_loop().call_later(_NOTIFY_S, self._notify_members)
             self.changed_groups[group] = None
-
-    def _keep_beginning(self, group: str, topic: str) -> None:
-        """Store offset 0 in the queues that the group has not begun; see `old_offsets.py`.
-
-        The group's commits were rejected, so its next member might start at the end.
-        """
-        node, known = self.node, self.node.metadata.topics.get(topic)
-        if known is None or known.is_restoring or not node.takes_appends:
-            return
-        if group in node.metadata.groups:
-            queues = range(known.read_queue_nums)
-            unread = (q for q in queues if node.query_offset(group, topic, q) is None)
-            node.commit_offsets(group, topic, dict.fromkeys(unread, 0))
 
     def may_notify(self, group: str) -> bool:
         """Whether the broker's and the consumer group's settings allow notifications."""

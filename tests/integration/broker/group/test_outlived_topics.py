@@ -178,6 +178,46 @@ async def test_many_groups_that_leave_at_once_get_their_offsets_in_several_steps
         leader.requests.manager.connection_closed(connection)
         assert 0 < count() < len(names)
         await until(lambda: count() == len(names))
+        assert leader.node.pending_count or leader.metadata.offset(names[-1], "T", 0) == 0
+
+
+def leave(app):
+    (connection,) = app.clients.consumer_connections("CG")
+    app.requests.manager.connection_closed(connection)
+
+
+@pytest.mark.parametrize("event", ["transfer", "failed transfer", "kill"])
+async def test_a_group_that_leaves_while_the_leader_changes_gets_its_offset(tmp_path, event):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        leader, followers = await group.leader(), await group.followers()
+        await until(lambda: "CG" in leader.metadata.groups)
+        target = followers[0].config.dleger_self_id
+        if event != "transfer":
+            await group.crash(leader.config.dleger_self_id if event == "kill" else target)
+        if event != "kill":
+            leader.replica.transfer(target)
+            assert not leader.node.takes_appends
+        for app in group.apps.values():
+            leave(app)
+        await until(lambda: all(a.metadata.offset("CG", "T", 0) == 0 for a in group.apps.values()))
+
+
+@pytest.mark.parametrize("why", ["it is old", "the group outlived another deletion"])
+async def test_the_next_leader_ignores_a_departure(tmp_path, why):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        leader, followers = await group.leader(), await group.followers()
+        for app in followers:
+            leave(app)
+            if why == "it is old":
+                app.requests.manager.departed.left_ms["CG", "T"] -= 60_000
+                app.requests.manager.expire()
+        if why != "it is old":
+            await join(group)
+            await group.delete_topic("T")
+            await create(group, END)
+        assert stored(await group.hand_over(leader)) is None
 
 
 async def test_removed_offsets_do_not_return_it_again(tmp_path):

@@ -1,0 +1,65 @@
+"""Stores offset 0 for consumer groups that leave before they begin a re-created topic.
+
+Their commits were rejected (see `old_offsets.py`), so their next members might start at the end.
+Consumers connect to all nodes, so each node remembers a departure for a while. The next leader then
+stores what the earlier one could not, because it was killed or was transferring leadership.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+from ledgermq.base.iteration_limit import sweep
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.state.clients import ClientTable
+from ledgermq.remoting.connection import Connection
+
+# Much longer than a failover. An older departure might restore offsets that an operator removed.
+_REMEMBERED_MS = 60_000
+
+
+@dataclass(slots=True)
+class DepartedGroups:
+    """The departures whose offsets this node has not stored.
+
+    Attributes:
+        left_ms: the time of each departure, by consumer group and topic.
+    """
+
+    clients: ClientTable[Connection]
+    node: BrokerNode
+    now_ms: Callable[[], int]
+    left_ms: dict[tuple[str, str], int] = field(default_factory=dict)
+
+    def collect(self) -> None:
+        """Take the new departures from the client table, and store their offsets."""
+        new, self.clients.abandoned = self.clients.abandoned, []
+        self.left_ms |= dict.fromkeys(new, self.now_ms())
+        self._store_in_steps(new)
+
+    def store_all(self) -> None:
+        """Store the offsets of all departures; call it when this node takes appends again."""
+        self._store_in_steps(self.left_ms)
+
+    def forget_old(self) -> None:
+        """Forget the departures that the leader has had enough time to store."""
+        since_ms = self.now_ms() - _REMEMBERED_MS
+        self.left_ms = {names: ms for names, ms in self.left_ms.items() if ms > since_ms}
+
+    def _store_in_steps(self, departures: Iterable[tuple[str, str]]) -> None:
+        steps: list[Callable[[], None]] = [partial(self._store, *names) for names in departures]
+        if steps:
+            sweep([*steps, self.node.flush_offsets], lambda step: step())
+
+    def _store(self, group: str, topic: str) -> None:
+        node, known = self.node, self.node.metadata.topics.get(topic)
+        if not node.takes_appends:
+            return
+        self.left_ms.pop((group, topic), None)
+        # A stored offset would end the checks for members that have outlived a later deletion.
+        if known is None or known.is_restoring or self.clients.outlived(group, topic) is not None:
+            return
+        if group in node.metadata.groups:
+            queues = range(known.read_queue_nums)
+            unread = (q for q in queues if node.query_offset(group, topic, q) is None)
+            node.commit_offsets(group, topic, dict.fromkeys(unread, 0))
