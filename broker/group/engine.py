@@ -470,7 +470,7 @@ class GroupEngine(Engine):
             self.unanswered.elected()
             self.dispatcher.committed(self.log.core.commit)
         elif self.node.ready:
-            self.unanswered.stepped_down(self.dispatcher.applied)
+            self.unanswered.stepped_down(self.node.committed_as_leader)
         self.node.on_role(role, term, leader)
         self._events.on_role(role, term, leader)
 
@@ -487,7 +487,9 @@ class GroupEngine(Engine):
 
     def _on_commit(self, index: int, may_apply: bool) -> None:
         self.unanswered.committed(index)
-        if self.log.core.role is not Role.LEADER and self.dispatcher.delay(index):
+        if self.log.core.role is Role.LEADER:
+            self.node.committed_as_leader = index
+        elif self.dispatcher.delay(index):
             return
         if may_apply:
             self.dispatcher.dispatch_now(index)

@@ -58,6 +58,8 @@ class Node(BrokerNode):
     Attributes:
         log: the member of the group that this node runs; set by `attach`.
         dispatcher: applies committed entries to the queues; set by `attach`.
+        committed_as_leader: the last commit index that this node has reached as a leader. As a
+            follower it may commit other entries at the indexes of its pending appends.
         on_address_problem: is called with whether this node cannot take the group address.
     """
 
@@ -81,6 +83,7 @@ class Node(BrokerNode):
                 longer is.
         """
         self._on_ready = on_ready
+        self.committed_as_leader = -1
         self.on_address_problem: Callable[[bool], None] = lambda _: None
         records = RecordBuilder(config, lambda: self.dispatcher.last_store_ms)
         super().__init__(
@@ -180,7 +183,10 @@ class Node(BrokerNode):
             self._on_ready(False)
 
     def _step_down(self, event: Event, reason: str) -> bool:
-        """Drop the state of a leader and refuse its pending appends; True if it was ready."""
+        """Drop the state of a leader and fail its pending appends; True if it was ready.
+
+        A node that keeps running still acknowledges the committed appends when it dispatches them.
+        """
         was_ready = self.ready
         self.service.on(event)
         if self._next_attempt is not None:
@@ -190,7 +196,8 @@ class Node(BrokerNode):
         self._deleting.clear()
         self.log.commit_timer.cancel()
         self._offsets.clear()
-        self.pending.fail_all(f"{NOT_LEADER}{reason}")
+        committed = -1 if event is Event.HALTS else self.committed_as_leader
+        self.pending.fail_all(f"{NOT_LEADER}{reason}", committed)
         return was_ready
 
     def on_applied(self, index: int) -> None:

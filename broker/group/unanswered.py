@@ -32,9 +32,9 @@ class UnansweredRecords:
         """Entries up to `index` are committed."""
         self._commits.append((self._log.host.mono_ms(), index))
 
-    def stepped_down(self, applied: int) -> None:
-        """This node no longer leads; it has answered the senders of the entries up to `applied`."""
-        self._answered = applied
+    def stepped_down(self, committed: int) -> None:
+        """This node no longer leads; it answers the senders of the entries up to `committed`."""
+        self._answered = committed
 
     def elected(self) -> None:
         """This node leads; nothing is committed in its term yet."""

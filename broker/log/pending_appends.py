@@ -257,8 +257,11 @@ class PendingAppends(Appender):
         for pending in failed:
             settle(pending.on_done, error)
 
-    def fail_all(self, reason: str) -> None:
-        """Fail all pending appends; their outcome is unknown."""
+    def fail_all(self, reason: str, committed: int = -1) -> None:
+        """Fail the appends whose outcome is unknown: all after the mark `committed`.
+
+        The others still wait for `reached`, but no longer count in `next_offsets`.
+        """
         error = PeerError(
             ResponseCode.SYSTEM_ERROR, f"{reason}: the message may be stored; send it again"
         )
@@ -267,7 +270,10 @@ class PendingAppends(Appender):
         pending, self._pending = self._pending, deque()
         self.pending_count = self.pending_bytes = 0
         for p in pending:
-            settle(p.on_done, error)
+            if p.mark <= committed:
+                self._add(p._replace(next_offsets={}))
+            else:
+                settle(p.on_done, error)
 
     def forget_offsets(self) -> None:
         """Take the next offset of each queue from dispatch again."""

@@ -5,10 +5,13 @@ from contextlib import suppress
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 
 from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.interfaces import AppendResult
+from ledgermq.broker.log.pending_appends import ignore
 from ledgermq.broker.state.parts.log import LogBegin
+from ledgermq.broker.state.parts.topics import TopicDelete, TopicPut
 from ledgermq.dledger.ids import NodeId, Standing
 from ledgermq.dledger.store import entry
 from tests.sim.invariants import ViolationError
@@ -242,3 +245,23 @@ def test_transfer_answers_sends_that_wait_for_the_leaders_fsync(calm: Calm, how:
     leader.call(getattr(leader.replica.log, how))
     assert calm.group.world.run_until(lambda: target.ready, 2 * S)
     assert [type(answer) for answer in answers] == [AppendResult] * 2
+
+
+@pytest.mark.parametrize("stops", [False, True])
+def test_transfer_answers_sends_that_are_committed_but_not_dispatched(calm, stops):
+    """Dispatch waits while the files of a deleted topic of the same name are removed."""
+    leader, replica = calm.leader, calm.leader.replica
+    create = TopicPut(config=structs.replace(replica.metadata.topics[calm.topic], topic_name="X"))
+    leader.call(replica.node._append_op, create, ignore)
+    calm.wait(1 * S)
+    leader.machine.disk.slow_us = 20 * MS
+    for op in (TopicDelete(name="X"), create):
+        leader.call(replica.node._append_op, op, ignore)
+    answers = calm.send([b"a", b"b"])
+    leader.call(replica.log.transfer)
+    assert calm.group.world.run_until(lambda: leader.running and not replica.node.ready, 2 * S)
+    assert answers == []
+    if stops:
+        leader.call(replica.node.halt, "this node stops")
+    calm.wait(2 * S)
+    assert [type(answer) for answer in answers] == [PeerError if stops else AppendResult] * 2
