@@ -103,6 +103,8 @@ def reserve_block() -> int:
         TrialError: no block is free.
     """
     for first in random.sample(_RESERVED, len(_RESERVED)):
+        if first in _guards:  # in another network namespace its guard could be bound again
+            continue
         guard = socket.socket()
         try:
             guard.bind(("", first + 99))

@@ -33,11 +33,11 @@ def hosts() -> Iterator[Hosts]:
 def test_ports_of_a_host_reserve_no_block_outside() -> None:
     """Other test processes cannot see such a reservation, so they would use the same ports."""
     with Hosts("client") as made, made.inside("client"):
-        for _ in range(ports.BLOCK):
+        for _ in range(ports.BLOCK + 1):
             ports.reserve_port()
-    block = (ports.reserve_port() - ports.FIRST_PORT) // ports.BLOCK
+    guard = ports.reserve_port() // 100 * 100 + ports.BLOCK
     with pytest.raises(OSError, match="in use"), socket.socket() as other:
-        other.bind(("", ports.FIRST_PORT + block * ports.BLOCK))
+        other.bind(("", guard))
 
 
 async def longest_send(producer: Producer, count: int, first: int = 0) -> float:
