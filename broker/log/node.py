@@ -348,3 +348,7 @@ class BrokerNode(ABC):
     def flush_offsets(self) -> None:
         """Write changed consumer offsets now, not at the next interval."""
         self._offsets.flush()
+
+    def flush_offsets_of(self, group: str) -> None:
+        """`flush_offsets` for one consumer group."""
+        self._offsets.flush_group(group)

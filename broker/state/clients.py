@@ -313,6 +313,14 @@ class ClientTable(Generic[C]):
             if topic in group.subscriptions and group.message_model == "CLUSTERING":
                 group.outlived[topic] = set()
 
+    def keep_outlived(self, group: str, topic: str) -> bool:
+        """Mark a group that has left and returned; False unless it subscribes the topic now."""
+        known = self._consumers.get(group)
+        if known is None or topic not in known.subscriptions:
+            return False
+        known.outlived.setdefault(topic, set())
+        return True
+
     def outlived(self, group: str, topic: str) -> set[int] | None:
         """See `ConsumerGroup.outlived`; None if the group has not outlived such a topic."""
         known = self._consumers.get(group)

@@ -140,6 +140,11 @@ class OffsetBuffer:
             return
         self._write_all(self)
 
+    def flush_group(self, group: str) -> None:
+        """Write the changed offsets of one consumer group now."""
+        if group in self._moved and group != POP_GROUP and self._may_write():
+            self._write_all(self._rows([group]))
+
     def _write_all(self, rows: Iterable[_Row], on_done: OnDone | None = None) -> None:
         self._writes += 1
         records = list(self._records(rows))

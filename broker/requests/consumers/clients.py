@@ -72,7 +72,7 @@ def unregister(
     broker.manager.notify(change)
     if header.consumer_group:
         # The member's last commits should survive a failover, since it will not repeat them.
-        broker.node.flush_offsets()
+        broker.node.flush_offsets_of(header.consumer_group)
     # Several clients may share a connection.
     connection.unregistered = not broker.clients.has_member(connection)
     return response(ResponseCode.SUCCESS)

@@ -5,9 +5,8 @@ Consumers connect to all nodes, so each node remembers a departure for a while. 
 stores what the earlier one could not, because it was killed or was transferring leadership.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
 
 from ledgermq.base.iteration_limit import sweep
 from ledgermq.broker.log.node import BrokerNode
@@ -35,31 +34,30 @@ class DepartedGroups:
         """Take the new departures from the client table, and store their offsets."""
         new, self.clients.abandoned = self.clients.abandoned, []
         self.left_ms |= dict.fromkeys(new, self.now_ms())
-        self._store_in_steps(new)
+        sweep(new, self._store)
 
     def store_all(self) -> None:
         """Store the offsets of all departures; call it when this node takes appends again."""
-        self._store_in_steps(self.left_ms)
+        sweep(list(self.left_ms), self._store)
 
     def forget_old(self) -> None:
         """Forget the departures that the leader has had enough time to store."""
         since_ms = self.now_ms() - _REMEMBERED_MS
         self.left_ms = {names: ms for names, ms in self.left_ms.items() if ms > since_ms}
 
-    def _store_in_steps(self, departures: Iterable[tuple[str, str]]) -> None:
-        steps: list[Callable[[], None]] = [partial(self._store, *names) for names in departures]
-        if steps:
-            sweep([*steps, self.node.flush_offsets], lambda step: step())
-
-    def _store(self, group: str, topic: str) -> None:
-        node, known = self.node, self.node.metadata.topics.get(topic)
-        if not node.takes_appends:
+    def _store(self, departure: tuple[str, str]) -> None:
+        node, (group, topic) = self.node, departure
+        known = node.metadata.topics.get(topic)
+        queues = range(known.read_queue_nums if known and not known.is_restoring else 0)
+        unread = [q for q in queues if node.query_offset(group, topic, q) is None]
+        # A follower may not have applied the topic's creation yet.
+        if not node.takes_appends and (unread or known is None):
             return
-        self.left_ms.pop((group, topic), None)
-        # A stored offset would end the checks for members that have outlived a later deletion.
-        if known is None or known.is_restoring or self.clients.outlived(group, topic) is not None:
+        self.left_ms.pop(departure, None)
+        # The group may have lost only its connection to this node. A stored offset would then end
+        # the checks of its old offsets at all nodes.
+        if not unread or self.clients.keep_outlived(group, topic):
             return
         if group in node.metadata.groups:
-            queues = range(known.read_queue_nums)
-            unread = (q for q in queues if node.query_offset(group, topic, q) is None)
             node.commit_offsets(group, topic, dict.fromkeys(unread, 0))
+            node.flush_offsets_of(group)

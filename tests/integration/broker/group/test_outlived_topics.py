@@ -203,21 +203,46 @@ async def test_a_group_that_leaves_while_the_leader_changes_gets_its_offset(tmp_
         await until(lambda: all(a.metadata.offset("CG", "T", 0) == 0 for a in group.apps.values()))
 
 
-@pytest.mark.parametrize("why", ["it is old", "the group outlived another deletion"])
-async def test_the_next_leader_ignores_a_departure(tmp_path, why):
+@pytest.mark.parametrize("why", ["it is old", "the group had begun the queue"])
+async def test_a_departure_does_not_restore_removed_offsets(tmp_path, why):
     async with Brokers(tmp_path, nodes=3) as group:
         await outlive(group)
         leader, followers = await group.leader(), await group.followers()
+        if why != "it is old":
+            await pull(group, leader, 0)
+            await until(lambda: all(stored(app) == 0 for app in followers))
         for app in followers:
             leave(app)
             if why == "it is old":
                 app.requests.manager.departed.left_ms["CG", "T"] -= 60_000
                 app.requests.manager.expire()
-        if why != "it is old":
-            await join(group)
-            await group.delete_topic("T")
-            await create(group, END)
+        settings = await until(lambda: leader.metadata.groups.get("CG"))
+        await leader.node.delete_group("CG", clean_offsets=True)
+        await leader.node.put_group(settings)
         assert stored(await group.hand_over(leader)) is None
+
+
+async def test_a_group_that_reconnects_to_the_next_leader_returns_to_the_beginning(tmp_path):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        for follower in await group.followers():
+            leave(follower)
+        await join(group)
+        leader = await group.hand_over(await group.leader())
+        assert stored(leader) is None
+        assert await pull(group, leader, OLD) == (ResponseCode.PULL_OFFSET_MOVED, 0)
+
+
+async def test_a_member_that_unregisters_writes_only_the_offsets_of_its_group(tmp_path):
+    async with Brokers(tmp_path, offset_flush_interval_ms=60_000, **LONG_LEASE) as group:
+        await create(group, END)
+        leader = await group.leader()
+        for name in ("CG", "Other"):
+            leader.node.commit_offset(name, "T", 0, OLD)
+        fields = {"clientID": "c", "consumerGroup": "CG"}
+        await group.ask(leader, request(RequestCode.UNREGISTER_CLIENT, fields))
+        await until(lambda: leader.metadata.offset("CG", "T", 0) == OLD)
+        assert leader.metadata.offset("Other", "T", 0) is None
 
 
 async def test_removed_offsets_do_not_return_it_again(tmp_path):
