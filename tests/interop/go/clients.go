@@ -80,6 +80,9 @@ func sendOneWay(s *step) {
 		for _, message := range messages {
 			check(p.SendOneWay(context.Background(), message))
 		}
+		// The client omits the one-way flag, so brokers respond. If it closes the connection with
+		// an unread response, its own kernel discards the requests that it has not sent yet.
+		time.Sleep(time.Second)
 	})
 }
 
