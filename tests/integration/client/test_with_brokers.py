@@ -150,8 +150,8 @@ async def test_request_without_a_reply_in_time(brokers: Brokers) -> None:
     await brokers.create_topic("T")
     where = nameserver(brokers)
     async with Producer("pg", where) as producer:
-        with pytest.raises(NoReply, match="topic T within 200 ms"):
-            await producer.request("T", b"?", timeout=0.2)
+        with pytest.raises(NoReply, match="topic T within 1000 ms"):
+            await producer.request("T", b"?", timeout=1)
         await producer.send("T", b"no request")
         async with Consumer("cg", "T", where, start="earliest") as consumer:
             messages = aiter(consumer)
