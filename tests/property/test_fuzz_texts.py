@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from ledgermq.base.config.properties import decode, parse, parse_all, rewrite
@@ -84,6 +84,7 @@ def test_configuration_files(
 
     @fuzzing(examples)
     @given(FILES | JSON, ENCODINGS, st.binary(max_size=8))
+    @example("tls.config.file=\\u0000", "utf-8", b"")
     def check(text: str, encoding: str, rest: bytes) -> None:
         file.write_bytes(text.encode(encoding, "replace") + rest)
         read = partial(read_config, file, {}, {}, local_ip=lambda: "10.0.0.1")

@@ -18,6 +18,8 @@ def path_of(text: str) -> Path:
         ValueError: the text is probably a mistake. The error text continues a sentence that begins
             with the key.
     """
+    if "\0" in text:
+        raise ValueError("contains a null character, which no path may. Remove it")
     if _is_in_use(Path(text)):
         return Path(text)
     if text[:1] in {'"', "'"}:
