@@ -53,8 +53,6 @@ class ConsumerGroup(Generic[C]):
         consume_type: CONSUME_PASSIVELY (push), CONSUME_ACTIVELY (pull) or CONSUME_POP.
         fingerprint: of the last heartbeat; 0 for the usual form, which names all topics.
         pulled: next offset after the last pull, by topic and queue id.
-        outlived: the topics that were deleted while the group subscribed them, each with the
-            queues that the group has begun since; see `old_offsets.py`.
     """
 
     members: dict[C, Member] = field(default_factory=dict)
@@ -65,7 +63,6 @@ class ConsumerGroup(Generic[C]):
     consume_from_where: str = "CONSUME_FROM_LAST_OFFSET"
     fingerprint: int | None = None
     pulled: dict[str, dict[int, int]] = field(default_factory=dict)
-    outlived: dict[str, set[int]] = field(default_factory=dict)
 
     def clients(self) -> dict[C, Member]:
         """Return each client once, see `_one_per_client`."""
@@ -94,7 +91,7 @@ class ClientTable(Generic[C]):
             heartbeat yet. Their key in a group is the client id.
         hidden: group and client id of the consumers that must drop their queues, see `shown_ids`.
         abandoned: consumer groups whose last member has left, each with a topic that it had
-            outlived. The caller empties the list.
+            outlived. The caller empties the list, and calls `forget_outlived` for each.
         senders: the language of each connection that has sent a message. A producer's first
             heartbeat may come 30 s after its first message.
     """
@@ -105,6 +102,7 @@ class ClientTable(Generic[C]):
         self.abandoned: list[tuple[str, str]] = []
         self.senders: dict[C, str] = {}
         self._consumers: dict[str, ConsumerGroup[C]] = {}
+        self._outlived: dict[str, dict[str, set[int]]] = {}  # by consumer group and topic
         self._producers: dict[str, dict[C, Member]] = {}
         # The connections of each client that has a producer, by the age of their heartbeats.
         self._producer_clients: dict[str, dict[C, None]] = {}
@@ -309,22 +307,28 @@ class ClientTable(Generic[C]):
 
     def topic_deleted(self, topic: str) -> None:
         """Mark the groups that may still hold offsets of the topic, and that commit to brokers."""
-        for group in self._consumers.values():
+        for name in [name for name, topics in self._outlived.items() if topic in topics]:
+            self.forget_outlived(name, topic)
+        for name, group in self._consumers.items():
             if topic in group.subscriptions and group.message_model == "CLUSTERING":
-                group.outlived[topic] = set()
-
-    def keep_outlived(self, group: str, topic: str) -> bool:
-        """Mark a group that has left and returned; False unless it subscribes the topic now."""
-        known = self._consumers.get(group)
-        if known is None or topic not in known.subscriptions:
-            return False
-        known.outlived.setdefault(topic, set())
-        return True
+                self._outlived.setdefault(name, {})[topic] = set()
 
     def outlived(self, group: str, topic: str) -> set[int] | None:
-        """See `ConsumerGroup.outlived`; None if the group has not outlived such a topic."""
-        known = self._consumers.get(group)
-        return known.outlived.get(topic) if known else None
+        """The queues that a group has begun since the topic was deleted; see `old_offsets.py`.
+
+        None if the group did not subscribe the topic then. The mark outlasts the group's members.
+        """
+        topics = self._outlived.get(group)
+        return topics.get(topic) if topics else None
+
+    def forget_outlived(self, group: str, topic: str) -> None:
+        """Remove the mark of `topic_deleted`, unless connected members subscribe the topic."""
+        if group in self._consumers and topic in self._consumers[group].subscriptions:
+            return
+        topics = self._outlived.get(group, {})
+        topics.pop(topic, None)
+        if not topics:
+            self._outlived.pop(group, None)
 
     # --- consumers of other nodes -------------------------------------------------------------
 
@@ -469,7 +473,12 @@ class ClientTable(Generic[C]):
             return False
         if not group.members:
             del self._consumers[name]
-            self.abandoned += [(name, t) for t in group.outlived if t in group.subscriptions]
+            for topic in list(self._outlived.get(name, ())):
+                # Without any subscription, its members have sent only heartbeats that omit them.
+                if topic in group.subscriptions or not group.subscriptions:
+                    self.abandoned.append((name, topic))
+                else:
+                    self.forget_outlived(name, topic)
         return True
 
 

@@ -3,6 +3,7 @@
 Their commits were rejected (see `old_offsets.py`), so their next members might start at the end.
 Consumers connect to all nodes, so each node remembers a departure for a while. The next leader then
 stores what the earlier one could not, because it was killed or was transferring leadership.
+A node also checks the group's offsets for that long: the group may have lost only its connection.
 """
 
 from collections.abc import Callable
@@ -19,31 +20,37 @@ _REMEMBERED_MS = 60_000
 
 @dataclass(slots=True)
 class DepartedGroups:
-    """The departures whose offsets this node has not stored.
+    """The recent departures.
 
     Attributes:
         left_ms: the time of each departure, by consumer group and topic.
+        unstored: the departures whose offsets this node has not stored.
     """
 
     clients: ClientTable[Connection]
     node: BrokerNode
     now_ms: Callable[[], int]
     left_ms: dict[tuple[str, str], int] = field(default_factory=dict)
+    unstored: set[tuple[str, str]] = field(default_factory=set)
 
     def collect(self) -> None:
         """Take the new departures from the client table, and store their offsets."""
         new, self.clients.abandoned = self.clients.abandoned, []
         self.left_ms |= dict.fromkeys(new, self.now_ms())
+        self.unstored.update(new)
         sweep(new, self._store)
 
     def store_all(self) -> None:
         """Store the offsets of all departures; call it when this node takes appends again."""
-        sweep(list(self.left_ms), self._store)
+        sweep(list(self.unstored), self._store)
 
     def forget_old(self) -> None:
         """Forget the departures that the leader has had enough time to store."""
         since_ms = self.now_ms() - _REMEMBERED_MS
-        self.left_ms = {names: ms for names, ms in self.left_ms.items() if ms > since_ms}
+        for departure in [names for names, ms in self.left_ms.items() if ms <= since_ms]:
+            del self.left_ms[departure]
+            self.unstored.discard(departure)
+            self.clients.forget_outlived(*departure)
 
     def _store(self, departure: tuple[str, str]) -> None:
         node, (group, topic) = self.node, departure
@@ -53,11 +60,9 @@ class DepartedGroups:
         # A follower may not have applied the topic's creation yet.
         if not node.takes_appends and (unread or known is None):
             return
-        self.left_ms.pop(departure, None)
-        # The group may have lost only its connection to this node. A stored offset would then end
-        # the checks of its old offsets at all nodes.
-        if not unread or self.clients.keep_outlived(group, topic):
-            return
-        if group in node.metadata.groups:
+        self.unstored.discard(departure)
+        if not queues:
+            self.clients.forget_outlived(group, topic)
+        elif unread and group in node.metadata.groups:
             node.commit_offsets(group, topic, dict.fromkeys(unread, 0))
             node.flush_offsets_of(group)

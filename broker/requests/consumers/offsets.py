@@ -67,11 +67,10 @@ def update_offset(
     if not _is_from_consumer(broker, header, command):
         return _set(broker, header, command)
     key, offset = _key(header), header.commit_offset
-    if _came_with_pull(command) and has_old_offset(broker, *key):
-        # Another node has served the pull that begins the queue.
-        if offset <= broker.reader.min_offset(header.topic, header.queue_id):
-            begin_queue(broker, *key, offset)
-    elif accepts_commit(broker, *key, offset):
+    is_relayed = _came_with_pull(command)
+    if is_relayed and has_old_offset(broker, *key) and offset <= broker.reader.min_offset(*key[1:]):
+        begin_queue(broker, *key, offset)  # another node has served the pull that begins the queue
+    elif accepts_commit(broker, *key, offset, is_checked=is_relayed or bool(header.of_consumer)):
         is_known = topics.find_group(broker.metadata.groups, header.consumer_group) is not None
         is_member = broker.clients.consumer_group(header.consumer_group) is not None
         if not is_known or not (is_member or command.is_oneway):

@@ -1,8 +1,11 @@
 """Rejects the offsets that consumers still hold from a deleted topic of the same name.
 
 No offset shows which topic it is from. So a consumer group that was connected at the deletion must
-pull each new queue from its beginning, and commits nothing before. That pull stores the first
-offset, from which the other nodes learn of it. An operator may reset the offset instead.
+pull each new queue from its beginning, and commits nothing before. The other nodes learn of it
+from a stored offset. An operator may reset the offset instead.
+
+A stored 0 proves nothing, because a lost connection stores it too (see `departed_groups.py`). So a
+group that changes nodes before its first commit may receive its messages again.
 """
 
 from ledgermq.broker.requests.context import RequestContext
@@ -13,7 +16,7 @@ def has_old_offset(broker: RequestContext, group: str, topic: str, queue_id: int
     begun = broker.clients.outlived(group, topic)
     if begun is None or queue_id in begun:
         return False
-    if broker.node.query_offset(group, topic, queue_id) is None:
+    if not broker.node.query_offset(group, topic, queue_id):
         return True
     begun.add(queue_id)  # even if an operator removes the offset later
     return False
@@ -29,8 +32,19 @@ def begin_queue(broker: RequestContext, group: str, topic: str, queue_id: int, f
 
 
 def accepts_commit(
-    broker: RequestContext, group: str, topic: str, queue_id: int, offset: int
+    broker: RequestContext,
+    group: str,
+    topic: str,
+    queue_id: int,
+    offset: int,
+    *,
+    is_checked: bool = False,
 ) -> bool:
-    """Whether a consumer's offset is neither old nor beyond the end of the queue."""
+    """Whether a consumer's offset is neither old nor beyond the end of the queue.
+
+    A stored 0 suffices if the offset `is_checked`: by another node, or by ledgermq's own client.
+    """
     is_old = has_old_offset(broker, group, topic, queue_id)
+    if is_old and is_checked:
+        is_old = broker.node.query_offset(group, topic, queue_id) is None
     return not is_old and broker.node.may_commit(topic, queue_id, offset)

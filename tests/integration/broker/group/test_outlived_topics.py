@@ -11,6 +11,7 @@ from ledgermq import PullConsumer
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
+from ledgermq.remoting.headers.offset import UpdateConsumerOffsetRequest
 from tests.support import until
 from tests.support.brokers import LONG_LEASE, Brokers
 from tests.support.requests import pull_request
@@ -83,10 +84,38 @@ async def test_it_returns_to_the_beginning(tmp_path, where):
         assert await pull(group, app, 0) == (0, 2)
         assert await pull(group, app, 2) == (0, 4)
         await until(lambda: stored(leader) == stored(follower) == 0)
+        await commit(group, app, 4)
+        await until(lambda: stored(leader) == stored(follower) == 4)
         for other in (leader, follower):
             assert await pull(group, other, 4) == (0, 6)
         await commit(group, app, 6)
         assert stored(leader) == 6
+
+
+async def test_the_next_leader_accepts_the_commits_of_pulls_at_a_follower(tmp_path):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        first = await group.leader()
+        assert await pull(group, first, 0) == (0, 2)
+        leader = await group.hand_over(first)
+        await until(lambda: stored(leader) == 0)
+        assert await pull(group, first, 2, commit=2) == (0, 4)
+        await until(lambda: stored(leader) == 2)
+
+
+async def test_the_next_leader_accepts_the_first_commit_of_a_python_consumer(tmp_path):
+    async with Brokers(tmp_path, nodes=3) as group:
+        await outlive(group)
+        first = await group.leader()
+        assert await pull(group, first, 0) == (0, 2)
+        leader = await group.hand_over(first)
+        await until(lambda: stored(leader) == 0)
+        header = UpdateConsumerOffsetRequest(
+            consumer_group="CG", topic="T", queue_id=0, commit_offset=2, of_consumer=True
+        )
+        await group.ask(leader, request(RequestCode.UPDATE_CONSUMER_OFFSET, header.to_ext()))
+        assert stored(leader) == 2
+        assert await pull(group, leader, 2) == (0, 4)
 
 
 async def test_a_pull_that_waits_at_the_beginning_reads_each_message_once(tmp_path):
@@ -105,9 +134,14 @@ async def test_a_pull_that_waits_at_the_beginning_reads_each_message_once(tmp_pa
         assert await pull(group, leader, 1) == (0, 3)
 
 
-async def test_a_group_that_joins_later_starts_where_it_likes(tmp_path):
+@pytest.mark.parametrize("has_just_left", [False, True])
+async def test_a_group_that_joins_later_starts_where_it_likes(tmp_path, has_just_left):
     async with Brokers(tmp_path, **LONG_LEASE) as group:
-        await create(group, OLD)
+        if has_just_left:
+            await outlive(group)
+            leave(await group.leader())
+        else:
+            await create(group, OLD)
         await group.delete_topic("T")
         await create(group, END)
         await join(group)
@@ -186,6 +220,13 @@ def leave(app):
     app.requests.manager.connection_closed(connection)
 
 
+def pass_time(app, seconds):
+    left_ms = app.requests.manager.departed.left_ms
+    for departure in left_ms:
+        left_ms[departure] -= seconds * 1000
+    app.requests.manager.expire()
+
+
 @pytest.mark.parametrize("event", ["transfer", "failed transfer", "kill"])
 async def test_a_group_that_leaves_while_the_leader_changes_gets_its_offset(tmp_path, event):
     async with Brokers(tmp_path, nodes=3) as group:
@@ -201,6 +242,9 @@ async def test_a_group_that_leaves_while_the_leader_changes_gets_its_offset(tmp_
         for app in group.apps.values():
             leave(app)
         await until(lambda: all(a.metadata.offset("CG", "T", 0) == 0 for a in group.apps.values()))
+        for app in group.apps.values():
+            pass_time(app, 60)
+            assert app.clients.outlived("CG", "T") is None
 
 
 @pytest.mark.parametrize("why", ["it is old", "the group had begun the queue"])
@@ -214,23 +258,30 @@ async def test_a_departure_does_not_restore_removed_offsets(tmp_path, why):
         for app in followers:
             leave(app)
             if why == "it is old":
-                app.requests.manager.departed.left_ms["CG", "T"] -= 60_000
-                app.requests.manager.expire()
+                pass_time(app, 60)
         settings = await until(lambda: leader.metadata.groups.get("CG"))
         await leader.node.delete_group("CG", clean_offsets=True)
         await leader.node.put_group(settings)
         assert stored(await group.hand_over(leader)) is None
 
 
-async def test_a_group_that_reconnects_to_the_next_leader_returns_to_the_beginning(tmp_path):
+@pytest.mark.parametrize("reconnects", [True, False])
+@pytest.mark.parametrize("lost", ["leader", "next leader"])
+async def test_a_group_that_lost_a_connection_returns_to_the_beginning(tmp_path, lost, reconnects):
     async with Brokers(tmp_path, nodes=3) as group:
         await outlive(group)
-        for follower in await group.followers():
-            leave(follower)
-        await join(group)
-        leader = await group.hand_over(await group.leader())
-        assert stored(leader) is None
-        assert await pull(group, leader, OLD) == (ResponseCode.PULL_OFFSET_MOVED, 0)
+        leader, followers = await group.leader(), await group.followers()
+        await until(lambda: "CG" in leader.metadata.groups)
+        for app in [leader] if lost == "leader" else followers:
+            leave(app)
+        if lost == "next leader":
+            await group.hand_over(leader)
+        if reconnects:
+            await join(group)
+        await until(lambda: all(stored(app) == 0 for app in group.apps.values()))
+        for app in group.apps.values():
+            pass_time(app, 60 if reconnects else 30)
+            assert await pull(group, app, OLD, OLD) == (ResponseCode.PULL_OFFSET_MOVED, 0)
 
 
 async def test_a_member_that_unregisters_writes_only_the_offsets_of_its_group(tmp_path):
@@ -250,7 +301,8 @@ async def test_removed_offsets_do_not_return_it_again(tmp_path):
         await outlive(group)
         leader, follower = await group.leader(), (await group.followers())[0]
         await pull(group, leader, 0)
-        await until(lambda: stored(follower) == 0)
+        await commit(group, leader, 2)
+        await until(lambda: stored(follower) == 2)
         assert await pull(group, follower, 2) == (0, 4)
         await leader.node.delete_group("CG", clean_offsets=True)
         await until(lambda: stored(follower) is None)
