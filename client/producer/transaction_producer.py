@@ -113,6 +113,7 @@ class TransactionProducer(Producer):
         check_functions(check=check)
         self.check = check
         self._calls = ProducerCalls(self._instance)
+        self._instance.answers_checks = True
 
     def _handlers(self) -> ProcessorRegistry:
         registry = super()._handlers()

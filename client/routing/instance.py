@@ -29,7 +29,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.connection import Connection, OnLate
 from ledgermq.remoting.headers.client import UnregisterClientRequest
-from ledgermq.remoting.names import DEFAULT_TOPIC, RETRY_PREFIX
+from ledgermq.remoting.names import DEFAULT_TOPIC, RETRY_PREFIX, SELF_TEST_TOPIC
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .nameservers import NameServer, NameServers
@@ -83,6 +83,7 @@ class Instance:
         client_id: empty until started, unless `identity` gives it.
         local_ip: the local address of the connection to the name server.
         watches_brokers: `watch_brokers` has been called.
+        answers_checks: brokers must know the client even if it sends nothing.
     """
 
     def __init__(
@@ -103,6 +104,7 @@ class Instance:
         self.client_id = identity.client_id if identity else ""
         self.local_ip = "127.0.0.1"
         self.watches_brokers = False
+        self.answers_checks = False
         self.transport = Transport(
             name,
             registry,
@@ -346,6 +348,8 @@ class Instance:
             known = {r.topic: r for r in self.routes.all()}
             topics = {t for t, r in known.items() if r.provisional}
             topics |= self._topics - known.keys()
+            if self.answers_checks and not known:
+                topics.add(SELF_TEST_TOPIC)  # every broker has it
             if tick % ticks_per_round == 0:
                 topics |= known.keys()
             for topic in topics:

@@ -9,7 +9,7 @@ import pytest
 
 from ledgermq import MessageExt, Transaction, TransactionProducer, sync
 from tests.support import until
-from tests.support.brokers import Brokers, pull_all
+from tests.support.brokers import HOST, Brokers, pull_all
 
 FAST = {"transaction_timeout_ms": 300, "transaction_check_interval_ms": 300}
 ENDS = ("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0)
@@ -86,6 +86,28 @@ async def test_end_of_a_transaction(
             await until(lambda: app.reader.max_offset(*ENDS) == 1, what="the end")
         assert [m.body for m in await pull_all(group, "T")] == [b"paid"] * delivers
         assert asked == [b"paid"] * asks
+
+
+@pytest.mark.parametrize("creates_topics", [True, False])
+async def test_an_idle_producer_that_started_during_an_outage_answers_checks(
+    tmp_path: Path, creates_topics: bool
+) -> None:
+    options = FAST | {"auto_create_topic_enable": creates_topics}
+    async with Brokers(tmp_path, name_servers=1, **options) as group:
+        server = group.name_servers[0]
+        names = f"{HOST}:{server.port}"
+        await group.create_topic("T")
+        await until(lambda: server.server.table.route("T"))
+        async with (
+            TransactionProducer("PG", names, check=lambda _: None) as producer,
+            producer.begin("T", b"paid"),
+        ):
+            await producer.close()
+        await group.stop()
+        await until(lambda: server.server.table.route("T") is None)
+        async with TransactionProducer("PG", names, check=lambda _: True):
+            app = await group.start()
+            await until(lambda: app.reader.max_offset("T", 0) == 1, what="the commit")
 
 
 def test_a_blocking_producer_that_another_thread_closes_leaves_the_outcome_open(
