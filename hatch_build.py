@@ -87,13 +87,24 @@ def _compile(package: Path, temporary: Path) -> None:
     from setuptools import Extension  # noqa: PLC0415
     from setuptools.dist import Distribution  # noqa: PLC0415
 
+    # Python's own -O3 takes longer to compile, and the twins run no faster.
+    flags = ["-g0"] if "-O" in os.environ.get("CFLAGS", "") else ["-g0", "-O2"]
+    # The largest first, so that no core waits for it at the end.
+    sources = sorted(package.glob("*.pyx"), key=lambda path: -path.stat().st_size)
     modules = [
         Extension(
-            f"ledgermq.compiled.{p.stem}", [str(p)], libraries=["z"], extra_compile_args=["-g0"]
+            f"ledgermq.compiled.{p.stem}", [str(p)], libraries=["z"], extra_compile_args=flags
         )
-        for p in sorted(package.glob("*.pyx"))
+        for p in sources
     ]
-    made = cythonize(modules, include_path=[str(temporary)], quiet=True)
+    made = cythonize(
+        modules,
+        include_path=[str(temporary)],
+        quiet=True,
+        nthreads=os.cpu_count() or 1,
+        # Nobody inspects or pickles a twin; the code for that is slow to compile.
+        compiler_directives={"binding": False, "auto_pickle": False},
+    )
     command = Distribution({"ext_modules": made}).get_command_obj("build_ext")
     command.build_lib, command.build_temp = f"{temporary}/made", f"{temporary}/objects"
     command.parallel = True

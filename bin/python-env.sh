@@ -207,6 +207,15 @@ make_venv() {
         "Could not create $venv: see above. If the folder is not writable, set LEDGERMQ_VENV."
 }
 
+DEPENDENCIES='
+import sys, tomllib
+with open("pyproject.toml", "rb") as file:
+    project = tomllib.load(file)["project"]
+print(*project["dependencies"], *project["optional-dependencies"].get(sys.argv[1], ()), sep="\n")
+'
+
+# pip_install EXTRA BUILD: installs the other packages during the build, which begins on one core.
+# Only one pip at a time changes the environment.
 pip_install() (
     cd "$root" || exit 1
     # The user's settings for installations outside a virtual environment must not apply here.
@@ -214,28 +223,27 @@ pip_install() (
     # Hatchling's switch that disables hatch_build.py.
     if [ "$2" = pure ]; then export HATCH_BUILD_NO_HOOKS=true; fi
     export PIP_USER=0 PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
-    if [ -n "$(constraints_of "$1")" ]; then
-        install_with_test_tools "$(constraints_of "$1")"
+    # The build and the tests import a small part of their tools: no bytecode in advance.
+    export PIP_COMPILE=0
+    rm -rf "$venv/wheel" && mkdir "$venv/wheel" || exit
+    pinned=$(constraints_of "$1")
+    if [ -n "$pinned" ]; then
+        bytecode=--no-compile
+        "$python" -m pip install "$bytecode" --no-deps --requirement "$pinned" &
     else
-        "$python" -m pip install ".${1:+[$1]}"
+        bytecode=--compile
+        "$python" -I -c "$DEPENDENCIES" "$1" >"$venv/wheel/dependencies.txt" || exit
+        "$python" -m pip install "$bytecode" --requirement "$venv/wheel/dependencies.txt" &
     fi
-)
-
-# install_with_test_tools FILE: the tools take as long as the build, so both run at the same time.
-# Only one pip at a time changes the environment. The tests import the checkout, and a small part of
-# the tools: no bytecode in advance.
-install_with_test_tools() {
-    "$python" -m pip install --no-compile --no-deps --requirement "$1" &
-    tools_pid=$!
-    trap 'kill "$tools_pid" 2>/dev/null; rm -rf "$venv/wheel"' EXIT
+    others_pid=$!
+    trap 'kill "$others_pid" 2>/dev/null; rm -rf "$venv/wheel"' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
-    rm -rf "$venv/wheel"
-    "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || return
-    wait "$tools_pid" || return
-    tools_pid=
-    "$python" -m pip install --no-compile --no-deps --force-reinstall "$venv"/wheel/*.whl
-}
+    "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || exit
+    wait "$others_pid" || exit
+    others_pid=
+    "$python" -m pip install "$bytecode" --no-deps --force-reinstall "$venv"/wheel/*.whl
+)
 
 has_compiled_functions() {
     [ -n "$(find "$venv/lib" -path '*/ledgermq/compiled/*.so' 2>/dev/null)" ]

@@ -1,6 +1,7 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
 """Twin of `gather_cached` in `dledger/disk.py`; the kernel copies each range to its place."""
 
+cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdlib cimport qsort
@@ -65,6 +66,7 @@ cdef int _by_position(const void *a, const void *b) noexcept nogil:
     return (first > second) - (first < second)
 
 
+@cython.binding(True)  # it is used as a method
 def gather_cached(disk, fds, int64_t segment_bytes, ranges, int64_t head_bytes, /):
     cdef int64_t pos, size, total = 0
     cdef Py_ssize_t n

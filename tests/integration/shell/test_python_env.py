@@ -117,13 +117,14 @@ def installs(venv: Path) -> list[str]:
     return [line.split()[-1].split("/")[-1] for line in asked(venv) if " install " in line]
 
 
+PLAIN = ["dependencies.txt", "*.whl"]
 WITH_TEST_TOOLS = ["constraints.txt", "*.whl"]
 
 
 def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -> None:
     for _ in range(2):
         assert sh.call("ensure_venv", root=checkout).returncode == 0
-    assert installs(fake_venv) == ["."]
+    assert installs(fake_venv) == PLAIN
     assert not (checkout / ".venv.lock").exists()
 
 
@@ -133,7 +134,7 @@ def test_reinstalls_after_a_change_with_an_old_date(checkout: Path, fake_venv: P
     changed.write_text("x = 2\n")
     os.utime(changed, (1_000_000, 1_000_000))
     sh.call("ensure_venv", root=checkout)
-    assert installs(fake_venv) == [".", "."]
+    assert installs(fake_venv) == PLAIN * 2
 
 
 def test_ignores_bytecode(checkout: Path, fake_venv: Path) -> None:
@@ -141,7 +142,7 @@ def test_ignores_bytecode(checkout: Path, fake_venv: Path) -> None:
     (checkout / "broker" / "__pycache__").mkdir()
     (checkout / "broker" / "__pycache__" / "a.pyc").touch()
     sh.call("ensure_venv", root=checkout)
-    assert installs(fake_venv) == ["."]
+    assert installs(fake_venv) == PLAIN
 
 
 def test_keeps_the_test_packages_after_a_change(checkout: Path, fake_venv: Path) -> None:
@@ -157,7 +158,7 @@ def test_pins_only_the_test_packages_and_follows_their_lock_file(checkout, fake_
     sh.call("ensure_venv; ensure_venv test", root=checkout)
     (checkout / "tests" / "constraints.txt").write_text("pytest==8.3.0\n")
     sh.call("ensure_venv test", root=checkout)
-    assert installs(fake_venv) == [".", *WITH_TEST_TOOLS * 2]
+    assert installs(fake_venv) == [*PLAIN, *WITH_TEST_TOOLS * 2]
 
 
 def test_adds_test_packages_and_never_drops_them(checkout: Path, fake_venv: Path) -> None:
@@ -216,7 +217,7 @@ def test_rebuilds_a_pure_fallback_once_there_is_a_compiler(checkout: Path, fake_
     assert "apt-get install gcc" in first.stderr
     for compiler, installations in (("false", 1), ("true", 2)):
         sh.call("LEDGERMQ_COMPILE=1; ensure_venv", root=checkout, CC=compiler)
-        assert len(installs(fake_venv)) == installations
+        assert installs(fake_venv) == PLAIN * installations
 
 
 def test_compiled_installation_prints_no_hint(checkout: Path, fake_venv: Path) -> None:
@@ -225,7 +226,7 @@ def test_compiled_installation_prints_no_hint(checkout: Path, fake_venv: Path) -
     built.touch()
     assert "pure Python" not in sh.call("ensure_venv", root=checkout).stderr
     sh.call("LEDGERMQ_COMPILE=1; ensure_venv", root=checkout)
-    assert installs(fake_venv) == ["."]
+    assert installs(fake_venv) == PLAIN
 
 
 def test_keeps_the_requested_options_after_a_failure(checkout: Path, fake_venv: Path) -> None:
