@@ -1,15 +1,8 @@
-"""Adds, removes and replaces members of a running group; each request of an operator does one step.
-
-A new member is first listed without a vote. When it has copied the log, it gets its vote, and the
-member that it replaces is removed, in two steps. So voters change one at a time: see docs/adr/0004.
-"""
+"""Changes the members of a running group; each request of an operator does one step."""
 
 from collections.abc import Mapping
-from typing import NamedTuple
 
 from ledgermq.base.config.values import Address
-from ledgermq.base.errors import PeerError
-from ledgermq.base.net.addresses import join_address
 from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata_format import decode_op
 from ledgermq.broker.state.parts.log import MembersPut, Noop
@@ -17,27 +10,15 @@ from ledgermq.compiled import twin_in
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.member_list import Member, MemberList, Members, is_no_majority
 from ledgermq.dledger.store import entry
-from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message.record import decode_record, peek_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
 
+from .member_steps import RequestedChange, next_members, unfit
 from .node import Node
 
 # The encoded names of `MembersPut` and `Noop`. Entries without them are not decoded.
 _TAGS = b"\xa7members", b"\xa4noop"
 _INTERNAL = INTERNAL_TOPIC.encode()
-# A new member gets its vote when it lacks at most this many entries: copying them takes a moment.
-_NEARLY_FILLED = 1000
-
-
-class RequestedChange(NamedTuple):
-    """The member to add, the id of the member to remove, or both for a replacement.
-
-    Both ids are equal if the member has moved to another machine.
-    """
-
-    add: tuple[NodeId, Member] | None
-    remove: NodeId | None
 
 
 @twin_in("_queue_batches")
@@ -72,57 +53,6 @@ def members_in(entries: bytes) -> list[MemberList]:
 
 def _has_tag(data: bytes) -> bool:
     return any(tag in data for tag in _TAGS)
-
-
-def next_members(
-    members: Members, requested: RequestedChange, lacks: int | None, *, old_is_up: bool
-) -> Members | None:
-    """Return the list of members after the next step; None if there is no step to do now.
-
-    Args:
-        members: the present list.
-        requested: the whole change.
-        lacks: how many entries the member to add lacks; None: it is not connected or not admitted.
-        old_is_up: the member to remove leads, or is admitted and responds.
-
-    Raises:
-        PeerError: the ids or addresses do not fit the present list.
-    """
-    add, remove = requested
-    without = {i: member for i, member in members.items() if i != remove}
-    if add is None:
-        return without if remove in members else None
-    new_id, new = add
-    listed = members.get(new_id)
-    if listed is None:
-        if remove not in {None, new_id, *members}:
-            raise _unfit(f"{remove} is not one of the members {', '.join(sorted(members))}")
-        taken = [i for i, member in without.items() if member[:2] == new[:2]]
-        if taken:
-            raise _unfit(f"{join_address(*new[:2])} is the address of {taken[0]}, not of {new_id}")
-        return members | {new_id: new._replace(votes=False)}
-    if listed[:2] != new[:2]:
-        if remove == new_id:
-            return without
-        raise _unfit(
-            f"{new_id} is a member at {join_address(*listed[:2])}. To move it to another machine,"
-            " see mqadmin replacePeer"
-        )
-    if not listed.votes and (lacks is None or lacks > _NEARLY_FILLED):
-        return None
-    promoted = None if listed.votes else members | {new_id: listed._replace(votes=True)}
-    if remove not in members or remove == new_id:
-        return promoted
-    # A replacement passes through the number of voters that survives more faults: three become
-    # four, and four become three. A member that is down adds nothing to a majority.
-    is_odd = sum(member.votes for member in members.values()) % 2 == 1
-    if listed.votes and is_odd and members[remove].votes:
-        raise _unfit(f"{new_id} is a member already. To remove {remove}, see mqadmin removePeer")
-    return promoted if promoted is not None and is_odd and old_is_up else without
-
-
-def _unfit(reason: str) -> PeerError:
-    return PeerError(ResponseCode.INVALID_PARAMETER, reason)
 
 
 class MemberChanges:
@@ -167,7 +97,7 @@ class MemberChanges:
                 return ""
             return self._filling(new_id)
         if not any(member.votes for member in members.values()):
-            raise _unfit("a group cannot lose its last member with a vote")
+            raise unfit("a group cannot lose its last member with a vote")
         self._require_rules(requested.remove)
         if (voters := sum(m.votes for m in members.values())) > len(log.members.voters):
             self._require_long_files(voters)
@@ -185,7 +115,7 @@ class MemberChanges:
         members = self._node.log.members
         if short := [i for i, n in members.configured_counts.items() if is_no_majority(n, voters)]:
             names = ", ".join(sorted(short))
-            raise _unfit(
+            raise unfit(
                 f"dLegerPeers of {names} has too few nodes for a group of {voters}: after the loss"
                 f" of a disk, a second group could start. Write dLegerPeers={members.newest.text}"
                 f" into the file of {names}, restart one node at a time, and repeat this command."

@@ -5,7 +5,7 @@
 
 import asyncio
 
-import ledgermq
+from ledgermq import __version__
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.config.fields import BrokerConfig
@@ -165,7 +165,7 @@ def _broker_items(broker: RequestContext) -> dict[str, str]:
         "bootTimestamp": str(boot_ms),
         "brokerActive": "true" if broker.node.ready else "false",
         "brokerVersion": str(VERSION),
-        "brokerVersionDesc": f"ledgermq-{ledgermq.__version__}",
+        "brokerVersionDesc": f"ledgermq-{__version__}",
         "runtime": _duration((now_ms - boot_ms) // _SECOND_MS),
         "startAcceptSendRequestTimeStamp": "0",
         UNDELIVERED: broker.delivery.undelivered if broker.node.ready else "",

@@ -5,7 +5,7 @@ from itertools import combinations_with_replacement, product
 from random import Random
 from typing import NamedTuple
 
-from ledgermq.broker.group.member_changes import RequestedChange, next_members
+from ledgermq.broker.group.member_steps import RequestedChange, next_members
 from ledgermq.dledger.ids import NodeId, Timing
 from ledgermq.dledger.member_list import Member, MemberList
 from tests.sim.harness import Cluster

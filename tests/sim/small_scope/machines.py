@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from itertools import combinations, product
 from typing import NamedTuple
 
-from ledgermq.broker.group.member_changes import RequestedChange, next_members
+from ledgermq.broker.group.member_steps import RequestedChange, next_members
 from ledgermq.dledger.ids import NodeId
 from ledgermq.dledger.member_list import Member, MemberList
 from tests.sim.harness import Cluster

@@ -7,12 +7,8 @@ from typing import Any
 import pytest
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.group.member_changes import (
-    MemberChanges,
-    RequestedChange,
-    members_in,
-    next_members,
-)
+from ledgermq.broker.group.member_changes import MemberChanges, members_in
+from ledgermq.broker.group.member_steps import RequestedChange, next_members
 from ledgermq.broker.group.node import Node
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.broker.state.metadata_format import decode_rows, encode_op
