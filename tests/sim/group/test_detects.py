@@ -29,7 +29,7 @@ from ledgermq.dledger.clocks import Clocks
 from ledgermq.dledger.flusher import Flusher
 from ledgermq.dledger.ids import Standing
 from ledgermq.dledger.raft import events as ev
-from ledgermq.dledger.raft import replication, transfer
+from ledgermq.dledger.raft import identity, replication, transfer
 from ledgermq.dledger.server import LogServer
 from ledgermq.dledger.store import entry
 from ledgermq.dledger.store.hard_state import HardState
@@ -158,13 +158,6 @@ CASES = [
         id="commit what the leader alone holds",
     ),
     pytest.param(
-        MemberStore, "_find_standing", lambda self, **_: (Standing.MEMBER, ""),
-        # Where the list names the former store, the vote does not count, and the node stays out.
-        {"leader_completeness", "durable_stays", "one_leader_per_term", "unexpected_stop",
-         "convergence"},
-        id="a wiped node votes",
-    ),
-    pytest.param(
         Flusher, "_done", believe_every_sync, {"durable_is_on_disk"},
         id="a sync from before a cut counts",
     ),
@@ -279,6 +272,13 @@ def test_runs_detect_a_broken_rule(
 ) -> None:
     break_rule(owner, name, broken, monkeypatch)
     assert first_violation() in rules
+
+
+def test_runs_detect_that_a_wiped_node_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two defences prevent that: the node's own standing, and the store id in the member list."""
+    monkeypatch.setattr(MemberStore, "_find_standing", lambda self, **_: (Standing.MEMBER, ""))
+    monkeypatch.setattr(identity, "is_named", lambda s, node: True)
+    assert first_violation() in {"leader_completeness", "durable_stays", "one_leader_per_term"}
 
 
 @pytest.mark.parametrize(("owner", "name", "broken", "rules"), CLIENT_CASES)

@@ -212,7 +212,7 @@ async def test_many_groups_that_leave_at_once_get_their_offsets_in_several_steps
         leader.requests.manager.connection_closed(connection)
         assert 0 < count() < len(names)
         await until(lambda: count() == len(names))
-        assert leader.node.pending_count or leader.metadata.offset(names[-1], "T", 0) == 0
+        await until(lambda: all(leader.metadata.offset(name, "T", 0) == 0 for name in names))
 
 
 def leave(app):
