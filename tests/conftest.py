@@ -14,6 +14,8 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+pytest_plugins = ["tests.support.tracebacks"]
+
 _IN_CI = os.environ.get("CI") == "true"
 # The product's documented variables. A developer's shell may export them for another cluster.
 _PRODUCT_VARIABLES = re.compile(

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ledgermq.local.chaos.figures import Outages, outages_by_kind
 from ledgermq.local.chaos.record import RunRecord
+from tests.support.tracebacks import ServerLogs
 
 from . import disk_stalls, suite
 from .drills import KILL, STOP, drill
@@ -34,6 +35,7 @@ def carry_out(
             disk_stalls.watching() as stalls,
         ):
             record = drill(kind, trials, Path(folder), tell)
+            record.violations += ServerLogs(Path(folder)).new_tracebacks()
         records.append(record)
         breaches += suite.violations([record])
         [outages] = outages_by_kind([record])

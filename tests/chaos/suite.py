@@ -6,6 +6,7 @@ from pathlib import Path
 
 from ledgermq.local.chaos.faults import KINDS
 from ledgermq.local.chaos.record import RunRecord
+from tests.support.tracebacks import ServerLogs, unexpected
 
 from .run import Plan, run
 
@@ -14,6 +15,8 @@ SEEDS = (0xC4A06, 0xC4A07)
 FAULTS = 32
 # Low enough for slow machines.
 LEAST_FAULTS, LEAST_ACKNOWLEDGED = 60, 10_000
+# The only traceback that a broker may log.
+_DISK_FAULT = "this node stops: .*(Read-only file system|No space left)"
 
 
 def plan_of(
@@ -32,6 +35,8 @@ def carry_out(plans: Iterable[Plan], tell: Callable[[str], None]) -> list[RunRec
         tell(f"seed {plan.seed:#x}, {plan.brokers} brokers")
         with tempfile.TemporaryDirectory(prefix="chaos-") as folder:
             records.append(run(plan, Path(folder), tell))
+            tracebacks = ServerLogs(Path(folder)).new_tracebacks()
+            records[-1].violations += unexpected(tracebacks, [_DISK_FAULT])
     return records
 
 

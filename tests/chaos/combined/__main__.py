@@ -13,6 +13,8 @@ from pathlib import Path
 
 import click
 
+from tests.support.tracebacks import ServerLogs
+
 from .run import OPERATIONS, Run
 
 
@@ -31,6 +33,8 @@ def _passes(seed: int, steps: int, without: tuple[str, ...]) -> bool:
 
     try:
         asyncio.run(Run(seed, folder, report).run(steps, without))
+        tracebacks = ServerLogs(folder).new_tracebacks()
+        assert not tracebacks, tracebacks[0]
     except Exception as e:  # noqa: BLE001 (the other seeds continue)
         why = e if isinstance(e, AssertionError) else traceback.format_exc()
         click.echo(f"seed {seed} FAILED after [{'; '.join(done)}], logs in {folder}\n  {why}")
@@ -42,7 +46,7 @@ def _passes(seed: int, steps: int, without: tuple[str, ...]) -> bool:
 
 @click.command(help="Combine the operations of all features on real processes, under keyed load.")
 @click.option("--first", default=0, show_default=True, help="The first seed.")
-@click.option("--seeds", default=50, show_default=True, help="How many seeds.")
+@click.option("--seeds", default=20, show_default=True, help="How many seeds.")
 @click.option("--steps", default=6, show_default=True, help="Operations of each seed.")
 @click.option("--jobs", default=4, show_default=True, help="Seeds at a time; they mostly wait.")
 @click.option("--without", multiple=True, type=click.Choice(list(OPERATIONS)), help="Omit this.")

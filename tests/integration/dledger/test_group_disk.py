@@ -99,6 +99,7 @@ async def test_leader_retries_its_first_entry_on_full_disk(
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.traceback("this node stops: .*Input/output error")
 async def test_a_failed_sync_stops_the_node_and_the_others_go_on(
     tmp_path: Path, disk: FaultyDisk, role: str
 ) -> None:
@@ -119,6 +120,7 @@ async def test_a_failed_sync_stops_the_node_and_the_others_go_on(
         await group.agree(leader.log.ledger.end_index)
 
 
+@pytest.mark.traceback("this node stops: .*checksum differs")
 async def test_damaged_entry_stops_only_the_leader(tmp_path: Path) -> None:
     group = Group(tmp_path)
     for m in group:
@@ -164,6 +166,7 @@ async def test_entries_that_do_not_continue_the_log_are_refused(
         assert not any(m.stops for m in group)
 
 
+@pytest.mark.traceback("a mistake in the broker")
 async def test_unexpected_error_stops_the_node(tmp_path: Path) -> None:
     group = Group(tmp_path, count=1)
     member: Member = group.members[NodeId("n0")]

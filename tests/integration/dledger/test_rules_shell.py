@@ -86,6 +86,7 @@ def test_frame_with_flipped_bit_is_refused() -> None:
                 codec.decode(bytes(flipped))
 
 
+@pytest.mark.traceback("this node stops: .*a bit has flipped")
 async def test_damage_that_stops_a_node_is_known_at_next_start(tmp_path: Path) -> None:
     async with running(Group(tmp_path)) as group:
         leader = await group.leader()

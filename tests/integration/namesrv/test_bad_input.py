@@ -210,6 +210,7 @@ async def test_requests_over_the_limits_are_refused(asker, app):
     assert await registered_addrs(asker) == {"RaftNode00": {"0": ADDR}}
 
 
+@pytest.mark.traceback("IsADirectoryError")
 async def test_failed_write_is_reported_to_the_operator(asker, tmp_path):
     (tmp_path / "kvConfig.json.tmp").mkdir()
 

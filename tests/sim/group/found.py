@@ -7,7 +7,7 @@ numbers. `test_found.py` has step-by-step tests of the same failures.
 import sys
 from typing import NamedTuple
 
-# These seeds were found without a limit for the number of faults.
+# The early seeds were found without a limit for the number of faults.
 ENOUGH_FAULTS = sys.maxsize
 
 
@@ -19,7 +19,9 @@ class Found(NamedTuple):
     has_archive: bool = False
 
 
-FOUND = [
+# These seeds are older than retention times, growth, replacements, signed requests and, unless they
+# say so, the archive. Their runs lack these features, so that they stay the runs that failed.
+EARLY = [
     Found(
         0x1D, "term and vote were loaded although a kill or a failed sync had kept them off disk"
     ),
@@ -66,4 +68,15 @@ FOUND = [
     Found(0x3F1, "simulation: a cut was expected to cover a queue that had been removed"),
     Found(0x72C, "--bootstrap advised --force against a learner that an entry had made a voter"),
     Found(0x7A4, "simulation: an ack was expected while one of two voters repaired old damage"),
+]
+# Add a new seed here.
+FOUND = [
+    *EARLY,
+    Found(0x6B5D, "two nodes that a candidate needed stood at the same moment"),
+    Found(0x37F, "each copy of a half message restarted the wait for its check"),
+    Found(0x254, "after a bootstrap the leader had no second clock, and stored its wrong time"),
+    Found(0x284, "the same, in another run"),
+    Found(0x42A, "a node without a member list took a former machine for a member that had moved"),
+    Found(0xC24, "a removed node returned after its group had replaced all stores"),
+    Found(0xA8, "simulation: the operator did not empty a left-out store that was damaged too"),
 ]

@@ -3,9 +3,10 @@
 from dataclasses import dataclass, replace
 from random import Random
 
-from .found import FOUND
+from .found import EARLY
 
 KIB = 1 << 10
+_EARLY = {found.seed: found for found in EARLY}
 
 # Kinds of faults; those of one kind are more frequent in a run.
 TASTES = ("network", "disk", "process", "mixed", "operator")
@@ -78,17 +79,14 @@ def has_clients(seed: int) -> bool:
 
 
 def has_archive(seed: int) -> bool:
-    """Return whether the run of a seed has an archive: 16 seeds in each 64.
-
-    The seeds that found other failures keep their runs.
-    """
-    return seed // 16 % 4 == 3 and all(seed != found.seed or found.has_archive for found in FOUND)
+    """Return whether the run of a seed has an archive: 16 seeds in each 64."""
+    return seed // 16 % 4 == 3 and (seed not in _EARLY or _EARLY[seed].has_archive)
 
 
 def has_expiry(seed: int) -> bool:
     """Return whether topics get retention times: 24 seeds in each 128, 16 with an archive."""
     is_chosen = seed % 2 == 1 and seed // 16 % 8 in (3, 6, 7)
-    return is_chosen and all(seed != found.seed for found in FOUND)
+    return is_chosen and seed not in _EARLY
 
 
 def settings_of(seed: int) -> RunSettings:
@@ -97,14 +95,14 @@ def settings_of(seed: int) -> RunSettings:
     settings = replace(_draw(rng), archive=has_archive(seed))
     settings = replace(settings, expiry=has_expiry(seed) and not settings.may_void)
     if not has_clients(seed):
-        grows = seed % 16 in (0x4, 0x8) and all(seed != found.seed for found in FOUND)
-        replaces = seed % 8 == 2 and all(seed != found.seed for found in FOUND)
+        grows = seed % 16 in (0x4, 0x8) and seed not in _EARLY
+        replaces = seed % 8 == 2 and seed not in _EARLY
         settings = replace(settings, replaces=replaces and not settings.may_void)
         return replace(settings, grows=grows, early=settings.early and not grows)
     return replace(
         settings,
         clients=True,
-        signed=seed // 16 % 4 == 2 and all(seed != found.seed for found in FOUND),
+        signed=seed // 16 % 4 == 2 and seed not in _EARLY,
         may_void=False,
         early=False,
         segment_bytes=32 * KIB,

@@ -18,7 +18,7 @@ from tests.sim.invariants import ViolationError
 from tests.sim.world import MS, Loss, S
 
 from .calm import QUIET, Calm
-from .found import ENOUGH_FAULTS, FOUND, Found
+from .found import EARLY, ENOUGH_FAULTS, Found
 from .knowledge import HeldLog, Witness
 from .operator import asks_for_bootstrap
 from .rules import Rules
@@ -35,13 +35,14 @@ def calm() -> Iterator[Calm]:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("found", FOUND, ids=lambda f: f.what)
+@pytest.mark.parametrize("found", EARLY, ids=lambda f: f.what)
 def test_seed_that_once_failed_passes(found: Found) -> None:
     outcome = run_seed(found.seed, enough_faults=ENOUGH_FAULTS)
     assert not outcome.violation, outcome.text
 
 
 @pytest.mark.parametrize("sync_fails", [True, False], ids=["failed sync", "killed before it"])
+@pytest.mark.traceback("this node stops: .*Input/output error")
 def test_restart_syncs_a_vote_that_was_only_in_the_page_cache(calm: Calm, sync_fails: bool) -> None:
     voter = calm.followers[0]
     if sync_fails:

@@ -179,6 +179,7 @@ async def test_reports_that_an_earlier_attempt_may_be_stored(sender):
     assert "topic Deleted not found" in str(outcome)
 
 
+@pytest.mark.traceback("KeyError: 'bug'")
 async def test_background_error_reaches_the_sender_and_the_next_call(sender, caplog):
     def broken(queue, *_):
         raise KeyError("bug")

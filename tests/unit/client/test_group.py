@@ -499,6 +499,7 @@ class TestPullRequests:
                 await node.stop()
             await until(lambda: "Check that the broker runs" in caplog.text)
 
+    @pytest.mark.traceback("BrokerRefused")
     async def test_raises_a_permanent_refusal_to_the_application(self, cluster):
         cluster.broker.refuse(PULL, 23, "parse the consumer's subscription failed")
         async with consumer(cluster) as c:
@@ -519,6 +520,7 @@ class TestPullRequests:
         assert "is damaged" in got.pop(b"not compressed")
         assert got == {b"one": "", b"three": "", b"other": ""}
 
+    @pytest.mark.traceback("RecordError")
     async def test_undecodable_message_raises_to_the_application(self, cluster):
         """Skipping the message would lose it."""
         ext = {

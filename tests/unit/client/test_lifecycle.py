@@ -241,6 +241,7 @@ async def test_async_with_does_not_start_a_client_again(kind, cluster):
 
 
 class TestBackgroundFailures:
+    @pytest.mark.traceback("KeyError: 'bug'")
     async def test_next_call_raises_the_background_failure(self, trio, caplog):
         async with Producer("pg", trio.nameserver) as p:
 
@@ -254,6 +255,7 @@ class TestBackgroundFailures:
             assert isinstance(caught.value.__cause__, KeyError)
         assert "some job" in caplog.text
 
+    @pytest.mark.traceback("KeyError: 'bug'")
     async def test_waiting_consumer_raises_the_background_failure(self, trio):
         async with Consumer("cg", "T", trio.nameserver) as c:
             waiting = asyncio.create_task(anext(aiter(c)))
@@ -266,6 +268,7 @@ class TestBackgroundFailures:
             with pytest.raises(BackgroundFailure, match="some job"):
                 await waiting
 
+    @pytest.mark.traceback("ValueError: (first|second)")
     async def test_first_background_failure_is_kept(self, trio):
         instance = Instance("x", trio.nameserver)
         await instance.start()

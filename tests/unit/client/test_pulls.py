@@ -59,6 +59,7 @@ async def test_ignores_the_response_to_a_pull_from_before_a_seek(full):
         assert not await c.poll(timeout=0.05)
 
 
+@pytest.mark.traceback("RecordError")
 async def test_undecodable_message_stops_the_queue(full):
     usual = full.broker._handlers[PULL]
 

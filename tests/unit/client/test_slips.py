@@ -235,6 +235,7 @@ async def test_seek_with_a_queue_id_does_not_move_the_group(cluster):
         (lambda _: "ROLLBACK", "which commits", 1),
     ],
 )
+@pytest.mark.traceback("gives no outcome")
 async def test_check_that_returns_no_bool_is_logged(cluster, caplog, check, text, ends):
     async with TransactionProducer("pg", cluster.nameserver, check=check) as producer:
         await producer.send("T", b"x")

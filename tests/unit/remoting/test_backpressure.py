@@ -148,6 +148,7 @@ async def test_disconnects_a_client_that_sends_requests_without_reading_answers(
 
 
 @pytest.mark.parametrize("code", [LONG_REMARK, HUGE_HEADER])
+@pytest.mark.traceback("in fail")
 async def test_answers_too_large_for_a_frame_become_short_errors(code: int) -> None:
     peer = Peer()
     async with asking(peer) as (reader, writer):

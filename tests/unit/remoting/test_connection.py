@@ -173,6 +173,7 @@ async def test_a_binary_client_is_answered(peer: Peer) -> None:
     await client.close()
 
 
+@pytest.mark.traceback("broken inside", "KeyError: 'lost'")
 async def test_one_way_requests_get_no_reply_whatever_the_outcome(peer: Peer, raw: Raw) -> None:
     for code in (ECHO, FAIL, REFUSE, ASYNC_FAIL, 999):
         raw.writer.write(frame.encode(RemotingCommand(code, opaque=code, flag=2)))
@@ -205,6 +206,7 @@ async def test_unknown_request_code_gets_response_code_3(
         pytest.param(ASYNC_FAIL, b"refuse", 17, "no topic", id="refusal in a task"),
     ],
 )
+@pytest.mark.traceback("broken inside", "KeyError: 'lost'")
 async def test_failing_handler_sends_an_error_reply(
     peer: Peer, client: RemotingClient, code: int, body: bytes, expected: int, remark: str
 ) -> None:
@@ -221,6 +223,7 @@ async def test_failing_handler_sends_an_error_reply(
     assert len(peer.server.connections) == 1
 
 
+@pytest.mark.traceback("broken inside")
 async def test_logs_unexpected_errors_but_not_refusals(
     peer: Peer, client: RemotingClient, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -252,6 +252,7 @@ async def test_offsets_of_a_deleted_topic_do_not_reach_the_next_one(tmp_path: Pa
         assert app.metadata.offset("CG", "T", 0) is None
 
 
+@pytest.mark.traceback("the answer broke")
 async def test_failed_answer_does_not_stop_others(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -80,6 +80,7 @@ def to(method, stream=1, body=b"hello"):
         ("Cancelled", ([], "13", "the call was cancelled")),
     ],
 )
+@pytest.mark.traceback("ZeroDivisionError: oh")
 async def test_outcomes_of_a_call(serve, dial, caplog, method, answer):
     _, port = await serve()
     wire = await dial(port)
@@ -166,6 +167,7 @@ async def test_a_stop_lets_calls_end_and_says_goaway(serve, dial, service):
         await dial(port)
 
 
+@pytest.mark.traceback("ZeroDivisionError: oh")
 async def test_a_call_without_a_task_responds_fails_and_is_cancelled(serve, dial, service):
     _, port = await serve()
     wire = await dial(port)
