@@ -1,6 +1,6 @@
 # Short names for ./test.sh, which also works without make.
 
-#   make sim                2,000 fixed seeds of the group simulation and 20 fresh ones
+#   make sim                the seeds of the group simulation that a release needs
 #   make sim SEED=0x5f1c    one of them, with its events
 #   make sim-long           30,000 seeds
 #   make chaos              real processes behind toxiproxy: two runs with all faults

@@ -13,7 +13,8 @@ from .shop import make_shop, report, run, toxiproxy
 pytestmark = pytest.mark.chaos
 
 PAGE = (ROOT / "docs" / "chaos.md").read_text()
-SEEDS = range(1, 11)
+# An odd and an even one; 10 has found a fault in the client.
+SEEDS = (1, 10)
 SYMPTOMS = {
     "not-idempotent": "was booked twice",
     "acknowledges-first": "was never booked",

@@ -3,7 +3,6 @@
 import math
 import os
 import signal
-import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterable
@@ -14,25 +13,12 @@ from pathlib import Path
 import click
 
 from . import results, runner
-from .job import Job
+from .inputs import digests
+from .job import Job, estimate_s
 from .results import Outcome, Result
 from .table import LOGS, table
 
 RESULTS = Path("tests/jobs/results.tsv")
-
-
-def current_commit() -> str:
-    """Return the last commit that changed more than the results, and mark uncommitted changes."""
-
-    def git(*words: str) -> str:
-        command = ["git", *words, "--", ".", f":!{RESULTS}"]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
-
-    try:
-        commit = git("log", "-1", "--format=%H")[:8]
-        return commit + (results.CHANGED if git("status", "--porcelain") else "")
-    except (OSError, subprocess.CalledProcessError):
-        return results.CHANGED
 
 
 def _selected(jobs: list[Job], words: tuple[str, ...]) -> list[Job]:
@@ -42,10 +28,12 @@ def _selected(jobs: list[Job], words: tuple[str, ...]) -> list[Job]:
     return [job for job in jobs if not words or any(map(job.matches, words))]
 
 
-def _record(ended: runner.Ended, commit: str, names: Iterable[str]) -> None:
+def _record(ended: runner.Ended, digest: str, names: Iterable[str]) -> None:
     """Store a result. The file is read again, because another run may have changed it."""
     started = datetime.now(UTC) - timedelta(seconds=ended.seconds)
-    result = Result(ended.outcome, commit, f"{started:%Y-%m-%dT%H:%M}", round(ended.seconds))
+    if digests([ended.job])[ended.job.name] != digest:
+        digest = results.CHANGED
+    result = Result(ended.outcome, digest, f"{started:%Y-%m-%dT%H:%M}", round(ended.seconds))
     known = results.read(RESULTS) | {ended.job.name: result}
     results.write(RESULTS, {name: known[name] for name in names if name in known})
 
@@ -53,7 +41,7 @@ def _record(ended: runner.Ended, commit: str, names: Iterable[str]) -> None:
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
 @click.argument("words", metavar="[JOB]...", nargs=-1)
 @click.option("--minutes", type=click.FloatRange(0), help="Start no job that would end later.")
-@click.option("--again", is_flag=True, help="Also run jobs that have passed on this commit.")
+@click.option("--again", is_flag=True, help="Also run jobs that have passed on their inputs.")
 @click.option("--list", "lists", is_flag=True, help="Show the jobs and their latest results.")
 def main(words: tuple[str, ...], minutes: float | None, again: bool, lists: bool) -> None:
     """Run the failed jobs first, then those whose last success is oldest.
@@ -67,17 +55,24 @@ def main(words: tuple[str, ...], minutes: float | None, again: bool, lists: bool
         known, every_job = results.read(RESULTS), table()
     except ValueError as e:
         raise click.ClickException(str(e)) from None
-    jobs, commit = results.by_urgency(_selected(every_job, words), known), current_commit()
+    jobs = results.by_urgency(_selected(every_job, words), known)
+    current, cores = digests(jobs), os.cpu_count() or 1
+    valid = {name for name in current.keys() & known if known[name].holds_for(current[name])}
+    due = [job for job in jobs if again or job.name not in valid]
     if lists:
         for job in jobs:
-            click.echo(f"{job.name:56} {'  '.join(map(str, known.get(job.name, ['not run'])))}")
-        return
-    due = [j for j in jobs if again or j.name not in known or not known[j.name].holds_for(commit)]
-    click.echo(f"{len(due)} of {len(jobs)} jobs are due on {commit}; logs are in {LOGS}")
-    budget_s = math.inf if minutes is None else minutes * 60
+            latest = "  ".join(map(str, known.get(job.name, ["not run"])))
+            click.echo(f"{job.name:56} {'valid' if job.name in valid else 'due':5}  {latest}")
     expected_s = {name: result.seconds for name, result in known.items()}
+    click.echo(
+        f"{len(due)} of {len(jobs)} jobs are due, about"
+        f" {math.ceil(estimate_s(due, expected_s, cores) / 60)} minutes; logs are in {LOGS}"
+    )
+    if lists:
+        return
+    budget_s = math.inf if minutes is None else minutes * 60
     counts = Counter({Outcome.PASSED: len(jobs) - len(due)})
-    ends = runner.run(due, LOGS, os.cpu_count() or 1, budget_s, expected_s)
+    ends = runner.run(due, LOGS, cores, budget_s, expected_s)
     with suppress(KeyboardInterrupt), closing(ends):
         for ended in ends:
             click.echo(
@@ -86,7 +81,7 @@ def main(words: tuple[str, ...], minutes: float | None, again: bool, lists: bool
             counts[ended.outcome] += 1
             # A machine that lacks a tool must not erase the result of a machine that has it.
             if ended.outcome is not Outcome.NOT_RUN:
-                _record(ended, commit, (job.name for job in every_job))
+                _record(ended, current[ended.job.name], (job.name for job in every_job))
     passed, failed = counts[Outcome.PASSED], counts[Outcome.FAILED]
     click.echo(f"{passed} passed, {failed} failed, {len(jobs) - passed - failed} not run")
     sys.exit(failed > 0)

@@ -21,10 +21,11 @@ class Load(Enum):
 
 @dataclass(frozen=True)
 class Job:
-    """A command that passes or fails within ten minutes.
+    """A command that passes or fails, as a rule within ten minutes.
 
     Attributes:
         name: the first part, up to a slash, is a group of jobs.
+        inputs: the files of the checkout that the command reads.
         needs: programs on the PATH.
         marks: further groups of the job: the pytest marks of its tests.
     """
@@ -32,6 +33,7 @@ class Job:
     name: str
     command: Sequence[str]
     load: Load
+    inputs: frozenset[str]
     needs: Sequence[str] = ()
     marks: frozenset[str] = frozenset()
     env: Mapping[str, str] = field(default_factory=dict)
@@ -53,3 +55,16 @@ def next_job(waiting: Sequence[Job], running: Sequence[Job], cores: int) -> Job 
         return None
     fits = (j for j in waiting if j.load is not Load.ALONE and loads.count(j.load) < cores)
     return next(fits, None)
+
+
+def estimate_s(jobs: Sequence[Job], expected_s: Mapping[str, int], cores: int) -> int:
+    """Return how long these jobs take together, if each takes its expected time."""
+    waiting, now_s = list(jobs), 0
+    ends: list[tuple[int, Job]] = []
+    while waiting or ends:
+        while job := next_job(waiting, [running for _, running in ends], cores):
+            waiting.remove(job)
+            ends.append((now_s + expected_s.get(job.name, 0), job))
+        ends.sort(key=lambda end: end[0])
+        now_s, _ = ends.pop(0)
+    return now_s

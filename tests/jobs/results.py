@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from .job import Job
 
-# Ends the commit of a checkout that has uncommitted changes.
-CHANGED = "+"
-_HEAD = "# Written by ./test.sh all: job, outcome, commit, start in UTC, seconds.\n"
+# Replaces the hash if an input changed during the run.
+CHANGED = "changed"
+_HEAD = "# Written by ./test.sh all: job, outcome, hash of the inputs, start in UTC, seconds.\n"
 
 
 class Outcome(StrEnum):
@@ -20,14 +20,13 @@ class Outcome(StrEnum):
 
 class Result(NamedTuple):
     outcome: Outcome
-    commit: str
+    digest: str
     started: str
     seconds: int
 
-    def holds_for(self, commit: str) -> bool:
-        """Whether the job has passed on exactly these sources."""
-        is_same = self.commit == commit and not commit.endswith(CHANGED)
-        return is_same and self.outcome is Outcome.PASSED
+    def holds_for(self, digest: str) -> bool:
+        """Whether the job has passed on exactly these inputs."""
+        return self.digest == digest and self.outcome is Outcome.PASSED
 
 
 def read(path: Path) -> dict[str, Result]:
@@ -40,8 +39,8 @@ def read(path: Path) -> dict[str, Result]:
     lines = path.read_text("utf-8").splitlines() if path.exists() else []
     for number, line in enumerate(lines[1:], 2):
         try:
-            name, outcome, commit, started, seconds = line.split("\t")
-            results[name] = Result(Outcome(outcome), commit, started, int(seconds))
+            name, outcome, digest, started, seconds = line.split("\t")
+            results[name] = Result(Outcome(outcome), digest, started, int(seconds))
         except ValueError:
             raise ValueError(f"{path}:{number} is no result. Delete that line.") from None
     return results

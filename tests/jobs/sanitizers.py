@@ -16,7 +16,7 @@ from .job import EXIT_NOT_RUN
 
 _FLAGS = "-fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer -O1"
 # They give the twins valid, cut and flipped bytes.
-_TESTS = [
+TESTS = (
     "tests/unit/compiled",
     "tests/unit/remoting/test_frame.py",
     "tests/unit/remoting/test_message_record.py",
@@ -24,7 +24,7 @@ _TESTS = [
     "tests/property/test_fast_check.py",
     "tests/property/test_peer_frames.py",
     *map(str, sorted(Path("tests/property").glob("test_fuzz_*.py"))),
-]
+)
 # Without them, the tests would pass and prove nothing.
 _SYMBOLS = (b"__asan_report_load", b"__ubsan_handle")
 
@@ -53,7 +53,7 @@ def main() -> int:
         }
         # With captured file descriptors, the report of a sanitizer would be lost.
         pytest = [sys.executable, "-m", "pytest", "-q", "--capture=sys", "-m", "not thorough"]
-        return subprocess.call([*pytest, *_TESTS], cwd=folder, env=os.environ | settings)
+        return subprocess.call([*pytest, *TESTS], cwd=folder, env=os.environ | settings)
 
 
 if __name__ == "__main__":

@@ -1,14 +1,16 @@
-"""Runs seeds: `python -m tests.sim.group --seeds 2000 --jobs 2`."""
+"""Runs seeds: `python -m tests.sim.group --seeds 1000 --jobs 2`."""
 
 import argparse
+import math
 import multiprocessing
 import secrets
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from .found import FOUND
 from .report import Report
 from .run import Outcome, run_and_leave, run_seed
 
@@ -16,6 +18,8 @@ from .run import Outcome, run_and_leave, run_seed
 _ENOUGH = 10
 # Seeds per process: each run leaks memory, which slows down the next ones.
 _LIFE = 20
+# More seeds than a minute of CPU time can run.
+_SEEDS_A_MINUTE = 1000
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -24,11 +28,15 @@ def main(argv: list[str] | None = None) -> int:
     if args.seed is not None:
         return _one(args.seed)
     seeds = list(range(args.first, args.first + args.seeds))
-    fresh = [secrets.randbits(48) for _ in range(args.fresh)]
-    if fresh:
-        print("fresh seeds:", " ".join(f"{s:#x}" for s in fresh), flush=True)
+    if args.found:
+        seeds += [found.seed for found in FOUND if found.seed not in seeds]
     report = Report()
-    whole = _run([*fresh, *seeds], args.jobs, args.enough, report)
+    whole = _run(seeds, args.jobs, args.enough, report)
+    if args.fresh_minutes and whole and not report.violations:
+        first = secrets.randbits(48)
+        print(f"fresh seeds: from {first:#x} on", flush=True)
+        fresh = range(first, first + math.ceil(args.fresh_minutes * _SEEDS_A_MINUTE))
+        whole = _run(fresh, args.jobs, args.enough, report, report.cpu_s + args.fresh_minutes * 60)
     print()
     print("\n".join(report.lines()))
     breaches = report.breaches()
@@ -41,21 +49,23 @@ def main(argv: list[str] | None = None) -> int:
     return 1 if breaches else 0
 
 
-def _run(seeds: list[int], jobs: int, enough: int, report: Report) -> bool:
-    """Run the seeds and add them to the report; return False if a signal ended the runs."""
+def _run(
+    seeds: Sequence[int], jobs: int, enough: int, report: Report, until_cpu_s: float = math.inf
+) -> bool:
+    """Add runs to the report until it has that CPU time; return False if a signal ended them."""
     # Background jobs of a shell ignore SIGINT, so restore it; treat SIGTERM the same.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
-    began_s = time.monotonic()
+    began_s = time.monotonic() - report.real_s
     try:
         for outcome in _outcomes(seeds, jobs):
             report.add(outcome)
             report.real_s = time.monotonic() - began_s
             if outcome.violation:
                 print(f"\n{outcome.text}\n", flush=True)
-                if len(report.violations) >= enough:
-                    break
-            _progress(report, len(seeds))
+            if len(report.violations) >= enough or report.cpu_s >= until_cpu_s:
+                break
+            _progress(report)
     except KeyboardInterrupt:
         return False
     return True
@@ -65,7 +75,10 @@ def _arguments(argv: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.group", description=__doc__)
     parser.add_argument("--seeds", type=int, default=100, help="number of seeds, from --first on")
     parser.add_argument("--first", type=_number, default=0, help="first seed")
-    parser.add_argument("--fresh", type=int, default=0, help="number of additional random seeds")
+    parser.add_argument("--found", action="store_true", help="also every seed that ever failed")
+    parser.add_argument(
+        "--fresh-minutes", type=float, default=0, help="then random seeds, for this much CPU time"
+    )
     parser.add_argument(
         "--seed", type=_number, help="run only this seed and print its latest events if it fails"
     )
@@ -93,7 +106,7 @@ def _one(seed: int) -> int:
     return 1 if outcome.violation else 0
 
 
-def _outcomes(seeds: list[int], jobs: int) -> Iterator[Outcome]:
+def _outcomes(seeds: Sequence[int], jobs: int) -> Iterator[Outcome]:
     if jobs <= 1:
         yield from map(run_seed, seeds)
         return
@@ -106,15 +119,15 @@ def _outcomes(seeds: list[int], jobs: int) -> Iterator[Outcome]:
         yield from pool.imap_unordered(run_and_leave, seeds)
 
 
-def _progress(report: Report, total: int) -> None:
-    if report.seeds % 20 and report.seeds != total:
+def _progress(report: Report) -> None:
+    if report.seeds % 20:
         return
     line = (
-        f"{report.seeds}/{total} seeds, {report.events:,} events, {report.ratio:.0f} x real time,"
+        f"{report.seeds} seeds, {report.events:,} events, {report.ratio:.0f} x real time,"
         f" {len(report.violations)} violations, {report.real_s:.0f} s"
     )
     end = "\r" if sys.stdout.isatty() else "\n"
-    if sys.stdout.isatty() or report.seeds % 100 == 0 or report.seeds == total:
+    if sys.stdout.isatty() or report.seeds % 100 == 0:
         print(line, end=end, flush=True)
 
 

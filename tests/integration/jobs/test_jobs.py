@@ -1,7 +1,6 @@
 """The runner behind `./test.sh all`, with real but short jobs."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -10,25 +9,21 @@ from click.testing import CliRunner
 
 from tests.jobs import __main__ as command
 from tests.jobs import results, runner
-from tests.jobs.job import EXIT_NOT_RUN, Job, Load, next_job
+from tests.jobs.job import EXIT_NOT_RUN, Job, Load, estimate_s, next_job
 from tests.jobs.results import Outcome, Result
 
 
-def job(name, script="true", load=Load.ALONE, **more):
-    return Job(name, ["sh", "-c", f"echo {name} >>../started; {script}"], load, **more)
+def job(name, script="true", load=Load.ALONE, inputs=(), **more):
+    words = ["sh", "-c", f"echo {name} >>../started; {script}"]
+    return Job(name, words, load, frozenset(inputs), **more)
 
 
 class Suite:
-    """A checkout with one commit, in which `run` is `./test.sh all`."""
+    """A folder in which `run` is `./test.sh all`."""
 
     def __init__(self, folder):
         self.jobs = []
         self._started = folder / "started"
-
-    def commit(self):
-        git = ["git", "-c", "user.name=a", "-c", "user.email=a@b", "-c", "commit.gpgsign=false"]
-        for words in (["init"], ["add", "."], ["commit", "-m", "x"]):
-            subprocess.run([*git, *words], check=True, capture_output=True)
 
     def run(self, *words):
         """Return the exit code, the last line, and the jobs that started."""
@@ -45,8 +40,6 @@ def suite(tmp_path, monkeypatch):
     monkeypatch.setattr(command, "table", lambda: made.jobs)
     monkeypatch.setattr(command.signal, "signal", lambda *_: None)
     monkeypatch.setattr(runner, "_POLL_S", 0.001)
-    Path(".gitignore").write_text("build\n")
-    made.commit()
     return made
 
 
@@ -54,18 +47,33 @@ def test_continues_after_a_failure_and_repeats_only_what_has_not_passed(suite):
     lacks = job("lacks", needs=["no-such-program"])
     suite.jobs = [job("red", "false"), lacks, job("skips", f"exit {EXIT_NOT_RUN}"), job("green")]
     assert suite.run() == (1, "1 passed, 1 failed, 2 not run", ["red", "skips", "green"])
-    suite.commit()
     assert suite.run() == (1, "1 passed, 1 failed, 2 not run", ["red", "skips"])
     assert suite.run("--again", "gr") == (0, "1 passed, 0 failed, 0 not run", ["green"])
 
 
-def test_a_success_counts_only_for_its_sources(suite):
-    suite.jobs = [job("a")]
-    suite.run()
-    Path("source.py").touch()
-    assert suite.run()[2] == suite.run()[2] == ["a"]
-    suite.commit()
+def test_a_success_holds_while_the_inputs_and_the_command_are_unchanged(suite):
+    suite.jobs = [job("a", inputs=["a.py"]), job("b", inputs=["b.py"])]
+    Path("a.py").write_text("1")
+    assert [suite.run()[2], suite.run()[2]] == [["a", "b"], []]
+    Path("a.py").write_text("2")
     assert [suite.run()[2], suite.run()[2]] == [["a"], []]
+    Path("b.py").touch()
+    assert suite.run()[2] == ["b"]
+    suite.jobs = [job("a", ":", inputs=["a.py"]), job("b", inputs=["b.py"], env={"PURE": "1"})]
+    assert sorted(suite.run()[2]) == ["a", "b"]
+
+
+def test_a_success_is_void_if_an_input_changed_during_the_run(suite):
+    suite.jobs = [job("a", "echo 2 >a.py", inputs=["a.py"])]
+    for _ in range(2):
+        Path("a.py").write_text("1")
+        assert suite.run()[2] == ["a"]
+
+
+def test_estimates_the_time_of_jobs_that_share_the_cores():
+    jobs = [job("a", load=Load.WAITS), job("b", load=Load.WAITS), job("c", load=Load.WAITS)]
+    expected_s = {"a": 10, "b": 25, "c": 20, "alone": 7}
+    assert estimate_s([*jobs, job("alone"), job("never run")], expected_s, cores=2) == 37
 
 
 def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite):
@@ -88,7 +96,8 @@ def test_takes_failed_jobs_first_then_the_oldest_and_keeps_to_its_minutes(suite)
 def test_a_skipped_test_makes_its_job_count_as_not_run(suite):
     Path("test_a.py").write_text("import pytest\ndef test_a(): pass\ndef test_b(): pytest.skip()")
     words = [sys.executable, "-m", "pytest", f"--junitxml={runner.REPORT}"]
-    suite.jobs = [Job("a", words, Load.WAITS, env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})]
+    env = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    suite.jobs = [Job("a", words, Load.WAITS, frozenset(), env=env)]
     assert suite.run()[:2] == (0, "0 passed, 0 failed, 1 not run")
 
 
