@@ -6,14 +6,11 @@ root=$(CDPATH='' cd -- "$(dirname "$0")" && pwd) || exit 1
 
 # ./test.sh runs the quick tests of these folders, ./test.sh check those of all others.
 FIRST="tests/unit tests/scenario tests/golden"
-# The tests of code that has a compiled twin: ./test.sh smoke repeats them in pure Python.
-WITH_TWINS="tests/unit/remoting/test_frame.py tests/unit/remoting/test_message_record.py
-    tests/unit/broker/requests tests/unit/broker/log tests/unit/broker/queues
-    tests/integration/broker/requests tests/integration/broker/log
-    tests/integration/dledger/test_group.py tests/golden"
 QUICK="not slow and not chaos and not interop and not thorough"
 FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
+# The files with the smoke mark; the others take long to import.
+SMOKE="tests/interop/test_java_failover.py tests/interop/test_proxy.py tests/drill/test_dashboard.py"
 # The quick tests would import the tests with processes, only to leave them out.
 WITHOUT_PROCESSES="--ignore tests/chaos --ignore tests/drill --ignore tests/interop"
 
@@ -21,10 +18,10 @@ usage() {
     cat <<END
 usage: test.sh [COMMAND]
 
-  (none)     unit tests, scenarios, golden files and a killed leader, in 3 minutes
+  (none)     unit tests, scenarios, golden files and a killed leader, in 2 to 3 minutes
   check      lint, types, import rules, the other quick tests, 20 seeds of the group simulation
-  smoke      one case of each feature with real processes, Java clients and a browser
-  all        the table of all jobs, the most urgent first; --minutes N, --list, --help
+  smoke      a Java client, a gRPC client, the dashboard in a browser, and a chaos run
+  all        the jobs whose inputs have changed, the most urgent first; --minutes N, --list, --help
 
   pytest     pytest with your arguments, on the tests that start no server process
   format     format the sources
@@ -154,59 +151,49 @@ lint() {
         "$python" -P -c 'from importlinter.cli import lint_imports_command as main; main()'
 }
 
-# start_simulation ARGUMENT...: the simulation starts first and has the lowest priority. It gets the
-# CPU time that the other parts leave while they wait or use one core.
-start_simulation() {
-    sim_output=$(mktemp)
-    nice -n 19 "$python" -m tests.sim.group --jobs 2 "$@" >"$sim_output" 2>&1 &
-    sim_pid=$!
-    trap 'kill "$sim_pid" 2>/dev/null; rm -f "$sim_output"' EXIT
+# in_background PROGRAM...: it uses the time in which the next parts wait, or use only one core.
+in_background() {
+    background_output=$(mktemp)
+    "$@" >"$background_output" 2>&1 &
+    background_pid=$!
+    trap 'kill "$background_pid" 2>/dev/null; rm -f "$background_output"' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
 }
 
-await_simulation() {
-    wait "$sim_pid"
-    sim_code=$?
-    sim_pid=
-    cat "$sim_output"
-    return "$sim_code"
+await_background() {
+    wait "$background_pid"
+    background_code=$?
+    background_pid=
+    cat "$background_output"
+    return "$background_code"
 }
 
 first() {
+    in_background "$python" -P -m pytest -q --timeout 300 -s "$DRILL"
     # shellcheck disable=SC2086  # a list of arguments
     part "Unit tests, scenarios, golden files" quick_tests "$FEW_EXAMPLES" $FIRST
-    part "Killed leader" tool pytest -q --timeout 300 -s "$DRILL"
+    part "Killed leader" await_background
 }
 
 check() {
-    start_simulation --seeds 20
+    in_background nice -n 19 "$python" -m tests.sim.group --jobs 2 --seeds 20
     part "Lint and import rules" lint
     part "Types" tool mypy
     # shellcheck disable=SC2046,SC2086  # lists of arguments
     part "Integration tests and properties" quick_tests "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
-    part "Rest of the group simulation" await_simulation
+    part "Rest of the group simulation" await_background
 }
 
 smoke() {
-    start_simulation --first 20 --seeds 80
-    part "Reference pages and site" ours manual --check
-    if has_compiler; then
-        # shellcheck disable=SC2086  # a list of arguments
-        part "Tests of twins in pure Python" pure quick_tests "$FEW_EXAMPLES" $WITH_TWINS
-        part "Group simulation in pure Python" pure ours tests.sim.group --jobs 2 --first 100 --seeds 10
+    if need "Go 1.22 or newer" golang-go has_go; then
+        in_background "$python" -m tests.chaos run --seed 0xC4A06 --faults 8
     fi
     need "a JDK with Maven" "default-jdk-headless maven" has javac mvn
-    need Node.js "nodejs npm" has node npm
-    need Chromium "chromium fonts-noto-cjk" has "${CHROMIUM:-chromium}"
-    need Redis redis-server has redis-server
-    # Two at a time: they mostly wait.
-    part "Smoke with real processes" tool pytest -q --timeout 300 -n 2 --dist loadfile -m smoke \
-        --deselect "$DRILL"
-    if need "Go 1.22 or newer" golang-go has_go; then
-        part "Short chaos run" ours tests.chaos run --seed 0xC4A06 --faults 8
-    fi
-    part "Rest of the group simulation" await_simulation
+    need Chromium chromium has "${CHROMIUM:-chromium}"
+    # shellcheck disable=SC2086  # a list of arguments
+    part "Java client, gRPC client, dashboard" tool pytest -q --timeout 300 --durations 3 -m smoke $SMOKE
+    [ -z "${background_pid:-}" ] || part "Rest of the short chaos run" await_background
 }
 
 # The smaller file takes its versions from the larger one.
@@ -236,11 +223,12 @@ pytest | compiled) set -- quick_tests "$@" ;;
 unit) set -- quick_tests "$FEW_EXAMPLES" tests/unit "$@" ;;
 all) set -- ours tests.jobs "$@" ;;
 # Short names for groups of jobs.
-thorough | pure | stalls | interop) set -- ours tests.jobs --again "$command" "$@" ;;
+thorough | pure | interop) set -- ours tests.jobs --again "$command" "$@" ;;
+stalls) set -- ours tests.jobs --again shuffled "$@" ;;
 processes) set -- ours tests.jobs --again tests/ "$@" ;;
 drill) set -- ours tests.jobs --again chaos "$@" ;;
 sim)
-    [ $# -gt 0 ] || set -- --seeds 2000 --fresh 20
+    [ $# -gt 0 ] || set -- --seeds 1000 --found --fresh-minutes 5
     set -- ours tests.sim.group --jobs 2 "$@" ${SEED:+--seed "$SEED"}
     ;;
 sim-long) set -- ours tests.sim.group --jobs 2 --seeds 30000 --json build/sim-long.json "$@" ;;

@@ -15,13 +15,15 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 20
     strategy:
       fail-fast: false
       matrix:
         # The oldest supported Python, and the newest release.
         python: ["3.11", "3"]
-    # As root on Debian, test.sh installs what is missing: a JDK, Go, Node.js, Chromium, Redis.
+        # The commands of .ci/run.
+        command: [./test.sh, ./test.sh check, ./test.sh smoke]
+    # As root on Debian, test.sh installs what is missing: a JDK, Go, Chromium.
     container:
       image: python:${{ matrix.python }}-trixie
       # An init process reaps killed servers. The drills create network namespaces.
@@ -32,4 +34,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: apt-get update -qq && apt-get install -y -qq iproute2 procps systemd
-      - run: .ci/run
+      # The checkout belongs to another user, and tests ask git for its files.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: ${{ matrix.command }}

@@ -152,7 +152,7 @@ def restore_all(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     "case",
     [
-        pytest.param(Case(False, 1000, 128 << 10), id="folder", marks=pytest.mark.smoke),
+        pytest.param(Case(False, 1000, 128 << 10), id="folder"),
         pytest.param(
             Case(True, 200_000, 4 << 20), id="s3", marks=[pytest.mark.minio, pytest.mark.interop]
         ),

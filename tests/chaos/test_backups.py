@@ -12,7 +12,7 @@ import pytest
 from ledgermq import sync
 from tests.chaos.load import Acked, load_loop
 from tests.chaos.reading import missing
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import ROOT, Cluster, Node
 from tests.support.masters import Masters
 
@@ -43,7 +43,7 @@ def is_whole(node: Node, acked: list[Acked]) -> bool:
     return not missing(node.address, TOPIC, acked)
 
 
-@pytest.mark.parametrize("make", cases([one_master, three_nodes], smoke=three_nodes))
+@pytest.mark.parametrize("make", [one_master, three_nodes])
 def test_all_stores_are_lost(tmp_path: Path, make: Callable[[Path], Cluster]) -> None:
     """Messages acknowledged before the backup are at their offsets on all nodes; sends continue."""
     with make(tmp_path / "cluster") as cluster:

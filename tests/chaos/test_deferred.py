@@ -10,7 +10,6 @@ from tests.chaos.run import Plan, run
 pytestmark = pytest.mark.chaos
 
 
-@pytest.mark.smoke
 def test_delays_and_transactions_through_two_killed_leaders(tmp_path: Path) -> None:
     """All rules of the checker hold, and each kind of transaction was among the messages."""
     history = History()

@@ -62,7 +62,6 @@ def catch_up(cluster: Cluster, node: Node, load: Load) -> None:
     )
 
 
-@pytest.mark.smoke
 def test_killed_leader(tmp_path: Path) -> None:
     """All acknowledged messages are kept, sends continue, and the killed node catches up."""
     with Cluster(tmp_path, extra_conf=SYNC) as cluster:

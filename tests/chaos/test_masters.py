@@ -152,7 +152,6 @@ async def test_a_master_killed_under_load_and_its_return(
         assert sends.failed == []
 
 
-@pytest.mark.smoke
 async def test_every_acknowledged_message_outlives_the_kill_of_both(tmp_path: Path) -> None:
     """After kill -9 of both masters (SYNC_FLUSH) each acknowledged message is at its offset."""
     with Masters(tmp_path, extra_conf=SYNC) as masters:

@@ -76,7 +76,6 @@ def is_told(node: Node, reason: str, times: int = 1) -> bool:
     return (node.folder / "logs" / "broker.log").read_text().count(reason) >= times
 
 
-@pytest.mark.smoke
 async def test_dead_node_is_replaced_under_load(tmp_path: Path) -> None:
     """Once by another id and once by the same one, which is now on another machine."""
     with Cluster(tmp_path) as cluster:

@@ -21,7 +21,6 @@ def leader_at(address: str) -> str | None:
     return brokers["RaftNode00"].broker_addrs.get(0) if "RaftNode00" in brokers else None
 
 
-@pytest.mark.smoke
 def test_killed_name_server_does_not_stop_sends(tmp_path: Path) -> None:
     """Sends continue, clients find a new leader, and the restarted name server lists it."""
     with Cluster(tmp_path, name_servers=3) as cluster:

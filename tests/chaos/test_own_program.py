@@ -111,7 +111,6 @@ def shop(tmp_path: Path) -> Path:
     return make_shop(tmp_path)
 
 
-@pytest.mark.smoke
 def test_a_duplicate_shows_the_naive_handler(shop: Path) -> None:
     only = "--only 'deliver again' --only 'store twice' --faults 2 --expect consumed"
     done = run(shop, f"ledgermq chaos {only} -- python examples/payments.py naive --count 80")

@@ -50,7 +50,6 @@ async def longest_send(producer: Producer, count: int, first: int = 0) -> float:
     return longest_s
 
 
-@pytest.mark.smoke
 async def test_silent_leader_and_name_server_fail_no_send(tmp_path: Path, hosts: Hosts) -> None:
     got: set[bytes] = set()
 
@@ -75,7 +74,6 @@ async def test_silent_leader_and_name_server_fail_no_send(tmp_path: Path, hosts:
             receiving.cancel()
 
 
-@pytest.mark.smoke
 async def test_silent_follower_delays_no_send_and_is_reported(tmp_path: Path, hosts: Hosts) -> None:
     with spread(Cluster(tmp_path), hosts) as cluster:
         async with Producer("pg", cluster.name_server, timeout=TIMEOUT_S) as producer:
@@ -94,7 +92,6 @@ async def test_silent_follower_delays_no_send_and_is_reported(tmp_path: Path, ho
             await until(reported, 40, "the leader's report")
 
 
-@pytest.mark.smoke
 async def test_silent_master_does_not_slow_the_others(tmp_path: Path, hosts: Hosts) -> None:
     with spread(Masters(tmp_path, name_servers=1), hosts) as masters:
         async with Producer("pg", masters.name_server, timeout=TIMEOUT_S) as producer:
@@ -113,7 +110,6 @@ async def _stores_at(producer: Producer, broker: str) -> bool:
     return (await producer.send("T", b"x")).queue.broker_name == broker
 
 
-@pytest.mark.smoke
 async def test_admin_asks_the_next_name_server(tmp_path: Path, hosts: Hosts) -> None:
     with spread(Cluster(tmp_path, brokers=1, name_servers=2), hosts) as cluster:
         servers = [node.address for node in reversed(cluster.name_servers)]
@@ -133,7 +129,6 @@ class Unnamed(Masters):
         return values
 
 
-@pytest.mark.smoke
 async def test_broker_announces_its_new_address(tmp_path: Path, hosts: Hosts) -> None:
     with spread(Unnamed(tmp_path, name_servers=1), hosts) as masters:
         moved = masters.nodes[1]

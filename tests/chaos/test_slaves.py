@@ -88,7 +88,6 @@ def test_consumers_get_all_while_a_master_is_away_and_nothing_twice(tmp_path: Pa
         assert sorted(m.msg_id for m in again) == sorted(r.msg_id for r in last)
 
 
-@pytest.mark.smoke
 async def test_slaves_have_what_sync_masters_acknowledged_before_their_kill(tmp_path: Path) -> None:
     """After kill -9 of both masters their slaves show each message that got SEND_OK."""
     small = {"mappedFileSizeCommitLog": str(8 << 20)}

@@ -54,7 +54,6 @@ def tasks(workers: Workers, monkeypatch: pytest.MonkeyPatch) -> Iterator[ModuleT
     links.close()
 
 
-@pytest.mark.smoke
 def test_no_task_is_lost_or_runs_twice_when_the_leader_is_killed(
     brokers: SyncCluster, workers: Workers, tasks: ModuleType
 ) -> None:
@@ -66,7 +65,6 @@ def test_no_task_is_lost_or_runs_twice_when_the_leader_is_killed(
     assert set(workers.wait_for(400).values()) == {1}
 
 
-@pytest.mark.smoke
 def test_program_of_the_page_and_questions_from_another_process(
     brokers: SyncCluster, tmp_path: Path
 ) -> None:

@@ -17,8 +17,6 @@ from tests.drill.fast_try import ROOT
 from tests.support import wait_until
 from tests.support.ports import reserve_port
 
-SMOKE = "auto_delete, direct exchange"
-
 
 @pytest.fixture(scope="module")
 def name_server() -> Iterator[str]:
@@ -63,9 +61,7 @@ def outcome(name: str, folder: Path, broker: str, neighbour: str) -> Any:
 
 @pytest.mark.slow
 @pytest.mark.redis
-@pytest.mark.parametrize(
-    "name", [pytest.param(n, marks=[pytest.mark.smoke] if n == SMOKE else []) for n in SCENARIOS]
-)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario(name: str, name_server: str, redis: str, tmp_path: Path) -> None:
     scenario, host = SCENARIOS[name], f"ledgermq://{name_server}/h{[*SCENARIOS].index(name)}"
     with ThreadPoolExecutor() as pool:

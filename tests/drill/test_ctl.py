@@ -48,7 +48,6 @@ def here(shell: Shell) -> Folder:
     return Folder(shell, "m 1")
 
 
-@pytest.mark.smoke
 def test_starts_restarts_and_stops_a_broker(here: Folder) -> None:
     said = here.ctl("namesrv", "start -c namesrv.conf")
     pid = here.pid("namesrv")

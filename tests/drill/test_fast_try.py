@@ -25,7 +25,6 @@ pytestmark = pytest.mark.slow
 MEGABYTE = 1_000_000
 
 
-@pytest.mark.smoke
 def test_start_status_and_stop(fast_try: FastTry) -> None:
     fast_try.env["PROXY_PORT"] = str(int(fast_try.env["DLEDGER_PORT"]) - 5)
     shown = fast_try("start").stdout

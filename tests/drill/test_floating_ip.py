@@ -32,9 +32,7 @@ def succeeds(hosts, name, *words):
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-@pytest.mark.parametrize(
-    "address", [pytest.param(FLOATING_IP, marks=pytest.mark.smoke), FLOATING_IPV6]
-)
+@pytest.mark.parametrize("address", [FLOATING_IP, FLOATING_IPV6])
 def test_neighbours_learn_the_new_holder_without_asking(hosts, address):
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     if family == socket.AF_INET6:

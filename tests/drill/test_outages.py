@@ -116,7 +116,6 @@ def scene(folder, seed, *, brokers, name_servers):
         cluster.stop(grace_s=0)
 
 
-@pytest.mark.smoke
 def test_clients_survive_the_death_of_all_servers(tmp_path):
     with scene(tmp_path, 0, brokers=1, name_servers=1) as running:
         running.suffer(Outage(signal.SIGKILL, brokers=1, name_servers=1, seconds=6))

@@ -68,7 +68,6 @@ def processes_in(folder: str) -> list[str]:
     return found
 
 
-@pytest.mark.smoke
 def test_examples_of_the_page_and_the_docstring(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text(
         "[pytest]\nasyncio_mode=auto\nasyncio_default_fixture_loop_scope=function\n"

@@ -97,7 +97,6 @@ def test_the_checker_finds_loss_and_disorder() -> None:
     assert audit([first, second, third], [second, first]) == Audit([third], [first])
 
 
-@pytest.mark.smoke
 def test_a_topic_with_a_backlog_is_spread_in_order(tmp_path: Path) -> None:
     with ExitStack() as stack:
         groups = TwoGroups(tmp_path, 1, stack)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.drill.fast_try import ROOT, FastTry, copy_of_the_tree
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.test_tidy import PACKAGES
 
 pytestmark = pytest.mark.slow
@@ -85,7 +85,6 @@ def test_every_package_is_imported_from_the_wheel(python: Path, users_folder: Pa
     assert str(python.parent.parent) in shown
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize(("pure", "mode"), [("", "compiled"), ("1", "pure Python, because")])
 def test_installed_broker_uses_compiled_functions_by_default(
     python: Path, tmp_path: Path, pure: str, mode: str
@@ -107,7 +106,7 @@ def test_failed_compilation_builds_a_pure_wheel(compiler: str, tmp_path: Path) -
     assert "apt-get install gcc python3-dev" in shown.stdout + shown.stderr
 
 
-@pytest.mark.parametrize("source", cases(["python", "python_from_git"], smoke="python"))
+@pytest.mark.parametrize("source", ["python", "python_from_git"])
 def test_installed_package_runs_a_cluster(
     source: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:

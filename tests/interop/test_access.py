@@ -66,9 +66,7 @@ def encrypted(guarded: Cluster) -> tuple[Node, dict[str, str]]:
     return proxy, dict.fromkeys(names, str(authority.path))
 
 
-@pytest.mark.parametrize(
-    "language", [pytest.param("python", marks=pytest.mark.smoke), "node", "java"]
-)
+@pytest.mark.parametrize("language", ["python", "node", "java"])
 def test_grpc_clients_have_the_rights_of_their_account(
     encrypted: tuple[Node, dict[str, str]], tmp_path: Path, language: str
 ) -> None:

@@ -9,7 +9,6 @@ import pytest
 from tests.interop import jvm
 from tests.interop.conftest import unavailable
 from tests.interop.java_client import JavaClient, Report
-from tests.support import cases
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.interop
@@ -42,7 +41,7 @@ def _steps(version: str) -> list[str]:
     ]
 
 
-@pytest.fixture(scope="module", params=cases(VERSIONS, smoke="4.9.5"))
+@pytest.fixture(scope="module", params=VERSIONS)
 def version(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -10,7 +10,7 @@ from ledgermq.remoting.command import request
 from tests.interop import jvm
 from tests.interop.conftest import unavailable
 from tests.interop.java_client import JavaClient
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import Cluster, Node, ask
 
 pytestmark = pytest.mark.interop
@@ -26,7 +26,7 @@ def _has_refused(leader: Node) -> bool:
     return ask(leader.address, request(RequestCode.GET_MAX_OFFSET, queue)).ext["offset"] == "1"
 
 
-@pytest.mark.parametrize("version", cases(["4.9.5", "5.3.3", "5.5.0"], smoke="5.3.3"))
+@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
 def test_delays_through_a_killed_leader(jdk: None, tmp_path: Path, version: str) -> None:
     """Nothing is early, nothing is lost, and each message is in its topic once.
 

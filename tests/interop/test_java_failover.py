@@ -184,7 +184,6 @@ def test_no_send_fails_while_all_nodes_are_restarted(
             _end(session, producers)
 
 
-@pytest.mark.smoke
 async def test_no_send_fails_when_leaders_hand_over_and_stop(jdk: None, tmp_path: Path) -> None:
     """Until the client asks for the route again, followers forward."""
     acked = tmp_path / "acked.txt"

@@ -9,7 +9,7 @@ import pytest
 from ledgermq import sync
 from tests.interop.conftest import java_client
 from tests.interop.java_client import Report, mqadmin
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.interop
@@ -31,7 +31,7 @@ def _steps(version: str) -> list[str]:
     ]
 
 
-@pytest.fixture(scope="module", params=cases(VERSIONS, smoke="4.9.5"))
+@pytest.fixture(scope="module", params=VERSIONS)
 def report(
     request: pytest.FixtureRequest,
     jdk: None,

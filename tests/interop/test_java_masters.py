@@ -15,7 +15,6 @@ import pytest
 
 from tests.interop.conftest import JAVA_PEER, java_client, masters_under_test
 from tests.interop.java_client import Event, Report, Session, mqadmin
-from tests.support import cases
 from tests.support.cluster import Node
 from tests.support.masters import Masters
 
@@ -64,7 +63,7 @@ class Walk:
         return self.masters.name_at(received["storeHost"])
 
 
-@pytest.fixture(scope="module", params=cases(VERSIONS, smoke="4.9.5"))
+@pytest.fixture(scope="module", params=VERSIONS)
 def version(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

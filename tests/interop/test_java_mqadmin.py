@@ -13,7 +13,7 @@ from ledgermq.admin.mqadmin import cli
 from tests.interop import jvm
 from tests.interop.conftest import unavailable
 from tests.interop.java_client import mqadmin
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.interop
@@ -42,7 +42,7 @@ class Printed:
         self.topic_list, self.topic_route, self.topic_status = printed
 
 
-@pytest.fixture(scope="module", params=cases(VERSIONS, smoke="5.5.0"))
+@pytest.fixture(scope="module", params=VERSIONS)
 def printed(
     request: pytest.FixtureRequest,
     jdk: None,

@@ -18,7 +18,7 @@ import pytest
 
 from tests.interop.conftest import JAVA_PEER, java_client, masters_under_test
 from tests.interop.java_client import Report, Session, mqadmin
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.masters import Masters
 
 pytestmark = pytest.mark.interop
@@ -49,7 +49,7 @@ class Story:
     printed: dict[str, str]
 
 
-@pytest.fixture(scope="module", params=cases(CLIENTS, smoke="SYNC_FLUSH"))
+@pytest.fixture(scope="module", params=CLIENTS)
 def flush(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

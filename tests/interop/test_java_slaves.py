@@ -12,7 +12,7 @@ from ledgermq.remoting.message import decode_records
 from tests.interop.conftest import java_client
 from tests.interop.java_client import mqadmin
 from tests.interop.java_peer import DEFAULT_VERSION, RELAXED, JavaLauncher
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import HOST, Launcher, Node, PythonLauncher, ask
 from tests.support.masters import Masters
 from tests.support.requests import pull_request, send_request, topic_request
@@ -122,7 +122,7 @@ class OtherNameServer(JavaLauncher):
         return launcher(self.version if node.role == "namesrv" else "ours")
 
 
-@pytest.mark.parametrize("program", cases(["ours", "4.9.5", "5.3.3", "5.5.0"], smoke="4.9.5"))
+@pytest.mark.parametrize("program", ["ours", "4.9.5", "5.3.3", "5.5.0"])
 def test_our_slaves_find_their_masters_at_a_name_server(
     jdk: None, tmp_path: Path, program: str
 ) -> None:
@@ -149,7 +149,7 @@ def test_our_slaves_find_their_masters_at_a_name_server(
             assert "#MasterAddr\t127.0.0.1:" in of_slave
 
 
-@pytest.mark.parametrize("version", cases(["4.9.5", "5.3.3"], smoke="4.9.5"))
+@pytest.mark.parametrize("version", ["4.9.5", "5.3.3"])
 def test_a_java_consumer_goes_on_at_a_slave_and_repeats_nothing(
     jdk: None, tmp_path: Path, version: str
 ) -> None:

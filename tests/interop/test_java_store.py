@@ -15,7 +15,7 @@ import pytest
 from tests.interop.conftest import JAVA_PEER, java_client, masters_under_test
 from tests.interop.java_client import Report, Session
 from tests.interop.java_peer import JavaLauncher
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.masters import Masters
 
 pytestmark = pytest.mark.interop
@@ -57,7 +57,7 @@ class Exchange:
         return {(e["queue"], e["offset"]): e["body"] for e in self.report.of("sent", leg)}
 
 
-@pytest.fixture(scope="module", params=cases(CASES, smoke=("killed", "4.9.5")), ids="-".join)
+@pytest.fixture(scope="module", params=CASES, ids="-".join)
 def case(request: pytest.FixtureRequest) -> tuple[str, str]:
     end, version = request.param
     return end, version

@@ -36,9 +36,7 @@ def java_keys(authority: Authority) -> dict[str, str]:
     }
 
 
-@pytest.mark.parametrize(
-    "version", [pytest.param("4.9.5", marks=pytest.mark.smoke), "5.3.3", "5.5.0"]
-)
+@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
 async def test_clients_send_and_consume_by_tls_while_the_leader_dies(
     jdk: None, tmp_path: Path, version: str
 ) -> None:

@@ -8,7 +8,7 @@ import pytest
 from tests.interop import jvm
 from tests.interop.conftest import unavailable
 from tests.interop.java_client import JavaClient
-from tests.support import cases, wait_until
+from tests.support import wait_until
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.interop
@@ -17,7 +17,7 @@ COUNT = 5
 CONF = {"transactionTimeOut": "4000", "transactionCheckInterval": "1000"}
 
 
-@pytest.mark.parametrize("version", cases(["4.9.5", "5.3.3", "5.5.0"], smoke="5.3.3"))
+@pytest.mark.parametrize("version", ["4.9.5", "5.3.3", "5.5.0"])
 def test_outcomes_through_a_killed_leader(jdk: None, tmp_path: Path, version: str) -> None:
     """The next leader asks about the open transactions; each message has its outcome, once."""
     try:

@@ -31,7 +31,6 @@ def kill_leader(cluster: Cluster) -> None:
     wait_until(cluster.leader, 30, "the next leader")
 
 
-@pytest.mark.smoke
 def test_grpc_client_gets_the_order_of_a_java_broker(cluster: Cluster, tmp_path: Path) -> None:
     """The leader is killed between the sends and the first receive."""
     java_client(VERSION, cluster, tmp_path)

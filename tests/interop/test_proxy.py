@@ -96,7 +96,6 @@ class Case:
     Attributes:
         kind: the topic's type.
         sends: kind of message -> bodies.
-        smoke: the language that continuous integration runs.
         consumer: the step that consumes, with its own options.
         dead: bodies that must become dead letters.
     """
@@ -104,42 +103,36 @@ class Case:
     kind: str
     sends: dict[str, str]
     received: list[tuple[str, int]]
-    smoke: str
     consumer: str = "consume"
     dead: list[str] = field(default_factory=list)
 
 
 TWICE = [("a", 1), ("refused", 1), ("refused", 2)]
 CASES = {
-    "normal": Case("NORMAL", {"normal": "a refused"}, TWICE, "python"),
-    "simple": Case(
-        "NORMAL", {"normal": "a refused hidden"}, [*TWICE, ("hidden", 1)], "node", "receive"
-    ),
-    "tags": Case("NORMAL", {"normal": "a b c"}, [("a", 1), ("c", 1)], "node", "consume,tag=a || c"),
-    "sql92": Case(
-        "NORMAL", {"normal": "a b c"}, [("b", 1), ("c", 1)], "java", "consume,sql=number > 0"
-    ),
-    "delayed": Case("DELAY", {"recall": "a", "delay": "b"}, [("b", 1)], "java"),
+    "normal": Case("NORMAL", {"normal": "a refused"}, TWICE),
+    "simple": Case("NORMAL", {"normal": "a refused hidden"}, [*TWICE, ("hidden", 1)], "receive"),
+    "tags": Case("NORMAL", {"normal": "a b c"}, [("a", 1), ("c", 1)], "consume,tag=a || c"),
+    "sql92": Case("NORMAL", {"normal": "a b c"}, [("b", 1), ("c", 1)], "consume,sql=number > 0"),
+    "delayed": Case("DELAY", {"recall": "a", "delay": "b"}, [("b", 1)]),
     "transaction": Case(
         "TRANSACTION",
         {"rollback": "a", "commit": "b", "open": "c"},
         [("b", 1), ("c", 1)],
-        "python",
     ),
-    "dead": Case("NORMAL", {"normal": "dead"}, [("dead", 1), ("dead", 2)], "node", dead=["dead"]),
+    "dead": Case("NORMAL", {"normal": "dead"}, [("dead", 1), ("dead", 2)], dead=["dead"]),
     "order": Case(
         "FIFO",
         {"fifo": "refused a b dead c d"},
         [("refused", 1), ("refused", 2), *((b, 1) for b in "abcd"), ("dead", 1), ("dead", 2)],
-        "java",
         dead=["dead"],
     ),
 }
 
 
+SMOKE = ("normal", "python")
 EACH_WAY = [
-    pytest.param(way, name, id=f"{name}-{way}", marks=[pytest.mark.smoke] * (way == case.smoke))
-    for name, case in CASES.items()
+    pytest.param(way, name, id=f"{name}-{way}", marks=[pytest.mark.smoke] * ((name, way) == SMOKE))
+    for name in CASES
     for way in (*LANGUAGES, BY_JAVA)
 ]
 
@@ -190,7 +183,6 @@ def assert_order(events: list[Event]) -> None:
     assert {group: sorted(found) for group, found in numbers.items()} == numbers
 
 
-@pytest.mark.smoke
 def test_a_message_does_not_come_again_while_its_listener_works(
     cluster: Cluster, clients: Clients
 ) -> None:
@@ -290,7 +282,7 @@ class Traffic:
 @pytest.mark.parametrize(
     ("kind", "consumer", "ways"),
     [
-        pytest.param("FIFO", "consume", LANGUAGES, marks=pytest.mark.smoke, id="push, in order"),
+        pytest.param("FIFO", "consume", LANGUAGES, id="push, in order"),
         pytest.param("NORMAL", "receive", LANGUAGES, id="simple"),
         pytest.param("FIFO", "consume", [BY_JAVA], id="by Java's proxy"),
     ],

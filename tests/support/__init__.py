@@ -1,20 +1,13 @@
-"""Helpers for all tests: waiting for a condition, free ports, and cases of smoke tests."""
+"""Helpers for all tests: waiting for a condition, and free ports."""
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from typing import Any
-
-import pytest
 
 from tests.support.ports import free_ports
 
-__all__ = ["cases", "free_ports", "until", "wait_until"]
-
-
-def cases(values: Iterable[Any], *, smoke: Any) -> list[Any]:
-    """Return parameters of a test with real processes; only `smoke` has the smoke mark."""
-    return [pytest.param(v, marks=pytest.mark.smoke) if v == smoke else v for v in values]
+__all__ = ["free_ports", "until", "wait_until"]
 
 
 async def until(

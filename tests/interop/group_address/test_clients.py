@@ -44,7 +44,6 @@ def test_java_clients_keep_their_route_through_killed_leaders(start, java):
     check_messages(traffic, f"{java}-chosen")
 
 
-@pytest.mark.smoke
 def test_go_consumer_is_woken_and_no_go_send_fails_when_the_leader_is_killed(start):
     cluster, traffic = start()
     traffic.start("go-push", "go-send")

@@ -1,4 +1,4 @@
-"""The reference is complete. `./test.sh site --check` compares its pages with the code."""
+"""The reference is complete."""
 
 import re
 import tomllib

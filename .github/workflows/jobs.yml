@@ -1,0 +1,39 @@
+# Runs the table of jobs, with fresh seeds. Those that need Podman, Kubernetes or MinIO do not run.
+name: All jobs
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  all:
+    runs-on: ubuntu-latest
+    timeout-minutes: 350
+    container:
+      image: python:3.11-trixie
+      # An init process reaps killed servers. The drills create network namespaces.
+      options: --init --privileged --shm-size 4g
+    env:
+      # Not the distribution's own Python, which the image has too.
+      PYTHON: /usr/local/bin/python3
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The upgrade tests take each release from the history.
+          fetch-depth: 0
+      - run: >-
+          apt-get update -qq && apt-get install -y -qq chromium default-jdk-headless fonts-noto-cjk
+          golang-go haproxy iproute2 maven nodejs npm procps redis-server spin systemd
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: ./test.sh all --again --minutes 320
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: jobs
+          path: |
+            build/jobs/
+            tests/jobs/results.tsv
