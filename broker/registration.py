@@ -1,4 +1,4 @@
-"""Registers this node at every name server: at once after a change, else every 30 s.
+"""Registers this node at every name server: at once after a change, and in full every 30 s.
 
 A leader registers with broker id 0, and with its term as the state version of its data, so that
 name servers can refuse an earlier leader. A follower's broker id is its number + 1. The answer to a
@@ -182,6 +182,8 @@ class Registrar:
 
     async def _repeat(self, server: str) -> None:
         event, due = self._changed[server], self._due[server]
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
         while True:
             ended = None if due.has_many_changes else self._next_ended.pop(server, None)
             event.clear()
@@ -192,11 +194,13 @@ class Registrar:
                 due.reset()
                 await asyncio.sleep(_RETRY_S)
                 continue
-            if not due.is_in_pass:
-                period_s = self._config.register_name_server_period_ms / 1000
-                await wait_up_to(period_s, event.wait())
-                if not event.is_set():
-                    due.add_all()
+            # Changes must not postpone the full registration, which restores lost routes.
+            deadline_s = began_s + self._config.register_name_server_period_ms / 1000
+            if is_idle := not due.is_in_pass:
+                await wait_up_to(deadline_s - now_s(), event.wait())
+            if now_s() >= deadline_s or (is_idle and not event.is_set()):
+                began_s = now_s()
+                due.add_all()
             await asyncio.sleep(_GATHER_S)
 
     def _connection_lost(self, server: str, _connection: Connection) -> None:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from ledgermq.remoting.bodies.registration import DataVersion
 
-# Most topics in a part: a millisecond of work for the broker, and for the name server.
+# Maximum of changed topics in a part, and of those from a pass: a millisecond of work at each end.
 PART_TOPICS: Final = 200
 
 
@@ -48,7 +48,7 @@ class DueTopics:
         self._changed[topic] = None
 
     def add_all(self) -> None:
-        """Begin a pass through all topics."""
+        """Start a pass through all topics, after the present one."""
         self._needs_all = True
 
     def reset(self) -> None:
@@ -62,17 +62,17 @@ class DueTopics:
         self._needs_all, self._rest, self._version = False, None, version
 
     def take_part(self, topics: Collection[str], version: DataVersion) -> Part:
-        """Return what to register now, of these topics; it may be none of them."""
-        if self._changed:
-            names = list(islice(self._changed, PART_TOPICS))
-            for name in names:
-                del self._changed[name]
-            return Part(names, may_differ=True)
-        if self._needs_all:
-            # A pass that was interrupted has not registered its version everywhere.
-            self._may_differ = version != self._version or (bool(self._rest) and self._may_differ)
+        """Return what to register now, of these topics; it may be none of them.
+
+        Each part advances the present pass, so that neither changes nor `add_all` starve its end.
+        """
+        changed = list(islice(self._changed, PART_TOPICS))
+        for name in changed:
+            del self._changed[name]
+        if self._needs_all and self._rest is None:
+            self._may_differ = version != self._version
             self._needs_all, self._rest, self._version = False, iter(list(topics)), version
         names = list(islice(self._rest or (), PART_TOPICS))
         if len(names) < PART_TOPICS:
             self._rest = None
-        return Part(names, self._may_differ)
+        return Part(changed + names, bool(changed) or self._may_differ or version != self._version)

@@ -7,10 +7,11 @@ import pytest
 from msgspec.structs import asdict
 
 from ledgermq.broker import registration
+from ledgermq.broker.state import due_topics
 from ledgermq.broker.state.service import Event, ServiceState
 from ledgermq.dledger.group_members import GroupMembers
 from ledgermq.namesrv.app import NamesrvApp
-from ledgermq.remoting.bodies.registration import RegisterBrokerBody
+from ledgermq.remoting.bodies.registration import DataVersion, RegisterBrokerBody, TopicConfig
 from ledgermq.remoting.bodies.route import BrokerData
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request, response
@@ -339,3 +340,28 @@ async def test_a_node_that_was_removed_and_is_back_is_listed_soon(
         await until(lambda: broker_id not in shown(server))
         removed.clear()
         await until(lambda: broker_id in shown(server))
+
+
+async def test_lost_route_returns_while_other_topics_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registration, "PART_TOPICS", 2)
+    monkeypatch.setattr(due_topics, "PART_TOPICS", 2)
+    async with Brokers(tmp_path, name_servers=1, register_name_server_period_ms=300) as group:
+        app, (server,) = await group.leader(), group.name_servers
+        for name in ("Other", "T"):
+            await app.node.put_topic(TopicConfig(topic_name=name))
+        await until(lambda: has_topic(server, "T"))
+        server.server.table.delete_topic("T")
+        assert not has_topic(server, "T")
+        await until(lambda: app.registrar.topic_changed("Other") or has_topic(server, "T"))
+
+
+@pytest.mark.parametrize("work", [lambda due: due.add("0"), due_topics.DueTopics.add_all])
+def test_pass_reaches_every_topic_despite_constant_work(work) -> None:
+    topics = [str(n) for n in range(3 * due_topics.PART_TOPICS)]
+    due, sent = due_topics.DueTopics(), set()
+    for _ in range(3):
+        work(due)
+        sent.update(due.take_part(topics, DataVersion()).names)
+    assert sent == set(topics)
