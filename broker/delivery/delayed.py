@@ -83,6 +83,9 @@ class DelayedMessages(LeaderService):
         self._known_steps = 0
         # When to read the first message of each non-empty queue, ms since 1970.
         self._wake_ms: dict[QueueKey, int] = {}
+        # The queues that were due at `_behind_ms` and may not have caught up -> their ends then.
+        self._behind: dict[QueueKey, int] = {}
+        self._behind_ms = 0
         # How many messages to read next from the queues whose last batch had due messages.
         self._batch_sizes: dict[QueueKey, int] = {}
         # When to look for recalled messages, on the clock of `mono_ms`; 0: no recall is new.
@@ -186,6 +189,7 @@ class DelayedMessages(LeaderService):
         await self._add_queues()
         await self._correct_offsets()
         await self._recalls.clear()
+        self._behind, self._behind_ms = {}, 0
         self._find_queues()
 
     async def _work(self) -> None:
@@ -205,12 +209,14 @@ class DelayedMessages(LeaderService):
         if self._known_steps != self._steps.count:
             self._known_steps = self._steps.count
             self._wake_ms = dict.fromkeys(self._wake_ms, 0)
+            self._behind, self._behind_ms = {}, 0
         if 0 < self._drop_ms <= mono_ms():
             self._drop_ms = 0
             later = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms > now_ms]
             self._wake_ms |= dict.fromkeys(later, 0)
             self._batch_sizes |= dict.fromkeys(later, 1)
         due = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms <= now_ms]
+        self._forget_recalls(due, now_ms)
         for queue in due:
             self._wake_ms[queue] = now_ms + _PAUSE_MS  # `_deliver_from` sets the exact time
             try:
@@ -218,9 +224,16 @@ class DelayedMessages(LeaderService):
             except NotStoredError:
                 self._wake_ms[queue] = 0  # it stays due, so that its recalls are not forgotten
                 raise
-        if not due:
-            self._recalls.forget(now_ms)
+            if self._wake_ms.get(queue) != 0:  # no message of the queue is due
+                self._behind.pop(queue, None)
         return bool(due)
+
+    def _forget_recalls(self, due: list[QueueKey], now_ms: int) -> None:
+        """Expire recalls without an idle round: under steady load, some queue is always due."""
+        if not any(self._next_offset(queue) < self._behind.get(queue, 0) for queue in due):
+            self._recalls.forget(self._behind_ms if due else now_ms)
+            self._behind = {queue: self._reader.max_offset(*queue) for queue in due}
+            self._behind_ms = now_ms
 
     async def _wait_for_next(self) -> None:
         """Wait until a queue is due, a message arrives, or `store_again` is called."""

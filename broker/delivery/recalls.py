@@ -102,7 +102,7 @@ class Recalls:
         return bool(self._found) and recall_name(properties) in self._found
 
     def forget(self, now_ms: int) -> None:
-        """Forget the oldest recalls; call it when all messages that are due are delivered."""
+        """Forget the oldest recalls; all messages that were due at `now_ms` must be delivered."""
         old = [*takewhile(lambda found: found[1][1] + _KEPT_MS <= now_ms, self._found.items())]
         for key, _ in old:
             del self._found[key]

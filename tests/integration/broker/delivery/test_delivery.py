@@ -107,6 +107,26 @@ def test_old_recalls_are_forgotten_in_one_pass() -> None:
     assert found.passes == 1
 
 
+async def test_old_recalls_are_forgotten_while_some_queue_is_always_due(tmp_path: Path) -> None:
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        service = broker.app.delivery.delayed
+        await service.ready()
+        deliver_from, timer = service._deliver_from, {"properties": delays(TIMER_DELAY_MS=1)}
+
+        async def deliver_and_refill(queue: tuple[str, int]) -> int:
+            position = await deliver_from(queue)
+            await broker.send("T", **timer)
+            service._wake_ms[queue] = 0
+            return position
+
+        service._deliver_from = deliver_and_refill
+        await broker.send("T", **timer)
+        await until(lambda: broker.app.engine.reader.max_offset("T", 0))
+        service._recalls._found["T+old", 0] = 0, 0
+        await until(lambda: not service._recalls._found)
+
+
 async def recall(broker: StandaloneBroker, handle: str, topic: str = "T") -> RemotingCommand:
     fields = {"topic": topic, "recallHandle": handle, "producerGroup": "PG"}
     return await broker.ask(request(RequestCode.RECALL_MESSAGE, fields))
