@@ -63,15 +63,14 @@ from .topics import (
     existing_topic,
     offset_at,
     put_topic,
-    topic_config,
     topic_offsets,
 )
+from .updates import DEFAULT_QUEUES, QUEUES_OMITTED, queues_after, topic_updates
 from .users import Change, UserSettings
 
 log = logging.getLogger(__name__)
 
 DEFAULT_TIMEOUT_S = 5.0
-DEFAULT_QUEUES = 8
 DEFAULT_DEAD_LETTERS = 100
 MAX_DEAD_LETTERS = 1000
 _ROUTE_POLL_S = 0.05
@@ -236,7 +235,7 @@ class Admin:
         self,
         topic: str,
         *,
-        queues: int = DEFAULT_QUEUES,
+        queues: int = QUEUES_OMITTED,
         cluster: str | None = None,
         writable: bool = True,
         readable: bool = True,
@@ -244,6 +243,9 @@ class Admin:
         priorities: int | None = None,
     ) -> None:
         """Create a topic, or change its settings; return when producers can find it.
+
+        An existing topic keeps its order, its other attributes and, without `queues`, its queues.
+        `writable` and `readable` always apply.
 
         A change that maps keys to other queues logs a warning, because new messages can then
         overtake unread ones. `mqadmin spreadTopic` makes such a change in order.
@@ -273,15 +275,19 @@ class Admin:
             queues, attributes = priorities, {**(attributes or {}), MESSAGE_TYPE: "PRIORITY"}
         if queues < 1:
             raise InvalidArgument(f"queues={queues}", "Give 1 or more")
-        perm = PERM_READ * readable + PERM_WRITE * writable
-        settings = TopicConfig(topic_name=topic, write_queue_nums=queues, perm=perm)
         leaders = await self._session.leaders(await self._cluster(cluster))
-        await self._warn_of_reordering(topic, leaders.values(), queues * writable)
-        layout = await first_layout(self._session, leaders, queues * writable)
-        for address in leaders.values():
-            known = await topic_config(self._session, address, topic) if priorities else None
-            settings.read_queue_nums = max(queues, known.read_queue_nums) if known else queues
-            await put_topic(self._session, address, settings, additions(attributes or {}), layout)
+        updates = await topic_updates(self._session, leaders.values(), topic)
+        for update in updates.values():
+            update.set(perm=PERM_READ * readable + PERM_WRITE * writable)
+            if queues is not QUEUES_OMITTED:
+                reads = None if priorities and update.before else queues
+                update.set(read_queue_nums=reads, write_queue_nums=queues)
+        counts, given = queues_after(updates), additions(attributes or {})
+        await self._warn_of_reordering(topic, counts)
+        layout = await first_layout(self._session, {n: counts[a] for n, a in leaders.items()})
+        for address, update in updates.items():
+            changes = [*update.inherited(given), *given]
+            await put_topic(self._session, address, update.after, changes, layout)
         await self._wait_for_route(topic)
 
     async def delete_topic(self, topic: str, *, cluster: str | None = None) -> None:
@@ -289,7 +295,7 @@ class Admin:
         check_topic(topic)
         cluster = await self._cluster(cluster)
         leaders = await self._session.leaders(cluster)
-        await self._warn_of_reordering(topic, leaders.values(), 0)
+        await self._warn_of_reordering(topic, dict.fromkeys(leaders.values(), 0))
         await delete_topic(self._session, topic, cluster, leaders)
 
     # --- users --------------------------------------------------------------------------------
@@ -572,8 +578,8 @@ class Admin:
 
     # --- internal -----------------------------------------------------------------------------
 
-    async def _warn_of_reordering(self, topic: str, leaders: Iterable[str], queues: int) -> None:
-        if await would_reorder(self._session, topic, dict.fromkeys(leaders, queues)):
+    async def _warn_of_reordering(self, topic: str, queues: Mapping[str, int]) -> None:
+        if await would_reorder(self._session, topic, queues):
             log.warning("%s", reorder_warning(topic))
 
     async def _wait_for_route(self, topic: str) -> None:

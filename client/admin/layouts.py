@@ -82,15 +82,15 @@ async def change_layout(
     return [await _published(session, topic, name) for name in sorted(queues)][-1]
 
 
-async def first_layout(session: Session, names: Collection[str], queues: int) -> str | None:
-    """Return the `CreateTopicRequest.layout` of a topic with so many writable queues in each group.
+async def first_layout(session: Session, queues: Mapping[str, int]) -> str | None:
+    """Return the `CreateTopicRequest.layout` of a topic with these writable queues by broker name.
 
     Retired groups are left out: they accept no sends, and may stop at any time.
     """
-    if len(names) == 1 or not queues:
+    used = {name: count for name, count in queues.items() if count}
+    if len(queues) == 1 or not used:
         return None
-    used = dict.fromkeys(names, queues)
-    for name in names:
+    for name in list(used):
         try:
             await session.route(retired_topic(name))
         except TopicMissingError:

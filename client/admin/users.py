@@ -208,6 +208,17 @@ async def _group_node(session: Session, addresses: list[str]) -> str | None:
     return None
 
 
+async def cluster_rules(session: Session, cluster: str, name: str) -> list[Rule]:
+    """Like `get_rules`, from the first broker of a cluster that returns them."""
+    errors: list[AdminError] = []
+    for store in await _stores(session, cluster):
+        try:
+            return await get_rules(session, store.address, name)
+        except AdminError as e:
+            errors.append(e)
+    raise errors[0]
+
+
 async def change_broker(
     session: Session, address: str, change: Change
 ) -> tuple[set[str], bool | None]:

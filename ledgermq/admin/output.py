@@ -140,6 +140,12 @@ def warn(text: str) -> None:
     sys.stderr.write(f"mqadmin: {printable(text)}\n")
 
 
+def show_changes(subject: str, address: str, differences: Iterable[str]) -> None:
+    """Report what an update has changed at a broker; on stderr, because scripts parse stdout."""
+    if text := ", ".join(differences):
+        warn(f"changed {subject} at {address}: {text}")
+
+
 def on_terminal() -> bool:
     """Return True if stdout is a terminal."""
     return sys.stdout.isatty()

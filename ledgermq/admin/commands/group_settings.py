@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
@@ -23,6 +24,7 @@ from ledgermq.client.admin.groups import (
 )
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic
+from ledgermq.client.admin.updates import as_map, group_updates
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.group import (
     GroupRetryPolicy,
@@ -36,7 +38,8 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
 
 @subcommand(
     "updateSubGroup",
-    help_text="Create a consumer group, or change it. Settings without an option get the default.",
+    help_text="Create a consumer group, or change it. An omitted option keeps its setting, and each"
+    " change is printed to stderr.",
     examples="""
         mqadmin updateSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock
         mqadmin updateSubGroup -n 127.0.0.1:9876 -c RaftCluster -g stock -r 3   three retries
@@ -53,7 +56,6 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
     "--consumeFromMinEnable",
     "consume_from_min_enable",
     type=bool,
-    default=False,
     help="Stored, of no effect.",
 )
 @click.option(
@@ -61,8 +63,7 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
     "--consumeBroadcastEnable",
     "consume_broadcast_enable",
     type=bool,
-    default=False,
-    help="true: it may consume by broadcasting.",
+    help="true: it may consume by broadcasting; at first false.",
 )
 @click.option(
     "-o",
@@ -110,13 +111,15 @@ async def update_sub_group(
     **settings: Any,
 ) -> None:
     """Send the group's settings to the leaders."""
-    given = {name: value for name, value in settings.items() if value is not None}
-    config = SubscriptionGroupConfig(group_name=group.strip(), **given)
-    changes = filter(None, (attributes or "").strip().split(","))
-    config.attributes = {name: value for name, _, value in (c.partition("=") for c in changes)}
+    group = group.strip()
+    changes = list(filter(None, (attributes or "").strip().split(",")))
+    # The defaults of RocketMQ's command, which differ from those of its broker.
+    new = SubscriptionGroupConfig(
+        group_name=group, consume_from_min_enable=False, consume_broadcast_enable=False
+    )
     if policy is not None:
         try:
-            config.group_retry_policy = GroupRetryPolicy.decode(policy.encode())
+            settings["group_retry_policy"] = GroupRetryPolicy.decode(policy.encode())
         except PeerError as e:
             example = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1000,5000]}}'
             raise AdminError(
@@ -124,14 +127,20 @@ async def update_sub_group(
             ) from e
     async with common.session() as session:
         leaders = await chosen_leaders(session, broker_addr, cluster)
-        for addr in leaders:
-            await put_group(session, addr, config, config.attributes)
+        updates = (await group_updates(session, leaders, [new]))[group]
+        for addr, update in updates.items():
+            update.set(**settings)
+            sent = as_map(update.inherited(changes) + changes)
+            await put_group(session, addr, update.after, sent)
             if not common.as_json:
                 output.print_line(f"create subscription group to {addr} success.")
+            output.show_changes(f"consumer group {group}", addr, update.differences(changes))
     if common.as_json:
-        output.show_json({"group": config.group_name, "brokers": leaders})
+        output.show_json({"group": group, "brokers": leaders})
     else:
-        output.print_line(f"SubscriptionGroupConfig [{output.one_line(config)}]")
+        shown = (replace(u.after, attributes=as_map(changes)) for u in updates.values())
+        lines = (f"SubscriptionGroupConfig [{output.one_line(config)}]" for config in shown)
+        output.print_line(*dict.fromkeys(lines))
 
 
 @subcommand(

@@ -6,13 +6,13 @@ Options, files and texts: the subcommands of the same names of RocketMQ 4.9 and 
 import codecs
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
@@ -20,13 +20,20 @@ from ledgermq.admin.options import BROKER, CLUSTER, chosen_leaders
 from ledgermq.base.errors import PeerError
 from ledgermq.client.admin.brokers import broker_config
 from ledgermq.client.admin.groups import group_table, is_own_group, put_groups
-from ledgermq.client.admin.reordering import writable_queues
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import put_topics, system_topics, topic_table
+from ledgermq.client.admin.updates import (
+    S,
+    Update,
+    as_map,
+    group_updates,
+    queues_after,
+    topic_updates,
+)
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting import fastjson
-from ledgermq.remoting.bodies.group import SubscriptionGroupList
-from ledgermq.remoting.bodies.registration import TopicConfigList
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
+from ledgermq.remoting.bodies.registration import TopicConfig, TopicConfigList
 from ledgermq.remoting.names import DLQ_PREFIX, RETRY_PREFIX
 
 from .topic_change import warn_of_reordering
@@ -171,7 +178,7 @@ def _write(common: CommonOptions, path: Path, value: Mapping[str, Any]) -> None:
 
 @subcommand(
     "updateTopicList",
-    help_text="Create or change the topics in a file.",
+    help_text="Create or change the topics in a file. An omitted key keeps its setting.",
     examples="""
         mqadmin updateTopicList -n 127.0.0.1:9876 -c RaftCluster -f topic.json
     """,
@@ -184,19 +191,26 @@ async def update_topic_list(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path
 ) -> None:
     """Send the topics to the leaders."""
-    topics = TopicConfigList(topic_config_list=_read(path, _TOPICS))
+    entries = _read(path, _TOPICS, TopicConfig)
     async with common.session() as session:
-        leaders = await chosen_leaders(session, broker_addr, cluster)
-        with suppress(PeerError):  # the brokers explain what is wrong with the file
-            for topic in TopicConfigList.decode(topics.encode()).topic_config_list:
-                queues = writable_queues(topic.write_queue_nums, topic.perm)
-                await warn_of_reordering(session, topic.topic_name, leaders, queues)
-    await _send(common, broker_addr, cluster, partial(put_topics, topics=topics), "topic config")
+        batches = {
+            a: _Batch[TopicConfig]() for a in await chosen_leaders(session, broker_addr, cluster)
+        }
+        for entry in entries:
+            name = entry.settings.topic_name
+            updates = await topic_updates(session, batches, name, TopicConfig().write_queue_nums)
+            entry.add_to(batches, f"topic {name}", updates)
+            await warn_of_reordering(session, name, queues_after(updates))
+
+        async def put(addr: str, topics: list[TopicConfig]) -> None:
+            await put_topics(session, addr, TopicConfigList(topic_config_list=topics))
+
+        await _send(common, batches, put, "topic config")
 
 
 @subcommand(
     "updateSubGroupList",
-    help_text="Create or change the consumer groups in a file.",
+    help_text="Create or change the consumer groups in a file. An omitted key keeps its setting.",
     examples="""
         mqadmin updateSubGroupList -n 127.0.0.1:9876 -c RaftCluster -f subscriptionGroup.json
     """,
@@ -209,13 +223,61 @@ async def update_sub_group_list(
     common: CommonOptions, broker_addr: str | None, cluster: str | None, path: Path
 ) -> None:
     """Send the groups to the leaders."""
-    groups = SubscriptionGroupList(group_config_list=_read(path, _GROUPS))
-    what = "group config" if cluster is None else "subscription group config"
-    await _send(common, broker_addr, cluster, partial(put_groups, groups=groups), what)
+    entries = _read(path, _GROUPS, SubscriptionGroupConfig)
+    names = [entry.settings.group_name for entry in entries]
+    async with common.session() as session:
+        leaders = await chosen_leaders(session, broker_addr, cluster)
+        batches = {addr: _Batch[SubscriptionGroupConfig]() for addr in leaders}
+        new = [SubscriptionGroupConfig(group_name=name) for name in names]
+        updates = await group_updates(session, leaders, new)
+        for name, entry in zip(names, entries, strict=True):
+            entry.add_to(batches, f"consumer group {name}", updates[name])
+
+        async def put(addr: str, groups: list[SubscriptionGroupConfig]) -> None:
+            await put_groups(session, addr, SubscriptionGroupList(group_config_list=groups))
+
+        what = "group config" if cluster is None else "subscription group config"
+        await _send(common, batches, put, what)
 
 
-def _read(path: Path, table: str) -> list[Any]:
-    """Return the settings in a file, a list or an exported table; the brokers check them."""
+@dataclass
+class _Batch(Generic[S]):
+    """The settings for one broker, and the differences that they make, by subject."""
+
+    settings: list[S] = field(default_factory=list)
+    differences: dict[str, list[str]] = field(default_factory=dict)
+
+
+@dataclass
+class _Entry(Generic[S]):
+    """The settings of a topic or a consumer group in a file: decoded, and as written."""
+
+    settings: S
+    written: Mapping[str, object]
+
+    def add_to(
+        self, batches: Mapping[str, _Batch[S]], subject: str, updates: Mapping[str, Update[S]]
+    ) -> None:
+        """Apply the written keys to the update of each broker, and add the result to its batch."""
+        given = {
+            known.name: getattr(self.settings, known.name)
+            for known in msgspec.structs.fields(self.settings)
+            if self.written.get(known.encode_name) is not None
+        }
+        own = given.pop("attributes", {})
+        changes = [
+            name if name.startswith("-") else f"+{name.removeprefix('+')}={value}"
+            for name, value in own.items()
+        ]
+        for addr, update in updates.items():
+            update.set(**given)
+            attributes = as_map(update.inherited(changes)) | own
+            batches[addr].settings.append(replace(update.after, attributes=attributes))
+            batches[addr].differences[subject] = list(update.differences(changes))
+
+
+def _read(path: Path, table: str, kind: type[S]) -> list[_Entry[S]]:
+    """Return the settings in a file, a list or an exported table; the brokers check the values."""
     try:
         value = fastjson.loads(path.read_bytes().removeprefix(codecs.BOM_UTF8))
     except fastjson.FastJsonError as e:
@@ -226,32 +288,34 @@ def _read(path: Path, table: str) -> list[Any]:
         raise AdminError(
             f"{path} has neither a list nor {table}", "Write one: mqadmin exportMetadata -f ."
         )
-    return value
+    try:
+        return [_Entry(kind.decode(msgspec.json.encode(entry)), entry) for entry in value]
+    except PeerError as e:
+        raise AdminError(f"{path} has an invalid entry: {e.remark}", "Correct it") from e
 
 
 async def _send(
     common: CommonOptions,
-    broker_addr: str | None,
-    cluster: str | None,
-    put: Callable[[Session, str], Awaitable[None]],
+    batches: Mapping[str, _Batch[S]],
+    put: Callable[[str, list[S]], Awaitable[None]],
     what: str,
 ) -> None:
     errors: list[AdminError] = []
-    async with common.session() as session:
-        leaders = await chosen_leaders(session, broker_addr, cluster)
-        for addr in leaders:
-            try:
-                await put(session, addr)
-            except AdminError as e:  # all others are stored, at this broker and at the next ones
-                errors.append(e)
-                continue
-            if not common.as_json:
-                output.print_line(
-                    f"submit batch of {what} to {addr} success, please check the result later."
-                )
+    for addr, batch in batches.items():
+        try:
+            await put(addr, batch.settings)
+        except AdminError as e:  # all others are stored, at this broker and at the next ones
+            errors.append(e)
+            continue
+        if not common.as_json:
+            output.print_line(
+                f"submit batch of {what} to {addr} success, please check the result later."
+            )
+        for subject, differences in batch.differences.items():
+            output.show_changes(subject, addr, differences)
     for error in errors[:-1]:
         output.warn(error.problem)
     if errors:
         raise errors[-1]
     if common.as_json:
-        output.show_json({"brokers": leaders})
+        output.show_json({"brokers": list(batches)})

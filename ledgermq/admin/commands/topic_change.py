@@ -4,7 +4,7 @@ Flags and texts: the subcommands of the same names of RocketMQ 4.9.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -14,10 +14,11 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.client.admin.layouts import first_layout
 from ledgermq.client.admin.name_servers import ORDER_NAMESPACE, get_value, put_value
-from ledgermq.client.admin.reordering import reorder_warning, would_reorder, writable_queues
+from ledgermq.client.admin.reordering import reorder_warning, would_reorder
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic as delete_everywhere
 from ledgermq.client.admin.topics import put_topic
+from ledgermq.client.admin.updates import Update, queues_after, topic_updates
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -32,6 +33,7 @@ _UNIT, _UNIT_SUB = 1, 2
 @subcommand(
     "updateTopic",
     help_text="Create a topic, or change it, on one broker group (-b) or a whole cluster (-c)."
+    " An omitted option keeps its setting, and each change is printed to stderr."
     " Adding queues or broker groups changes which queue a key maps to: spreadTopic does that and"
     " keeps each key's order.",
     examples="""
@@ -52,90 +54,98 @@ _UNIT, _UNIT_SUB = 1, 2
     "--readQueueNums",
     "reads",
     type=click.IntRange(1),
-    default=8,
-    show_default=True,
-    help="Queues that consumers read.",
+    help="Queues that consumers read; at first 8. If omitted, it is raised to -w.",
 )
 @click.option(
     "-w",
     "--writeQueueNums",
     "writes",
     type=click.IntRange(1),
-    default=8,
-    show_default=True,
-    help="Queues that producers use.",
+    help="Queues that producers use; at first 8. If omitted, it is lowered to -r.",
 )
 @click.option(
-    "-p",
-    "--perm",
-    type=click.Choice(["2", "4", "6"]),
-    default="6",
-    show_default=True,
-    help="2 write, 4 read, 6 both.",
+    "-p", "--perm", type=click.Choice(["2", "4", "6"]), help="2 write, 4 read, 6 both; at first 6."
 )
-@click.option("-o", "--order", type=bool, default=False, help="An ordered topic: true or false.")
-@click.option("-u", "--unit", type=bool, default=False, help="A unit topic: true or false.")
-@click.option("-s", "--hasUnitSub", "unit_sub", type=bool, default=False, help="true or false.")
+@click.option("-o", "--order", type=bool, help="An ordered topic: true or false; at first false.")
+@click.option("-u", "--unit", type=bool, help="A unit topic: true or false; at first false.")
+@click.option("-s", "--hasUnitSub", "unit_sub", type=bool, help="true or false; at first false.")
 @click.option("-a", "--attributes", help="Changes of attributes, as in RocketMQ 5: +a=b,+c=d,-e")
 async def update_topic(
     common: CommonOptions,
     broker_addr: str | None,
     cluster: str | None,
+    topic: str,
     attributes: str | None,
     **values: Any,
 ) -> None:
     """Send the topic to the leaders; for an ordered topic, update the name servers."""
-    settings, changes = _settings(**values), (attributes or "").strip()
+    topic, text = topic.strip(), (attributes or "").strip()
+    changes = list(filter(None, text.split(",")))
     async with common.session() as session:
-        leaders = await _target_leaders(session, broker_addr, cluster, by_name=settings.order)
-        queues = writable_queues(settings.write_queue_nums, settings.perm)
-        await warn_of_reordering(session, settings.topic_name, leaders.values(), queues)
-        layout = await first_layout(session, leaders, queues)
-        for addr in leaders.values():
-            await put_topic(session, addr, settings, [changes], layout)
+        leaders = await _target_leaders(session, broker_addr, cluster)
+        updates = await topic_updates(session, leaders.values(), topic)
+        for update in updates.values():
+            _apply(update, **values)
+        named = {name: updates[addr] for name, addr in leaders.items()}
+        order_conf = await _order_conf(
+            session, topic, named, is_given=bool(values["order"]), merge=cluster is None
+        )
+        queues = queues_after(updates)
+        await warn_of_reordering(session, topic, queues)
+        layout = await first_layout(session, {name: queues[a] for name, a in leaders.items()})
+        for addr, update in updates.items():
+            sent = update.inherited(changes) + changes
+            await put_topic(session, addr, update.after, sent, layout)
             if not common.as_json:
                 output.print_line(f"create topic to {addr} success.")
-        if settings.order:
-            order_conf = await _store_order_conf(
-                session, settings, list(leaders), merge=cluster is None
-            )
+            output.show_changes(f"topic {topic}", addr, update.differences(changes))
+        if order_conf:
+            await put_value(session, ORDER_NAMESPACE, topic, order_conf)
             if not common.as_json:
                 kind = "broker" if cluster is None else "cluster"
                 output.print_line(f"set {kind} orderConf. isOrder=true, orderConf=[{order_conf}]")
     if common.as_json:
-        output.show_json({"topic": settings.topic_name, "brokers": list(leaders.values())})
+        output.show_json({"topic": topic, "brokers": list(leaders.values())})
     else:
-        output.print_line(describe(settings, changes))
+        output.print_line(*dict.fromkeys(describe(u.after, text) for u in updates.values()))
 
 
-async def warn_of_reordering(
-    session: Session, topic: str, leaders: Iterable[str], queues: int
-) -> None:
-    """Warn if giving each of the leaders so many writable queues would reorder keys."""
-    if await would_reorder(session, topic, dict.fromkeys(leaders, queues)):
+async def warn_of_reordering(session: Session, topic: str, queues: Mapping[str, int]) -> None:
+    """Warn if these numbers of writable queues, by leader's address, would reorder keys."""
+    if await would_reorder(session, topic, queues):
         output.warn(reorder_warning(topic))
 
 
-def _settings(
-    *, topic: str, reads: int, writes: int, perm: str, order: bool, unit: bool, unit_sub: bool
-) -> TopicConfig:
-    return TopicConfig(
-        topic_name=topic.strip(),
+def _apply(
+    update: Update[TopicConfig],
+    *,
+    reads: int | None,
+    writes: int | None,
+    perm: str | None,
+    order: bool | None,
+    unit: bool | None,
+    unit_sub: bool | None,
+) -> None:
+    flags = update.after.topic_sys_flag
+    for bit, is_set in ((_UNIT, unit), (_UNIT_SUB, unit_sub)):
+        if is_set is not None:
+            flags = flags | bit if is_set else flags & ~bit
+    update.set(
         read_queue_nums=reads,
         write_queue_nums=writes,
-        perm=int(perm),
-        topic_sys_flag=(_UNIT if unit else 0) | (_UNIT_SUB if unit_sub else 0),
+        perm=int(perm) if perm else None,
+        topic_sys_flag=flags,
         order=order,
     )
 
 
 async def _target_leaders(
-    session: Session, broker_addr: str | None, cluster: str | None, *, by_name: bool
+    session: Session, broker_addr: str | None, cluster: str | None
 ) -> dict[str, str]:
     """Return broker name -> leader's address, for the given broker or the whole cluster.
 
     A broker address that the name server does not have, such as localhost, is also used as the
-    broker's name, unless `by_name` requires the real one.
+    broker's name.
     """
     if (broker_addr is None) == (cluster is None):
         raise AdminError(
@@ -148,12 +158,6 @@ async def _target_leaders(
         if addr in info.broker_addr_table or ":" not in addr:
             return {addr: _leader_of(info, addr)}
         names = [n for n, g in info.broker_addr_table.items() if addr in g.broker_addrs.values()]
-        if by_name and not names:
-            raise AdminError(
-                f"an ordered topic needs the broker's name, but the name server has no broker"
-                f" {addr}; nothing was changed",
-                f"Use the address shown by: mqadmin clusterList -n {session.name_server}",
-            )
         return {names[0] if names else addr: addr}
     assert cluster is not None
     return await session.leaders(cluster)
@@ -175,16 +179,34 @@ def _leader_of(info: ClusterInfo, name: str) -> str:
     return group.leader
 
 
-async def _store_order_conf(
-    session: Session, settings: TopicConfig, names: Sequence[str], *, merge: bool
+async def _order_conf(
+    session: Session,
+    topic: str,
+    updates: Mapping[str, Update[TopicConfig]],
+    *,
+    is_given: bool,
+    merge: bool,
 ) -> str:
-    """Store an ordered topic's queues as in "a:8;b:8"; return the stored text."""
-    queues = dict.fromkeys(names, str(settings.write_queue_nums))
-    if merge:
-        queues = {**await _stored_order_conf(session, settings.topic_name), **queues}
-    order = ";".join(f"{name}:{count}" for name, count in sorted(queues.items()))
-    await put_value(session, ORDER_NAMESPACE, settings.topic_name, order)
-    return order
+    """Return the queues of an ordered topic as in "a:8;b:8"; "" if the stored text remains.
+
+    Without `-o true` (`is_given`), a stored text only follows changed numbers of write queues.
+    """
+    queues = {
+        name: str(u.after.write_queue_nums)
+        for name, u in updates.items()
+        if u.after.order
+        and (is_given or not u.before or u.before.write_queue_nums != u.after.write_queue_nums)
+    }
+    stored = await _stored_order_conf(session, topic) if queues and (merge or not is_given) else {}
+    if not (is_given or stored):
+        return ""
+    if unnamed := [name for name in queues if ":" in name]:
+        raise AdminError(
+            f"an ordered topic needs the broker's name, but the name server has no broker"
+            f" {unnamed[0]}; nothing was changed",
+            f"Use the address shown by: mqadmin clusterList -n {session.name_server}",
+        )
+    return ";".join(f"{name}:{count}" for name, count in sorted((stored | queues).items()))
 
 
 async def _stored_order_conf(session: Session, topic: str) -> dict[str, str]:
@@ -269,7 +291,7 @@ async def _delete(
         if not common.as_json:
             output.print_line(f"delete topic [{topic}] from {where} success.")
 
-    await warn_of_reordering(session, topic, leaders.values(), 0)
+    await warn_of_reordering(session, topic, dict.fromkeys(leaders.values(), 0))
     try:
         await delete_everywhere(session, topic, cluster, leaders, show)
     except AdminError as e:

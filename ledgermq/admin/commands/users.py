@@ -3,10 +3,11 @@
 Flags and output are those of RocketMQ 5.5's subcommands of the same names.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
 
 import click
+from msgspec.structs import replace
 
 from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
@@ -16,6 +17,7 @@ from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.users import Change
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.acl.rules import ALLOW, DENY, Rule
 from ledgermq.remoting.acl.users import name_in, subject_of
 from ledgermq.remoting.bodies.acl import UserInfo
@@ -289,7 +291,12 @@ def _rules_command(verb: str, help_text: str) -> click.Command:
         "-a", "--actions", required=True, help="Of Pub,Sub,Create,Update,Delete,Get,List,All."
     )
     @click.option("-d", "--decision", required=True, help="Allow or Deny.")
-    @click.option("-i", "--sourceIp", "source_ips", help="Addresses or CIDR ranges of the clients.")
+    @click.option(
+        "-i",
+        "--sourceIp",
+        "source_ips",
+        help="Addresses or CIDR ranges of the clients; '' for all. By default, as before.",
+    )
     async def put_rules(
         common: CommonOptions,
         broker_addr: str | None,
@@ -301,9 +308,55 @@ def _rules_command(verb: str, help_text: str) -> click.Command:
         source_ips: str | None,
     ) -> None:
         rules = [Rule(r, _split(actions), decision, _split(source_ips)) for r in _split(resources)]
-        await _change(common, broker_addr, cluster, Change.put_rules(name, rules), f"{verb} acl")
+        try:
+            known = await _present_rules(common, broker_addr, cluster, name)
+        except AdminError as e:
+            if source_ips is None:
+                step = (
+                    f"{e.next_step.rstrip('.')}. With -i ('' for all), the rules need not be read"
+                )
+                raise AdminError(e.problem, step) from e
+            known = []
+        pairs = [(_replaced(known, rule), rule) for rule in rules]
+        if source_ips is None:
+            pairs = [(old, replace(r, source_ips=old.source_ips) if old else r) for old, r in pairs]
+        change = Change.put_rules(name, [rule for _, rule in pairs])
+        await _change(common, broker_addr, cluster, change, f"{verb} acl")
+        for old, rule in pairs:
+            if old:
+                subject = f"the rule of {name} for {old.resource}"
+                output.show_changes(subject, cluster or broker_addr or "", _differences(old, rule))
 
     return put_rules
+
+
+async def _present_rules(
+    common: CommonOptions, broker_addr: str | None, cluster: str | None, name: str
+) -> list[Rule]:
+    async with common.session() as session:
+        if cluster is not None:
+            return await users.cluster_rules(session, cluster.strip(), name)
+        return await users.get_rules(session, await _source(session, broker_addr, None), name)
+
+
+def _replaced(known: Sequence[Rule], new: Rule) -> Rule | None:
+    """Return the rule that `new` replaces; of several, one with the same decision."""
+    kind, colon, name = new.resource.partition(":")
+    key = kind.strip().capitalize() + colon + name, new.policy_type
+    found = [rule for rule in known if (rule.resource, rule.policy_type) == key]
+    return min(
+        found, key=lambda r: r.decision.lower() != new.decision.strip().lower(), default=None
+    )
+
+
+def _differences(old: Rule, new: Rule) -> Iterator[str]:
+    for what, before, after in (
+        ("actions", ",".join(old.actions), ",".join(new.actions)),
+        ("decision", old.decision, new.decision),
+        ("sourceIps", ",".join(old.source_ips), ",".join(new.source_ips)),
+    ):
+        if before.lower() != after.lower():
+            yield f"{what} {before or '(all)'} -> {after or '(all)'}"
 
 
 create_acl = _rules_command("create", "Give a user rules; each replaces that of the same resource.")

@@ -61,11 +61,13 @@ async def change(ask: Ask) -> Done:
     settings = await group_settings(ask.session, group)
     if settings is None:
         raise AdminError(f"no broker has the consumer group {group}", "It may have been deleted")
-    retries = ask.number("retries", settings.retry_max_times)
+    enabled = ask.value("enabled")
     for address in (await ask.session.leaders()).values():
         known = await group_config(ask.session, address, group) or settings
         new = replace(
-            known, retry_max_times=retries, consume_enable=ask.value("enabled") != "false"
+            known,
+            retry_max_times=ask.number("retries", known.retry_max_times),
+            consume_enable=enabled != "false" if enabled else known.consume_enable,
         )
         await put_group(ask.session, address, new)
     return Done(ask.t("group_changed", name=group))

@@ -9,6 +9,7 @@ from ledgermq.client.admin.groups import groups_of
 from ledgermq.client.admin.reordering import would_reorder, writable_queues
 from ledgermq.client.admin.session_sends import SendSpec, send
 from ledgermq.client.admin.topics import put_topic, topic_configs
+from ledgermq.client.admin.updates import DEFAULT_QUEUES, QUEUES_OMITTED
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.routes import Ask, Done, action
 from ledgermq.dashboard.view import Card, Column, Field, Form, Table, hidden, url
@@ -17,7 +18,6 @@ from ledgermq.remoting.message import PropertyName
 from ledgermq.remoting.names import PERM_READ, PERM_WRITE
 
 _TYPES = ("NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY")
-_DEFAULT_QUEUES = 8
 
 
 def _permissions(ask: Ask) -> dict[str, str]:
@@ -46,7 +46,7 @@ def create_form(ask: Ask, clusters: Sequence[str]) -> Form:
     t = ask.t
     fields = [
         Field("name", t("topic")),
-        Field("queues", t("queues"), _DEFAULT_QUEUES, "number", hint=t("queues_form_hint")),
+        Field("queues", t("queues"), DEFAULT_QUEUES, "number", hint=t("queues_form_hint")),
         Field("type", t("type"), "NORMAL", "choice", {name: name for name in _TYPES}),
         Field("cluster", t("cluster"), "", "choice", {name: name for name in clusters}),
         *hidden(reordering="stop"),
@@ -56,16 +56,19 @@ def create_form(ask: Ask, clusters: Sequence[str]) -> Form:
 
 @action("/topics/create")
 async def create(ask: Ask) -> Done:
-    """Create a topic; one that exists gets the new settings."""
-    name, queues = ask.value("name"), ask.number("queues", _DEFAULT_QUEUES)
-    if cluster := ask.value("cluster"):
+    """Create a topic; one that exists gets the given settings."""
+    name, cluster, kind = ask.value("name"), ask.value("cluster"), ask.value("type")
+    queues = ask.number("queues", QUEUES_OMITTED)
+    if not kind and name not in await ask.admin.topics():
+        kind = _TYPES[0]
+    if cluster and queues is not QUEUES_OMITTED:
         leaders = await ask.session.leaders(cluster)
         await _check_order(ask, name, dict.fromkeys(leaders.values(), queues))
     await ask.admin.create_topic(
         name,
         queues=queues,
         cluster=cluster or None,
-        attributes={"message.type": ask.value("type") or _TYPES[0]},
+        attributes={"message.type": kind} if kind else None,
     )
     return Done(ask.t("topic_created", name=name), url("/topic", name=name))
 

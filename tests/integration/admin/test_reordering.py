@@ -48,16 +48,16 @@ async def test_commands_and_admin_warn(groups, name_server, name_server_app, tmp
 
     first = ("-b", (await groups[GROUP].leader()).config.address)
     assert not await warns("updateTopic", *first, "-t", "T", "-w", "2", then=[2])
-    assert not await warns("updateTopic", *first, "-t", "T", then=[8]), "it has no messages"
+    assert not await warns("updateTopic", *first, "-t", "T", "-w", "8", then=[8]), "it is empty"
     await groups[GROUP].send("T")
     assert not await warns("updateTopic", *first, "-t", "T", then=[8])
     assert await warns("updateTopic", "-c", CLUSTER, "-t", "T", then=[8, 8])
     assert await warns("updateTopicPerm", *first, "-t", "T", "-p", "4", then=[0, 8])
     file = tmp_path / "topics.json"
-    file.write_text(json.dumps([{"topicName": "T"}]))
+    file.write_text(json.dumps([{"topicName": "T", "writeQueueNums": 16, "perm": 6}]))
     assert await warns("updateTopicList", *first, "-f", str(file), then=[16, 8])
     async with Admin(name_server) as admin:
-        await admin.create_topic("T")
+        await admin.create_topic("T", queues=8)
     assert WARNING in caplog.text
     assert not await warns("deleteTopic", "-c", CLUSTER, "-t", "T", then=None)
 

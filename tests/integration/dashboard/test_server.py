@@ -16,6 +16,7 @@ from ledgermq.base.errors import CallerError
 from ledgermq.base.net import listening
 from ledgermq.base.net.listening import port_trouble
 from ledgermq.client.admin.admin import Admin
+from ledgermq.client.admin.groups import group_settings
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
@@ -292,6 +293,28 @@ async def test_a_change_that_would_reorder_keys_needs_consent(
         assert (await admin.settings("Steps"))["RaftNode00"].queues == 2
         await browser.post(f"{dashboard.url}/topic/change", data=form | {"reordering": "allow"})
         assert (await admin.settings("Steps"))["RaftNode00"].queues == 4
+
+
+async def test_an_omitted_field_keeps_its_setting(
+    where: str, browser: aiohttp.ClientSession
+) -> None:
+    async with Dashboard(Settings(where, port=0)) as dashboard, Admin(where) as admin:
+        await admin.create_topic("Kept", queues=12, attributes={"message.type": "FIFO"})
+        await admin.create_group("kept")
+        before = await admin.settings("Kept")
+        [token, *_] = re.findall(TOKEN, await text_of(browser, f"{dashboard.url}/topics"))
+        for path, form in (
+            ("topics/create", {"name": "Kept"}),
+            ("consumer/change", {"group": "kept", "enabled": "false"}),
+            ("consumer/change", {"group": "kept", "retries": "3"}),
+        ):
+            async with browser.post(
+                f"{dashboard.url}/{path}", data=form | {"token": token}
+            ) as sent:
+                assert sent.status == 200
+        assert await admin.settings("Kept") == before
+        group = await group_settings(admin._session, "kept")
+        assert (group.consume_enable, group.retry_max_times) == (False, 3)
 
 
 async def test_login(where: str, browser: aiohttp.ClientSession, tmp_path: Path) -> None:

@@ -1,0 +1,158 @@
+"""Updates of topics and consumer groups that keep the settings which the caller omits.
+
+RocketMQ's requests replace all settings, so the caller first reads the present ones. A broker group
+that lacks the topic or the consumer group starts from the settings at the other chosen ones.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from ledgermq.client.errors import AdminError, response_code
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.codes import ResponseCode
+
+from .groups import group_config, group_table
+from .reordering import writable_queues
+from .session import Session, TopicMissingError
+from .topics import additions, topic_config
+
+S = TypeVar("S", TopicConfig, SubscriptionGroupConfig)
+
+DEFAULT_QUEUES = 8
+
+
+class _Omitted(int):
+    """A default that keeps its released type and value, and that `is` tells from a given number."""
+
+
+QUEUES_OMITTED: int = _Omitted(DEFAULT_QUEUES)
+
+
+@dataclass(slots=True)
+class Update(Generic[S]):
+    """The settings at one broker: `before` is None if it has none, and the caller edits `after`."""
+
+    before: S | None
+    after: S
+
+    def set(self, **given: Any) -> None:
+        """Set the fields whose value is not None.
+
+        An omitted number of queues follows the given one, so that consumers read every write queue.
+        """
+        given = {name: value for name, value in given.items() if value is not None}
+        if isinstance(self.after, TopicConfig):
+            if writes := given.get("write_queue_nums"):
+                given.setdefault("read_queue_nums", max(self.after.read_queue_nums, writes))
+            elif reads := given.get("read_queue_nums"):
+                given.setdefault("write_queue_nums", min(self.after.write_queue_nums, reads))
+        self.after = msgspec.structs.replace(self.after, **given)
+
+    def inherited(self, changes: Iterable[str]) -> list[str]:
+        """Return the additions of another broker group's attributes that `changes` do not name."""
+        named = {change[1:].partition("=")[0] for change in changes}
+        attributes = {} if self.before else self.after.attributes
+        return additions({name: v for name, v in attributes.items() if name not in named})
+
+    def differences(self, attribute_changes: Iterable[str] = ()) -> Iterator[str]:
+        """Yield each change of present settings, as in "perm 6 -> 4"."""
+        if self.before is None:
+            return
+        after = msgspec.to_builtins(self.after)
+        for name, old in msgspec.to_builtins(self.before).items():
+            if old != after[name]:
+                yield f"{name} {_json(old)} -> {_json(after[name])}"
+        for change in attribute_changes:
+            name, _, value = change[1:].partition("=")
+            if (old := self.before.attributes.get(name, "")) != value:
+                yield f"{name} {old or '(none)'} -> {value or '(none)'}"
+
+
+def as_map(attribute_changes: Iterable[str]) -> dict[str, str]:
+    """Return changes as a request body has them: "+name" -> value and "-name" -> ""."""
+    return {name: value for name, _, value in (c.partition("=") for c in attribute_changes)}
+
+
+def queues_after(updates: Mapping[str, Update[TopicConfig]]) -> dict[str, int]:
+    """Return address -> the number of writable queues after the update."""
+    return {a: writable_queues(u.after.write_queue_nums, u.after.perm) for a, u in updates.items()}
+
+
+async def topic_updates(
+    session: Session, leaders: Iterable[str], topic: str, queues: int = DEFAULT_QUEUES
+) -> dict[str, Update[TopicConfig]]:
+    """Return address -> an update that changes nothing yet; a new topic gets `queues`."""
+    known = {address: await _present_topic(session, address, topic) for address in leaders}
+    # A drained or restoring topic is no model for a broker group that is to accept sends.
+    models = [t for t in known.values() if t and t.write_queue_nums and not t.is_restoring]
+    new = TopicConfig(topic_name=topic, read_queue_nums=queues, write_queue_nums=queues)
+    return _updates(known, models[0] if models else new)
+
+
+async def _present_topic(session: Session, address: str, topic: str) -> TopicConfig | None:
+    try:
+        return await topic_config(session, address, topic)
+    except AdminError as e:
+        _raise_unless_refused(e)
+    # At a Java broker, an account may create topics that it may not read.
+    with suppress(TopicMissingError):
+        route = await session.route(topic)
+        names = {b.broker_name for b in route.broker_datas if address in b.broker_addrs.values()}
+        for queues in route.queue_datas:
+            if queues.broker_name in names or not names:
+                values = msgspec.structs.asdict(queues)
+                del values["broker_name"]
+                return TopicConfig(topic_name=topic, order=bool(route.order_topic_conf), **values)
+    return None
+
+
+async def group_updates(
+    session: Session, leaders: Iterable[str], new: Collection[SubscriptionGroupConfig]
+) -> dict[str, dict[str, Update[SubscriptionGroupConfig]]]:
+    """Return consumer group -> address -> an update that changes nothing yet.
+
+    `new` has the settings with which each consumer group starts if no broker has it.
+    """
+    names = [group.group_name for group in new]
+    tables = {address: await _present_groups(session, address, names) for address in leaders}
+    found = {}
+    for name, defaults in zip(names, new, strict=True):
+        known = {address: table.get(name) for address, table in tables.items()}
+        # Prefer an operator's settings to those that a broker has created for a consumer.
+        automatic = SubscriptionGroupConfig(group_name=name)
+        models = sorted(filter(None, known.values()), key=lambda group: group == automatic)
+        found[name] = _updates(known, models[0] if models else defaults)
+    return found
+
+
+async def _present_groups(
+    session: Session, address: str, names: Iterable[str]
+) -> Mapping[str, SubscriptionGroupConfig | None]:
+    """Only the table shows whether a consumer group exists, but it needs more rights."""
+    try:
+        return await group_table(session, address)
+    except AdminError as e:
+        _raise_unless_refused(e)
+    return {name: await group_config(session, address, name) for name in names}
+
+
+def _updates(known: Mapping[str, S | None], model: S) -> dict[str, Update[S]]:
+    return {address: Update(own, copy(own or model)) for address, own in known.items()}
+
+
+def _raise_unless_refused(error: AdminError) -> None:
+    if response_code(error) not in {
+        ResponseCode.NO_PERMISSION,
+        ResponseCode.REQUEST_CODE_NOT_SUPPORTED,
+    }:
+        raise error
+
+
+def _json(value: object) -> str:
+    return msgspec.json.encode(value).decode()

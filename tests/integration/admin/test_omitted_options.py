@@ -1,0 +1,132 @@
+"""An update keeps the settings that it omits, and reports those that it changes."""
+
+import json
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from ledgermq import Admin
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.codes import RequestCode as Code
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.command import response
+
+from .conftest import CLUSTER, GROUP, SECOND, mqadmin
+from .test_topic_change import created, kv
+
+POLICY = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[15000]}}'
+
+
+async def run(name_server, text, *more):
+    """Run a command that must succeed, by default in the whole cluster."""
+    where = () if " -b " in text else ("-c", CLUSTER)
+    result = await mqadmin(*text.split(), *more, *where, "-n", name_server)
+    assert result.code == 0, result.err
+    return result
+
+
+@pytest.fixture
+async def apps(groups):
+    return [await groups[name].leader() for name in (GROUP, SECOND)]
+
+
+def topics(apps):
+    found = (app.node.metadata.topics["T"] for app in apps)
+    return [(t.read_queue_nums, t.write_queue_nums, t.perm, t.order) for t in found]
+
+
+async def test_topic_keeps_its_settings_at_each_broker_group(name_server, apps, tmp_path):
+    admin = partial(run, name_server)
+    flags = "-r 16 -w 12 -p 4 -o true -u true -a +message.type=FIFO"
+    await admin(f"updateTopic -b {GROUP} -t T {flags}")
+    copied = await admin("updateTopic -t T")
+    assert (topics(apps), copied.err) == ([(16, 12, 4, True)] * 2, "")
+    assert apps[1].node.metadata.topics["T"].attributes == {"message.type": "FIFO"}
+    assert await kv(name_server, "T") == f"{GROUP}:12;{SECOND}:12"
+
+    await admin(f"updateTopic -b {SECOND} -t T -w 20 -p 2")
+    expected = [(16, 12, 4, True), (20, 20, 2, True)]
+    assert await kv(name_server, "T") == f"{GROUP}:12;{SECOND}:20"
+    await mqadmin("updateOrderConf", "-n", name_server, "-t", "T", "-m", "put", "-v", f"{GROUP}:1")
+    result = await admin("updateTopic -t T -s true -a +message.type=MIXED")
+    assert topics(apps) == expected
+    assert await kv(name_server, "T") == f"{GROUP}:1"
+    assert result.err.splitlines() == [
+        f"mqadmin: changed topic T at {app.config.address}: topicSysFlag 1 -> 3,"
+        " message.type FIFO -> MIXED"
+        for app in apps
+    ]
+
+    path = tmp_path / "topics.json"
+    path.write_text('[{"topicName": "T", "topicSysFlag": 0}]')
+    assert "topicSysFlag 3 -> 0" in (await admin(f"updateTopicList -f {path}")).err
+    assert topics(apps) == expected
+
+    async with Admin(nameserver=name_server) as client:
+        await client.create_topic("T", attributes={"message.type": "FIFO"})
+        assert topics(apps) == [(16, 12, 6, True), (20, 20, 6, True)]
+        await client.create_topic("T", queues=8)
+    assert topics(apps) == [(8, 8, 6, True)] * 2
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [("-w 9", (9, 9, 4)), ("-w 1", (2, 1, 4)), ("-r 1", (1, 1, 4)), ("-r 9", (9, 2, 4))],
+)
+async def test_route_stands_in_for_a_denied_read_and_every_write_queue_is_read(
+    name_server, make_broker, flags, expected
+):
+    broker = await make_broker()
+    await broker.register(name_server, topics=["T"], read_queue_nums=2, write_queue_nums=2, perm=4)
+    broker.answers[Code.GET_TOPIC_CONFIG] = lambda _: response(ResponseCode.NO_PERMISSION)
+    broker.answers[Code.UPDATE_AND_CREATE_TOPIC] = lambda _: response(0)
+    await run(name_server, f"updateTopic -t T {flags}")
+    [sent] = created(broker)
+    assert (sent.read_queue_nums, sent.write_queue_nums, sent.perm) == expected
+
+
+async def test_failed_read_changes_nothing(name_server, broker):
+    for code in (Code.GET_TOPIC_CONFIG, Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG):
+        broker.answers[code] = lambda _: response(ResponseCode.SYSTEM_BUSY)
+    for words in (["updateTopic", "-t", "T"], ["updateSubGroup", "-g", "stock"]):
+        assert (await mqadmin(*words, "-c", CLUSTER, "-n", name_server)).code == 1
+    assert {command.code for command in broker.asked} <= broker.answers.keys()
+
+
+async def test_consumer_group_keeps_its_settings(name_server, apps, tmp_path):
+    admin = partial(run, name_server)
+    await admin(f"updateSubGroup -b {apps[0].config.address} -g stock -o true -s false -r 3")
+    before = apps[0].node.metadata.groups["stock"]
+    assert not before.consume_broadcast_enable
+
+    result = await admin("updateSubGroup -g stock -p", POLICY)
+    assert f"stock at {apps[0].config.address}: groupRetryPolicy null -> " in result.err
+    path = tmp_path / "groups.json"
+    path.write_text(json.dumps([{"groupName": "stock", "retryQueueNums": 2}]))
+    assert "retryQueueNums 1 -> 2" in (await admin(f"updateSubGroupList -f {path}")).err
+    for app in apps:
+        after = app.node.metadata.groups["stock"]
+        assert after.group_retry_policy.customized_retry_policy.next == [15000]
+        assert replace(after, group_retry_policy=None) == replace(before, retry_queue_nums=2)
+
+    await apps[0].node.create_group(SubscriptionGroupConfig(group_name="automatic"))
+    await admin("updateSubGroup -g automatic -r 1")
+    assert apps[0].node.metadata.groups["automatic"].consume_broadcast_enable
+
+
+async def test_rule_keeps_its_source_addresses(name_server, groups):
+    admin = partial(run, name_server)
+    await admin("createUser -u shop -p long-password")
+    await admin("createAcl -s User:shop -r Topic:T -a Pub -d Allow -i 10.0.0.0/8")
+
+    async def addresses():
+        rules = (await admin("getAcl -s User:shop --json")).json
+        return {rule["resource"]: rule["sourceIps"] for rule in rules}
+
+    result = await admin("updateAcl -s User:shop -r topic:T,Topic:U -a Pub,Sub -d Allow")
+    assert await addresses() == {"Topic:T": ["10.0.0.0/8"], "Topic:U": []}
+    assert result.err.endswith(f"shop for Topic:T at {CLUSTER}: actions Pub -> Pub,Sub\n")
+    result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Allow -i", "")
+    assert await addresses() == {"Topic:T": [], "Topic:U": []}
+    assert "sourceIps 10.0.0.0/8 -> (all)" in result.err
