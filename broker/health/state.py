@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from ledgermq.base.errors import short_name
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 from ledgermq.remoting.shares import merged
 
@@ -76,7 +77,7 @@ def report_of(
     causes += [c for c in expiring if not 0 < report.left_ms < c.left_ms]
     report.causes = merged(causes)[:MAX_CAUSES] if causes else []
     for cause in report.causes:
-        cause.clients = cause.clients[:_MAX_CLIENTS]
+        cause.clients = list(map(short_name, cause.clients[:_MAX_CLIENTS]))
     return report
 
 

@@ -4,6 +4,9 @@ import shlex
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
+from ledgermq.base.errors import short_name
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind
 
@@ -114,7 +117,7 @@ class GroupFinding:
         kind: such as "blocking_message"; docs/operate.md, "Consumer health", lists all.
         problem, cause, evidence, repair: the sentences that `mqadmin doctor` prints.
         queues: those that it concerns.
-        clients: the ids of the clients that it concerns.
+        clients: the ids of the clients that it concerns, shortened to 255 characters.
         offset: that of the message that it concerns, in the first queue; None if it is not known.
         message_id, keys: of that message; empty without the right to read its topic.
         age: the seconds since that message was stored.
@@ -186,6 +189,7 @@ def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupH
 
 def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     problem, why, repair = _TEXTS.get(cause.kind, _NEWER)
+    cause = replace(cause, clients=list(map(short_name, cause.clients)))
     # A client chooses its id, and an operator may paste the command into a shell.
     client = shlex.quote(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}

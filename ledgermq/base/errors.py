@@ -1,6 +1,10 @@
 """Errors, by who must act: the caller, the other side, or the operator of this node."""
 
-from typing import Any
+import zlib
+from typing import Any, Final
+
+# No valid topic or group has a longer name.
+MAX_SHOWN_NAME_CHARS: Final = 255
 
 
 class PicklableException(Exception):
@@ -65,6 +69,14 @@ def why_unreadable(error: OSError, if_missing: str) -> str:
 def shortened(text: str, limit_chars: int) -> str:
     """Truncate a text that is longer than the limit; its full length is appended."""
     return text if len(text) <= limit_chars else f"{text[:limit_chars]}… ({len(text)} characters)"
+
+
+def short_name(name: str) -> str:
+    """Limit a name that a client has chosen; a checksum at the end keeps long names distinct."""
+    if len(name) <= MAX_SHOWN_NAME_CHARS:
+        return name
+    end = f"…{zlib.crc32(name.encode(errors='replace')):08x}"
+    return name[: MAX_SHOWN_NAME_CHARS - len(end)] + end
 
 
 class ConnectError(LedgerMQError):

@@ -14,7 +14,7 @@ from itertools import accumulate, islice
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
 
-from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError, short_name
 from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.latency import Histogram
 from ledgermq.base.net.listening import Listener, listen, stop_listening
@@ -207,7 +207,7 @@ def _lines(figures: Figures) -> Iterator[bytes]:
 
 
 def _labels(labels: Mapping[str, str]) -> list[str]:
-    return [f'{name}="{_escaped(text)}"' for name, text in labels.items()]
+    return [f'{name}="{_escaped(short_name(text))}"' for name, text in labels.items()]
 
 
 def _escaped(text: str) -> str:

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 
-from ledgermq.base.errors import shortened
+from ledgermq.base.errors import short_name, shortened
 
 from .bodies.consumer import ConsumerRunningInfo
 from .bodies.health import Cause, Kind
@@ -30,7 +30,8 @@ def different_subscriptions(reports: Sequence[Report]) -> Iterator[Cause]:
             kinds.setdefault(frozenset(filters), (client, info))
     if len(kinds) > 1:
         texts = sorted(
-            f"{client} reads {', '.join(f'{topic} ({tags})' for topic, tags in sorted(filters))}"
+            f"{short_name(client)} reads"
+            f" {', '.join(f'{topic} ({tags})' for topic, tags in sorted(filters))}"
             for filters, (client, _) in kinds.items()
         )
         yield Cause(

@@ -70,6 +70,13 @@ async def test_who_never_reads_is_disconnected(
     writer.close()
 
 
+def test_long_labels_are_shortened_and_stay_distinct() -> None:
+    figures = Figures()
+    figures.gauge("clients", "Clients", [({"language": "x" * 9999 + end}, 1) for end in "ab"])
+    lines = b"".join(metrics._lines(figures)).splitlines()[2:]
+    assert [len(line) < 300 for line in set(lines)] == [True, True]
+
+
 async def test_prometheus_reads_any_labels_and_values() -> None:
     figures = Figures(common="c")
     labels = {"plain": "T", "marks": 'a"b\\n\nc\\'}

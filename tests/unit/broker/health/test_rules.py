@@ -257,6 +257,13 @@ def test_a_client_id_is_one_word_of_the_command_in_a_repair() -> None:
     assert finding.repair.endswith("-i 'a; reboot' -s")
 
 
+def test_long_client_ids_are_shortened_and_stay_distinct() -> None:
+    cause = Cause(kind=Kind.BLOCKING_MESSAGE, clients=["x" * 100_000 + end for end in "ab"])
+    [finding] = health_of("g", GroupReport(causes=[cause]), {}).findings
+    assert [len(client) for client in set(finding.clients)] == [255, 255]
+    assert len(finding.evidence + finding.repair) < 2000
+
+
 def test_rejections_are_bounded_and_end_after_a_pause() -> None:
     rejections = Rejections()
     for number in range(MAX_GROUPS + 1):
