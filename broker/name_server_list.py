@@ -5,6 +5,7 @@ import logging
 
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net import address_server
+from ledgermq.base.net.addresses import without_password
 from ledgermq.base.override import override
 from ledgermq.base.tasks import cancel_all
 
@@ -44,8 +45,8 @@ class NameServerList(BrokerService):
 
     async def _follow(self) -> None:
         while True:
-            has_list = bool(self._config.namesrv_addr)
-            await asyncio.sleep(address_server.REFRESH_MS / 1000 if has_list else _RETRY_S)
+            pause_s = self._config.fetch_name_servers_interval_ms / 1000
+            await asyncio.sleep(pause_s if self._config.namesrv_addr else min(pause_s, _RETRY_S))
             if await self._refresh():
                 self._registrar.reconfigured()
 
@@ -61,6 +62,7 @@ class NameServerList(BrokerService):
         is_set_by_operator = config.namesrv_addr and config.sources.get("namesrv_addr") != _SOURCE
         if is_set_by_operator or set(servers) == set(config.namesrv_addr):
             return False
-        log.info("name servers from %s: %s", config.address_server_url, ";".join(servers))
+        url = without_password(config.address_server_url)
+        log.info("name servers from %s: %s", url, ";".join(servers))
         config.change({"namesrv_addr": servers}, _SOURCE)
         return True

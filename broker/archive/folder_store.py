@@ -19,11 +19,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from threading import Thread
 from typing import BinaryIO, TypeVar
 
 from ledgermq.base.flush import flush_folder, flush_to_disk
 from ledgermq.base.override import override
+from ledgermq.base.threads import start_thread
 
 from .store import PAGE, DeniedError, Listed, MissingError, ObjectStore, UnavailableError
 
@@ -104,22 +104,18 @@ class FolderStore(ObjectStore):
 
     def _start(self, work: Callable[[], T]) -> Future[T]:
         """Start a thread, which releases its place in `_threads` when it ends."""
-        loop, result = asyncio.get_running_loop(), Future[T]()
-        result.set_running_or_notify_cancel()
+        loop = asyncio.get_running_loop()
 
-        def run() -> None:
-            try:
-                result.set_result(work())
-            except Exception as e:  # noqa: BLE001 - the caller receives it
-                result.set_exception(e)
+        def release(_: object = None) -> None:
             with suppress(RuntimeError):  # the event loop is closed
                 loop.call_soon_threadsafe(self._threads.release)
 
         try:
-            Thread(target=run, name="archive-folder", daemon=True).start()
-        except RuntimeError as e:
-            self._threads.release()
-            raise OSError(str(e)) from e
+            result = start_thread("archive-folder", work)
+        except OSError:
+            release()
+            raise
+        result.add_done_callback(release)
         return result
 
     def _require_mark(self, name: str) -> None:

@@ -98,7 +98,11 @@ class ServiceKeys:
     )  # fmt: skip
     fetches_name_servers: bool = key(
         "fetchNamesrvAddrByAddressServer", v.boolean, False,
-        "Without `namesrvAddr`, fetch the name servers from `addressServerUrl` every 2 minutes",
+        "Without `namesrvAddr`, fetch the name servers from `addressServerUrl`",
+    )  # fmt: skip
+    fetch_name_servers_interval_ms: int = key(
+        "fetchNamesrvAddrInterval", v.integer(10), 10_000,
+        "Time between two requests to `addressServerUrl`", unit="ms",
     )  # fmt: skip
     address_server_url: str = key(
         "addressServerUrl", v.url, "",

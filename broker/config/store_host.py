@@ -4,14 +4,20 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.net.addresses import is_ip, is_loopback, join_address
+from ledgermq.base.tasks import wait_up_to
+from ledgermq.base.threads import start_thread
 from ledgermq.remoting.message.ids import pack_host
 
 from .own_address import has_ip
 
 log = logging.getLogger(__name__)
+
+_FIND_MS = 500
 
 
 class StoreHost:
@@ -34,6 +40,8 @@ class StoreHost:
         """
         self.host, self._port = host, port
         self._find = find
+        self._finding: Future[str] | None = None
+        self._deadline_ms = 0
         self.on_change: Callable[[], None] = lambda: None
         self._family = socket.AF_INET
         self.is_name = not is_ip(host)
@@ -56,7 +64,7 @@ class StoreHost:
     async def look_up(self) -> None:
         """Find this machine's address or resolve the name again; keep a valid address."""
         if self._find is not None:
-            self._follow(await asyncio.to_thread(self._find))
+            await self._find_again(self._find)
             return
         if not self.is_name:
             return
@@ -66,6 +74,20 @@ class StoreHost:
         except OSError:
             return  # keep the address while the resolver fails
         self._take(found)
+
+    async def _find_again(self, find: Callable[[], str]) -> None:
+        """Keep the address while the resolver is slow, because registrations wait for this."""
+        if self._finding is None:
+            try:
+                self._finding = start_thread("own address", find)
+            except OSError:
+                return
+            self._deadline_ms = mono_ms() + _FIND_MS
+        finding = self._finding
+        await wait_up_to((self._deadline_ms - mono_ms()) / 1000, asyncio.wrap_future(finding))
+        if finding.done() and finding is self._finding:
+            self._finding = None
+            self._follow(finding.result())
 
     def _follow(self, host: str) -> None:
         if not is_loopback(self.host) and has_ip(self.host):

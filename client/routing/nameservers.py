@@ -10,7 +10,7 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net import address_server
-from ledgermq.base.net.addresses import URL_SCHEMES, address_server_url
+from ledgermq.base.net.addresses import URL_SCHEMES, address_server_url, without_password
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import (
@@ -138,7 +138,7 @@ class NameServers:
     @property
     def text(self) -> str:
         """The addresses in use, in the format of mqadmin's `-n`; before the first, the endpoint."""
-        return ";".join(self.known) or self._endpoint or ""
+        return ";".join(self.known) or without_password(self._endpoint or "")
 
     async def addresses(self, timeout_ms: int) -> list[str]:
         """Return the addresses of all name servers.

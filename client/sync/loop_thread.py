@@ -6,10 +6,12 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import Any, TypeVar
 
 from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
+from ledgermq.base.threads import start_thread
 from ledgermq.client.connection.thread_call import OneSignal, Signal, ThreadCall
 from ledgermq.client.errors import ClientClosed, ForkedClient, WrongLoop
 
@@ -32,17 +34,7 @@ class _ThreadPerJob(ThreadPoolExecutor):
 
     @override
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        future: Future[T] = Future()
-
-        def run() -> None:
-            try:
-                future.set_result(fn(*args, **kwargs))
-            except Exception as e:  # noqa: BLE001 (the caller gets it)
-                future.set_exception(e)
-
-        future.set_running_or_notify_cancel()
-        threading.Thread(target=run, name="ledgermq lookup", daemon=True).start()
-        return future
+        return start_thread("ledgermq lookup", partial(fn, *args, **kwargs))
 
 
 def _warn_in_uwsgi_master(name: str) -> None:

@@ -22,6 +22,7 @@ from ledgermq.client.admin.session import DEFAULT_TIMEOUT_MS, Session
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.signing import keys_of
 from ledgermq.client.errors import AdminError, ClientError
+from ledgermq.process.event_loop import PlainLoop
 from ledgermq.process.printable import printable
 
 from .output import on_terminal, print_line, warn
@@ -207,13 +208,13 @@ def _run(
     context = click.get_current_context()
     for word in context.args:
         warn(f"{word!r} belongs to no option of {context.info_name} and has no effect")
-    with reported_errors():
+    with reported_errors(), asyncio.Runner(loop_factory=PlainLoop) as runner:
         common = CommonOptions(_name_servers(namesrv_addr), as_json)
         if watch_s is None:
-            asyncio.run(function(common, **options))
+            runner.run(function(common, **options))
         else:
             with suppress(KeyboardInterrupt):
-                asyncio.run(_repeat(function, common, options, watch_s))
+                runner.run(_repeat(function, common, options, watch_s))
 
 
 async def _repeat(

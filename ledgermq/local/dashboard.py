@@ -11,6 +11,7 @@ import click
 from ledgermq.base.config.properties import decode, parse
 from ledgermq.base.errors import CallerError
 from ledgermq.process.daemon import start_log, stop_signal
+from ledgermq.process.event_loop import PlainLoop
 from ledgermq.process.logs import log_home
 
 from .cluster import Cluster
@@ -119,7 +120,8 @@ def run(
     for warning in warnings:
         click.echo(warning, err=True)
     try:
-        asyncio.run(serve())
+        with asyncio.Runner(loop_factory=PlainLoop) as runner:
+            runner.run(serve())
     except CallerError as e:
         raise TrialError(str(e)) from e
 

@@ -1,26 +1,47 @@
-"""Chooses the event loop of brokers and name servers."""
+"""Chooses the event loop of servers and tools."""
 
 import asyncio
 import os
 import socket
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ledgermq.base.net.acceptor import Acceptor
+from ledgermq.base.threads import in_own_thread
 from ledgermq.compiled import wants_pure
+
+# With its defaults, glibc tries three silent DNS servers for 30 s.
+LOOKUP_S: Final = 60.0
+
+
+async def _look_up(_loop: object, *place: Any, **options: Any) -> Any:
+    """`socket.getaddrinfo`, outside the loop's thread pool, which a silent resolver would fill."""
+    try:
+        return await in_own_thread(partial(socket.getaddrinfo, *place, **options), LOOKUP_S)
+    except TimeoutError:
+        problem = f"no response from the DNS resolver within {LOOKUP_S:g} s"
+        raise socket.gaierror(socket.EAI_AGAIN, problem) from None
+
+
+class PlainLoop(asyncio.SelectorEventLoop):
+    """The event loop of asyncio, for tools and for servers without uvloop."""
+
+    getaddrinfo = _look_up
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Return an event loop of uvloop, or of asyncio where uvloop is missing or unwanted."""
     if wants_pure():
-        return asyncio.new_event_loop()
+        return PlainLoop()
     try:
         import uvloop  # noqa: PLC0415 - it needs a wheel, which some systems lack
     except ImportError:
-        return asyncio.new_event_loop()
+        return PlainLoop()
 
     class Loop(uvloop.Loop):
-        """Looks up names and accepts connections as asyncio does."""
+        """Accepts connections as asyncio does."""
+
+        getaddrinfo = _look_up
 
         async def create_server(self, *arguments: Any, **options: Any) -> Any:
             """Listen with an `Acceptor`; uvloop only resolves the host and binds."""
@@ -36,13 +57,5 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
                 raise
             acceptor.start()
             return acceptor
-
-        async def getaddrinfo(self, *place: Any, **options: Any) -> Any:
-            """Look up a name in the executor; arguments and result as of `socket.getaddrinfo`.
-
-            uvloop has only two threads for it: with a silent resolver, two names would block all.
-            """
-            look_up = partial(socket.getaddrinfo, *place, **options)
-            return await self.run_in_executor(None, look_up)
 
     return Loop()

@@ -13,6 +13,7 @@ from ipaddress import ip_address
 
 from ledgermq.base.confidential import Confidential
 from ledgermq.base.net.addresses import (
+    URL_SCHEMES,
     address_server_url,
     checked_address,
     is_host,
@@ -21,6 +22,7 @@ from ledgermq.base.net.addresses import (
     split_address,
     split_name_servers,
     without_brackets,
+    without_password,
 )
 from ledgermq.base.net.listening import EVERY_ADDRESS
 
@@ -291,6 +293,8 @@ def show(value: object) -> str:
         if value and isinstance(value[0], int):
             return " ".join(_show_delay(ms) for ms in value)
         return ";".join(value)
+    if isinstance(value, str) and value.startswith(URL_SCHEMES):
+        return without_password(value)
     return "" if value is None else str(value)
 
 

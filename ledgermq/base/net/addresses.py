@@ -5,10 +5,13 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
+from ledgermq.base.errors import shortened
+
 # Container and DNS names. A text of digits and dots only is a mistyped IP address.
 _NAME = re.compile(r"(?![0-9.]+$)[\w-]+(?:\.[\w-]+)*\.?")
 MAX_PORT = 65_535
 _MAX_PORT_DIGITS = 5
+_SHOWN_CHARS = 300
 URL_SCHEMES = ("http://", "https://")
 # Upstream's defaults for an address server, and its -D option that names the host.
 _ADDRESS_SERVER_PORT, _ADDRESS_SERVER_GROUP = 8080, "nsaddr"
@@ -66,8 +69,9 @@ def checked_address(text: str, example: str) -> tuple[str, int]:
     """
     address = split_address(text)
     if address is None:
+        shown = shortened(without_password(text), _SHOWN_CHARS)
         raise ValueError(
-            f"holds {text!r}, not host:port with a port from 1 to 65535. Write it like {example}"
+            f"holds {shown!r}, not host:port with a port from 1 to 65535. Write it like {example}"
         )
     return address
 
@@ -86,6 +90,11 @@ def split_name_servers(text: str) -> list[str]:
     return addresses
 
 
+def without_password(url: str) -> str:
+    """Return a URL for messages, with asterisks as its user and password; it may be malformed."""
+    return re.sub(r"^(\w+://)?.*@", r"\1***@", url, flags=re.DOTALL)
+
+
 def address_server_url(text: str, subgroup: str = _ADDRESS_SERVER_GROUP) -> str:
     """Return the URL of an address server. One without a path gets upstream's port and path.
 
@@ -98,12 +107,15 @@ def address_server_url(text: str, subgroup: str = _ADDRESS_SERVER_GROUP) -> str:
     except ValueError:
         host = None
     if not host or not text.startswith(URL_SCHEMES):
-        raise ValueError(f"is {text!r}, which has no host. Write http://host:8080/rocketmq/nsaddr")
+        raise ValueError(
+            f"is {without_password(text)!r}, which has no host."
+            " Write http://host:8080/rocketmq/nsaddr"
+        )
     if parts.path.strip("/"):
         return text
-    return (
-        f"{parts.scheme}://{join_address(host, port or _ADDRESS_SERVER_PORT)}/rocketmq/{subgroup}"
-    )
+    user, at, _ = parts.netloc.rpartition("@")
+    place = join_address(host, port or _ADDRESS_SERVER_PORT)
+    return f"{parts.scheme}://{user}{at}{place}/rocketmq/{subgroup}"
 
 
 def address_server_of(env: Mapping[str, str]) -> str:
@@ -112,6 +124,10 @@ def address_server_of(env: Mapping[str, str]) -> str:
     Raises:
         ValueError: see `address_server_url`.
     """
-    domain = env.get(ADDRESS_SERVER_DOMAIN)
+    domain = env.get(ADDRESS_SERVER_DOMAIN, "").rstrip("/")
     subgroup = env.get(f"{ADDRESS_SERVER_DOMAIN}.subgroup", _ADDRESS_SERVER_GROUP)
+    if "/" in domain and "/rocketmq/" not in domain:
+        # As in upstream's MixAll.getWSAddr, where even the default port follows the path.
+        port = "" if ":" in domain else f":{_ADDRESS_SERVER_PORT}"
+        domain = f"{domain}{port}/rocketmq/{subgroup}"
     return address_server_url(f"http://{domain}", subgroup) if domain else ""

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import sys
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -24,7 +25,7 @@ def test_uvloop_is_used(loop: asyncio.AbstractEventLoop) -> None:
     assert type(loop).__base__.__module__ == "uvloop"
 
 
-def test_names_are_looked_up_by_the_executor(
+def test_names_are_looked_up_by_python(
     loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", lambda *place, **more: (place, more))
@@ -42,6 +43,32 @@ def test_asyncio_is_used_when_uvloop_is_missing_or_unwanted(
     loop = new_event_loop()
     loop.close()
     assert isinstance(loop, asyncio.BaseEventLoop)
+
+
+@pytest.mark.parametrize("pure", ["1", ""])
+def test_silent_resolver_blocks_neither_other_threads_nor_the_exit(
+    pure: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    responds, ended = threading.Event(), []
+    monkeypatch.setenv("LEDGERMQ_PURE", pure)
+    monkeypatch.setattr("ledgermq.process.event_loop.LOOKUP_S", 0.1, raising=False)
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: ended.append(responds.wait(5)))
+
+    async def look_up() -> None:
+        names = (asyncio.get_running_loop().getaddrinfo(f"h{n}", 1) for n in range(40))
+        work = asyncio.to_thread(len, ended)
+        *errors, count = await asyncio.gather(
+            *names, asyncio.create_task(work), return_exceptions=True
+        )
+        assert count == 0
+        assert all("no response from the DNS resolver" in str(error) for error in errors)
+
+    try:
+        with asyncio.Runner(loop_factory=new_event_loop) as runner:
+            runner.run(look_up())
+        assert not ended
+    finally:
+        responds.set()
 
 
 async def test_a_closed_connection_has_no_socket_options() -> None:

@@ -4,8 +4,6 @@ import asyncio
 
 import pytest
 
-from ledgermq.base.net import address_server
-from ledgermq.broker import name_server_list
 from ledgermq.broker.config.load import load_config
 from ledgermq.process.daemon import apply_java_opt
 from tests.integration.admin.conftest import mqadmin
@@ -36,8 +34,6 @@ class Endpoint:
 
 @pytest.fixture
 async def endpoint(monkeypatch):
-    monkeypatch.setattr(address_server, "REFRESH_MS", 20)
-    monkeypatch.setattr(name_server_list, "_RETRY_S", 0.02)
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     made = Endpoint()
     async with await asyncio.start_server(made.serve, HOST, 0) as server:
@@ -47,10 +43,16 @@ async def endpoint(monkeypatch):
 
 
 async def test_broker_follows_the_list_and_keeps_it_without_one(tmp_path, endpoint, caplog):
-    keys = {"namesrv_addr": (), "fetches_name_servers": True, "address_server_url": endpoint.url}
-    async with Brokers(tmp_path, name_servers=2, **keys) as group:
+    caplog.set_level("INFO", "ledgermq.broker.name_server_list")
+    url = endpoint.url.replace("//", "//user:hunter2@")
+    keys = {"namesrv_addr": (), "fetches_name_servers": True, "address_server_url": url}
+    async with Brokers(
+        tmp_path, name_servers=2, fetch_name_servers_interval_ms=20, **keys
+    ) as group:
         first, second = group.name_servers
-        assert f"no name servers from {endpoint.url}: the list is empty" in caplog.text
+        assert (
+            f"from http://***@{endpoint.address}/rocketmq/nsaddr: the list is empty" in caplog.text
+        )
         endpoint.text = f"{HOST}:{first.port}"
         await until(lambda: shown(first))
         endpoint.text = f"{HOST}:{second.port}"
@@ -63,6 +65,7 @@ async def test_broker_follows_the_list_and_keeps_it_without_one(tmp_path, endpoi
         endpoint.text = f"{HOST}:{second.port}"
         await endpoint.asked_again()
         assert (await group.leader()).config.namesrv_addr == (f"{HOST}:{first.port}",)
+        assert "hunter2" not in caplog.text + str((await group.leader()).config.shown())
 
 
 async def test_mqadmin_takes_a_url_or_the_domain(tmp_path, endpoint, monkeypatch):
@@ -86,6 +89,10 @@ async def test_mqadmin_takes_a_url_or_the_domain(tmp_path, endpoint, monkeypatch
             "-Drocketmq.namesrv.domain=h -Drocketmq.namesrv.domain.subgroup=eu",
             "http://h:8080/rocketmq/eu",
         ),
+        (FETCHES, "-Drocketmq.namesrv.domain=h:80/eu", "http://h:80/eu/rocketmq/nsaddr"),
+        (FETCHES, "-Drocketmq.namesrv.domain=h/eu", "http://h/eu:8080/rocketmq/nsaddr"),
+        (FETCHES, "-Drocketmq.namesrv.domain=h:80/rocketmq/eu", "http://h:80/rocketmq/eu"),
+        ({"namesrvAddr": "http://u:p@h"}, "", "http://u:p@h:8080/rocketmq/nsaddr"),
         pytest.param(FETCHES, "", None, id="no default host"),
         pytest.param({}, "-Drocketmq.namesrv.domain=h", None, id="not asked for"),
         pytest.param(
@@ -99,5 +106,6 @@ def test_configuration_names_the_address_server(tmp_path, keys, options, url):
     keys = keys | {"storePathRootDir": str(tmp_path), "brokerIP1": HOST}
     config, warnings = load_config(None, keys, env)
     assert (config.address_server_url if config.uses_address_server else None) == url
+    assert config.fetch_name_servers_interval_ms == 10_000
     has_servers = bool(url or config.namesrv_addr)
     assert any("no client finds this broker" in text for text in warnings) != has_servers

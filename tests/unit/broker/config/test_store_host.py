@@ -1,6 +1,7 @@
 """The address in records when brokerIP1 is a host name."""
 
 import socket
+import threading
 from typing import Any
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.config.store_host import StoreHost
 from ledgermq.remoting.message.ids import pack_host
+from tests.support import until
 
 
 @pytest.fixture
@@ -61,3 +63,23 @@ async def test_follows_the_address_of_the_machine() -> None:
         await store_host.look_up()
     assert seen == ["198.51.100.2", "198.51.100.3"]
     assert store_host.packed == pack_host("198.51.100.3:10911")
+
+
+async def test_silent_resolver_delays_only_one_look_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ledgermq.broker.config.store_host._FIND_MS", 10, raising=False)
+    responds, calls = threading.Event(), []
+
+    def find() -> str:
+        calls.append(1)
+        responds.wait(10)
+        return "198.51.100.2"
+
+    store_host = StoreHost("127.0.0.1", 10911, find)
+    for _ in range(3):
+        await store_host.look_up()
+    await until(lambda: calls)
+    assert (store_host.host, len(calls)) == ("127.0.0.1", 1)
+    responds.set()
+    await until(store_host._finding.done)
+    await store_host.look_up()
+    assert store_host.host == "198.51.100.2"
