@@ -21,12 +21,13 @@ They end with the block, and also when the test run is interrupted or killed.
 import asyncio
 import time
 import warnings
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from typing import TypeVar
 
 from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.client.routing.nameservers import TEST_CLUSTERS
 from ledgermq.errors import InvalidArgument, WrongType
 from ledgermq.local import Cluster as Processes
 from ledgermq.local import Node, TrialError
@@ -230,8 +231,21 @@ class Cluster:
         await asyncio.to_thread(self._twin.kill_proxy)
 
 
+@contextmanager
+def _test_cluster(conf: str, *, grpc: bool) -> Iterator[Processes]:
+    with temporary_cluster(conf, grpc=grpc) as processes:
+        TEST_CLUSTERS.add(address := processes.settings.name_server)
+        try:
+            yield processes
+        finally:
+            TEST_CLUSTERS.discard(address)
+
+
 class cluster:
     """Starts a cluster for a block, `async with` or `with`, and ends it for certain.
+
+    While NAMESRV_ADDR has its address, a client without `nameserver=` starts there, also if the
+    variable named a real cluster at the client's creation.
 
     Args:
         conf: configuration of all brokers, for example {"autoCreateTopicEnable": "false"}.
@@ -243,7 +257,7 @@ class cluster:
             if warning := BrokerConfig.why_unknown(key):
                 warnings.warn(f"conf: {warning}", stacklevel=2)
         lines = (f"{key}={value}" for key, value in (conf or {}).items())
-        self._running = temporary_cluster("\n".join(lines), grpc=grpc)
+        self._running = _test_cluster("\n".join(lines), grpc=grpc)
 
     def __enter__(self) -> SyncCluster:
         return SyncCluster(self._running.__enter__())

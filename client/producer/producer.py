@@ -69,7 +69,7 @@ class Producer:
     Args:
         group: the producer group.
         nameserver: "host:port", or several in a list or joined by ";", or "http://…". None takes
-            $NAMESRV_ADDR at the start, else localhost:9876.
+            $NAMESRV_ADDR, at the start if it is not set yet, else localhost:9876.
         tls: encrypts all connections: an `ssl.SSLContext`; True, with the system's authorities; or
             False. None takes the keys `tls.*` of the file that $LEDGERMQ_TLS_FILE names, if any.
         timeout: seconds, or a `timedelta`, for the start and for each send with all its retries.

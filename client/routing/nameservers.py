@@ -31,6 +31,8 @@ log = get_logger(__name__)
 
 DEFAULT_ADDRESS = "localhost:9876"
 ENVIRONMENT_KEY = "NAMESRV_ADDR"
+# The addresses of the clusters that `ledgermq.testing` runs in this process.
+TEST_CLUSTERS: set[str] = set()
 # While a leader is missing every moment counts: the next server is asked after this silence.
 _HURRY_S = 0.05
 # A server that was silent while another one answered is asked last for this long.
@@ -98,9 +100,8 @@ class NameServers:
         self._endpoint: str | None = None
         self.known: list[str] = []
         self._refresh_after_ms = 0
-        # A client may be created at import, before a test or `main` sets the variable.
         self.follows_environment = configured is None
-        self._environment: str | None = None
+        self._at_creation = os.environ.get(ENVIRONMENT_KEY)
         if configured is not None:
             self._use(_joined(configured), "nameserver=")
         else:
@@ -117,23 +118,30 @@ class NameServers:
         self.known = [] if self._endpoint else name_servers(text, source)
 
     def read_environment(self) -> None:
-        """Use the current $NAMESRV_ADDR, unless the program has named the servers.
+        """Choose the servers for a start, unless the program has named them.
+
+        The client keeps the $NAMESRV_ADDR of its creation. It takes the current one if it had none,
+        or if only the current one names a test's cluster: a test must not reach a real cluster.
 
         Raises:
             InvalidArgument: the variable has no valid address.
         """
-        if self.follows_environment and (text := os.environ.get(ENVIRONMENT_KEY)):
-            if self._environment not in {None, text}:
-                log.warning(
-                    "%s uses %s: $%s has changed from %s since its creation. To keep a cluster,"
-                    " give nameserver=",
-                    self._transport.name,
-                    text,
-                    ENVIRONMENT_KEY,
-                    self._environment,
-                )
+        if not self.follows_environment:
+            return
+        text, current = self._at_creation, os.environ.get(ENVIRONMENT_KEY)
+        if not text or (current in TEST_CLUSTERS and text not in TEST_CLUSTERS):
+            text = current
+        elif current and current != text:
+            log.warning(
+                "%s keeps %s: $%s has changed to %s since its creation. To choose a cluster, give"
+                " nameserver=",
+                self._transport.name,
+                text,
+                ENVIRONMENT_KEY,
+                current,
+            )
+        if text:
             self._use(text, f"${ENVIRONMENT_KEY}")
-            self._environment = text
 
     @property
     def text(self) -> str:

@@ -38,6 +38,17 @@ def anyio_backend():
 async def test_it(ledgermq_cluster):
     assert await ledgermq_cluster.kill_leader() in ledgermq_cluster.nodes
 """
+CREATED_AT_IMPORT = """
+import os
+from ledgermq import sync
+
+os.environ["NAMESRV_ADDR"] = "127.0.0.1:1"
+producer = sync.Producer("shop")
+
+def test_it(ledgermq_cluster):
+    with producer:
+        producer.send("Orders", "order 1")
+"""
 
 
 def own_pytest(folder: Path, *plugins: str) -> subprocess.Popen[str]:
@@ -89,6 +100,13 @@ def test_fixture_in_a_coroutine_of_anyio(tmp_path: Path) -> None:
     pytest.importorskip("anyio")
     (tmp_path / "test_it.py").write_text(ANYIO)
     with own_pytest(tmp_path, "anyio") as run:
+        printed, _ = run.communicate(timeout=120)
+    assert "1 passed" in printed, printed
+
+
+def test_fixture_redirects_a_client_that_was_created_at_import(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(CREATED_AT_IMPORT)
+    with own_pytest(tmp_path) as run:
         printed, _ = run.communicate(timeout=120)
     assert "1 passed" in printed, printed
 
