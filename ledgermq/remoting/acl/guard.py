@@ -17,7 +17,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from .credentials import ACCESS_KEY, is_signed
 from .fast_check import FastCheck, Grant
 from .needs import CLUSTER, Need, Perm, RetryNeed
-from .permissions import NOTHING, FileAccounts, NeedsOf, Permission, always
+from .permissions import NOTHING, FileAccounts, NeedsOf, Permission, always, is_open_topic
 from .rejections import Rejections
 from .rules import Account, Rules
 from .user_table import UserTable
@@ -180,16 +180,16 @@ class AccessGuard:
             return False, e.remark
         if account is None:
             return True, f"{host} is allow-listed in plain_acl.yml"
-        is_trace = need == Need(TRACE_TOPIC, Perm.PUB)
+        is_free = need == Need(need.name, Perm.PUB) and is_open_topic(need.name, is_reply=True)
         code = _REQUEST_FOR[need.perm]
-        permission = permission_of(code)._replace(needs_of=NOTHING if is_trace else always(need))
+        permission = permission_of(code)._replace(needs_of=NOTHING if is_free else always(need))
         allowed = self._refusal(account, permission, RemotingCommand(code), host) is None
         if not account.enabled:
             return allowed, f"{name} is disabled"
         if account.policy is None:
             return allowed, f"{name} is a Super user"
-        if is_trace:
-            return allowed, "traces need no rule"
+        if is_free:
+            return allowed, f"{'traces' if need.name == TRACE_TOPIC else 'replies'} need no rule"
         needs_of = self._needs_of(account, permission)
         if needs_of is None:
             return allowed, f"{name} has admin: {str(account.admin).lower()} in plain_acl.yml"

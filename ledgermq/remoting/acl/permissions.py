@@ -106,14 +106,17 @@ def consuming(topic: str = "topic", group: str = "consumerGroup", or_perm: int =
     return needs_of
 
 
+def is_open_topic(topic: str, *, is_reply: bool) -> bool:
+    """Whether every account may send to a topic: traces and replies need no rule."""
+    return topic == TRACE_TOPIC or (is_reply and topic.endswith(REPLY_TOPIC_SUFFIX))
+
+
 def sending(field: str, *, is_reply: bool = False) -> NeedsOf:
-    """Pub on the topic in a header field; traces and replies need no rule."""
+    """Pub on the topic in a header field, unless `is_open_topic`."""
 
     def needs_of(command: RemotingCommand) -> list[Need]:
         topic = command.ext.get(field, "")
-        if topic == TRACE_TOPIC or (is_reply and topic.endswith(REPLY_TOPIC_SUFFIX)):
-            return []
-        return [Need.topic(topic, Perm.PUB)]
+        return [] if is_open_topic(topic, is_reply=is_reply) else [Need.topic(topic, Perm.PUB)]
 
     return needs_of
 

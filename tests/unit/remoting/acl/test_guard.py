@@ -52,10 +52,13 @@ def test_a_transaction_is_ended_by_the_account_and_not_by_the_node_that_forwards
 
 
 _T, _G = {"topic": "Bills"}, {"consumerGroup": "stock"}
+_REPLIES = "C_REPLY_TOPIC"
 _ASKED = [
     ("Topic:Bills", "Pub", request(RequestCode.SEND_MESSAGE_V2, {"b": "Bills"})),
     ("Topic:%RETRY%orders", "Pub", request(RequestCode.SEND_MESSAGE_V2, {"b": "%RETRY%orders"})),
     (f"Topic:{TRACE_TOPIC}", "Pub", request(RequestCode.SEND_MESSAGE_V2, {"b": TRACE_TOPIC})),
+    (f"Topic:{_REPLIES}", "Pub", request(RequestCode.SEND_REPLY_MESSAGE_V2, {"b": _REPLIES})),
+    (f"Topic:{_REPLIES}", "Sub", request(RequestCode.POP_MESSAGE, {"topic": _REPLIES})),
     ("Topic:Bills", "Sub", request(RequestCode.POP_MESSAGE, _T)),
     ("Group:stock", "Sub", request(RequestCode.UNREGISTER_CLIENT, _G)),
     ("Topic:Bills", "Get", request(RequestCode.QUERY_CONSUME_QUEUE, _T)),
