@@ -4,11 +4,14 @@ Reference counts free nearly everything; the collector only finds cycles. A full
 every object, which takes 0.7 s at a leader with 5,000 consumers. So only young objects are
 collected regularly, and what lives long, such as a connection or a held request, must not be part
 of a cycle when it ends. In case one is, a heap that slowly doubles gets a full collection.
+
+A free-threaded Python has no generations, so Python's own trigger finds the young cycles there.
 """
 
 import asyncio
 import gc
 import sys
+import sysconfig
 from typing import Final
 
 from ledgermq.base.heap import return_free_memory
@@ -59,11 +62,13 @@ class Collector:
         gc.freeze()
         gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
         self._sizes = HeapSizes(sys.getallocatedblocks())
+        self._has_generations = not sysconfig.get_config_var("Py_GIL_DISABLED")
         self._run(1)
 
     def _run(self, round_number: int) -> None:
         asyncio.get_running_loop().call_later(_YOUNG_S, self._run, round_number + 1)
-        gc.collect(1)
+        if self._has_generations:
+            gc.collect(1)
         if round_number % _ROUNDS_PER_CHECK == 0:
             self._check()
 

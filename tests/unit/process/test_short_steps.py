@@ -64,6 +64,20 @@ async def main():
     assert output_of(program).split() == ["0", "True", "True"]
 
 
+def test_an_idle_free_threaded_python_collects_only_at_the_checks():
+    program = """
+async def main():
+    collector.sysconfig.get_config_var = {"Py_GIL_DISABLED": 1}.get
+    collector._YOUNG_S, collector._ROUNDS_PER_CHECK = 0, 100
+    collector.Collector()
+    gc.callbacks.append(lambda phase, _: phase == "stop" and print("collected"))
+    for _ in range(150):
+        await asyncio.sleep(0)
+    gc.callbacks.clear()
+"""
+    assert output_of(program).split() == ["collected"]
+
+
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 def test_the_gaps_of_the_heap_return_to_the_system():
     program = """
