@@ -203,6 +203,8 @@ class _Pool:
                     answer = handler(connection, command)
                     if answer is not None:
                         return answer
+            if command.is_oneway:  # its handlers give no response
+                return None
             return response(ResponseCode.SYSTEM_ERROR, f"no client of group {group} is here")
 
         return serve if found else None

@@ -127,7 +127,8 @@ async def test_an_unreadable_late_reply_leaves_the_connection_open(cluster):
         assert await connection.request(request(RequestCode.HEART_BEAT), 60_000)
 
 
-async def test_requests_of_brokers_reach_the_client_of_their_group(cluster):
+async def test_requests_of_brokers_reach_the_client_of_their_group(cluster, caplog):
+    caplog.set_level("INFO", "ledgermq")
     asked = []
 
     def check(name):
@@ -158,6 +159,7 @@ async def test_requests_of_brokers_reach_the_client_of_their_group(cluster):
             connection.oneway(command)
         await until(lambda: len(asked) == 2)
     assert asked == [("p2", b"p2"), ("p1", b"p1")]
+    assert "no client of group" not in caplog.text
 
 
 def record(body, properties):
