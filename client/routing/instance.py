@@ -348,7 +348,7 @@ class Instance:
             known = {r.topic: r for r in self.routes.all()}
             topics = {t for t, r in known.items() if r.provisional}
             topics |= self._topics - known.keys()
-            if self.answers_checks and not known:
+            if self.answers_checks and SELF_TEST_TOPIC not in known:
                 topics.add(SELF_TEST_TOPIC)  # every broker has it
             if tick % ticks_per_round == 0:
                 topics |= known.keys()

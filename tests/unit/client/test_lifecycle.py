@@ -17,11 +17,13 @@ from ledgermq.client.errors import (
     WrongLoop,
 )
 from ledgermq.client.producer.producer import Producer
+from ledgermq.client.producer.transaction_producer import TransactionProducer
 from ledgermq.client.routing import instance as instance_module
 from ledgermq.client.routing import silence
 from ledgermq.client.routing.instance import Instance
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
 from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.names import DEFAULT_TOPIC, SELF_TEST_TOPIC
 from tests.support import until
 
 from .fake import FakeCluster
@@ -212,6 +214,16 @@ class TestRoutesOverTime:
             await p.send("T", b"x")
             trio.topics["T"] = 5
             await until(lambda: len(p._instance.routes.cached("T").write_queues) == 5)
+
+    async def test_transaction_producer_registers_beyond_its_routes(self, pair, monkeypatch):
+        """Only broker group "a" creates topics automatically."""
+        monkeypatch.setattr(instance_module, "MISSING_REFRESH_S", 0.01)
+        pair.topics |= {DEFAULT_TOPIC: 8, SELF_TEST_TOPIC: 1}
+        routes = {topic: pair.route(topic) for topic in pair.topics}
+        del routes[DEFAULT_TOPIC].broker_datas[1], routes[DEFAULT_TOPIC].queue_datas[1]
+        monkeypatch.setattr(pair, "route", routes.get)
+        async with TransactionProducer("pg", pair.nameserver, check=bool):
+            await until(lambda: "pg" in pair.nodes["b"][0].producers)
 
     async def test_dead_name_server_is_logged(self, trio, monkeypatch, caplog):
         monkeypatch.setattr(instance_module, "MISSING_REFRESH_S", 0.01)
