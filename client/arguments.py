@@ -100,6 +100,6 @@ async def result_of(outcome: object) -> object:
     """
     if inspect.isawaitable(outcome):
         outcome = await outcome
-    while inspect.iscoroutine(outcome):
+    while inspect.iscoroutine(outcome) and outcome.cr_frame is not None:  # not finished
         outcome = await outcome
     return outcome

@@ -3,8 +3,8 @@
 import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from functools import lru_cache
-from types import FunctionType, MethodType
+from functools import lru_cache, partial
+from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from ledgermq.base.logger import get_logger
@@ -28,7 +28,9 @@ def check_handler(handler: Any) -> None:
     if not callable(handler):
         kind = type(handler).__name__
         raise WrongType(f"a handler of type {kind}", "Give the function itself, as in run(handle)")
-    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+    code = _code_of(handler)
+    is_awaitable = code is not None and code.co_flags & inspect.CO_ITERABLE_COROUTINE
+    if _has_yield(handler) and not is_awaitable:
         raise WrongType(*_GENERATOR_REFUSED)
     try:
         inspect.signature(handler).bind(None)
@@ -45,29 +47,43 @@ def check_outcome(handler: object, outcome: object) -> None:
 
     Raises:
         Retry, Reject: the handler has returned it, or its class.
-        WrongType: it has returned a generator that has not run.
+        WrongType: its own body has not run, because a decorator or a class hides its `yield`.
     """
     if isinstance(outcome, Retry | Reject):
         raise outcome
     if isinstance(outcome, type) and issubclass(outcome, Retry | Reject):
         raise outcome()
-    if _has_not_run(outcome):
+    pending = _pending_code(outcome)
+    if pending is not None and pending is _code_of(handler):
         raise WrongType(*_GENERATOR_REFUSED)
-    if outcome is False or isinstance(outcome, Exception | Future | FunctionType | MethodType):
+    is_doubtful = isinstance(outcome, Exception | Future | FunctionType | MethodType)
+    if outcome is False or is_doubtful or pending is not None:
         name = getattr(handler, "__qualname__", type(handler).__qualname__)
         _warn_of(name, "False" if outcome is False else f"a {type(outcome).__name__}")
 
 
-def _has_not_run(outcome: object) -> bool:
-    """Whether it is a generator with work left. That of `Executor.map` only collects results."""
-    if inspect.isasyncgen(outcome):
-        return outcome.ag_frame is not None
-    return (
+def _has_yield(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _code_of(handler: Any) -> CodeType | None:
+    """Return the body of a handler, behind a `partial`, decorators or `__call__`."""
+    function = handler.func if isinstance(handler, partial) else handler
+    function = inspect.unwrap(function, stop=_has_yield)
+    return getattr(function if inspect.isroutine(function) else function.__call__, "__code__", None)
+
+
+def _pending_code(outcome: object) -> CodeType | None:
+    """Return the body of a generator with work left. That of `Executor.map` only collects."""
+    if inspect.isasyncgen(outcome) and outcome.ag_frame is not None:
+        return outcome.ag_code
+    if (
         inspect.isgenerator(outcome)
         and inspect.getgeneratorstate(outcome) == inspect.GEN_CREATED
-        and outcome.__name__ != "<genexpr>"
         and "/concurrent/futures/" not in outcome.gi_code.co_filename
-    )
+    ):
+        return outcome.gi_code
+    return None
 
 
 @lru_cache(maxsize=100)

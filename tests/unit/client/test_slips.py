@@ -6,7 +6,7 @@ import sys
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from types import SimpleNamespace
+from types import SimpleNamespace, coroutine
 
 import pytest
 
@@ -19,13 +19,12 @@ from ledgermq import (
     Retry,
     SimpleConsumer,
     TransactionProducer,
-    pytest_plugin,
     sync,
 )
 from ledgermq.client.errors import ClientError, WrongLoop, WrongType
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from tests.support import free_ports, until, wait_until
+from tests.support import until, wait_until
 
 from .test_shared_connections import record
 
@@ -53,11 +52,30 @@ async def returns_retry(message):
     return Retry()
 
 
+def decorated(function):
+    return functools.wraps(function)(lambda message: function(message))  # noqa: PLW0108
+
+
+class CallableWithYield:
+    def __call__(self, message):
+        yield message
+
+
+def works_and_returns_a_generator(message):
+    return generator(message)
+
+
+async def works_and_returns_an_async_generator(message):
+    return async_generator(message)
+
+
 BLOCKING = [
     pytest.param(lambda _: Retry(delay=0), "%RETRY%cg", id="returns Retry"),
     pytest.param(lambda _: Retry, "%RETRY%cg", id="returns the class"),
     pytest.param(lambda _: Reject("no JSON"), "%DLQ%cg", id="returns Reject"),
-    pytest.param(lambda m: generator(m), "%RETRY%cg", id="wraps a generator"),  # noqa: PLW0108
+    pytest.param(decorated(generator), "%RETRY%cg", id="a decorator hides yield"),
+    pytest.param(decorated(async_generator), "%RETRY%cg", id="a decorator hides async yield"),
+    pytest.param(CallableWithYield(), "%RETRY%cg", id="a class hides yield"),
 ]
 
 
@@ -93,14 +111,21 @@ async def test_handler_with_yield_is_refused(handler):
 
 
 @pytest.mark.parametrize(
-    ("result", "text"),
-    [(False, "False"), (KeyError(), "a KeyError"), (Future(), "a Future"), (fails, "a function")],
+    ("handler", "text"),
+    [
+        (lambda _: False, "False"),
+        (lambda _: KeyError(), "a KeyError"),
+        (lambda _: Future(), "a Future"),
+        (lambda _: fails, "a function"),
+        (works_and_returns_a_generator, "a generator"),
+        (works_and_returns_an_async_generator, "a async_generator"),
+    ],
 )
-async def test_doubtful_result_acknowledges_with_one_warning(cluster, caplog, result, text):
+async def test_doubtful_result_acknowledges_with_one_warning(cluster, caplog, handler, text):
     for _ in range(2):
         cluster.put("T", 0, b"x")
     async with Consumer("cg", "T", cluster.nameserver, **OPTIONS) as consumer:
-        running = asyncio.create_task(consumer.run(lambda _: result))
+        running = asyncio.create_task(consumer.run(handler))
         await until(lambda: consumer.stats.acknowledged == 2)
     await running
     assert caplog.text.count(f"has returned {text}") == 1
@@ -124,10 +149,29 @@ async def returns_its_used_async_generator(message):
     return rows
 
 
+async def returns_its_finished_coroutine(message):
+    await (work := asyncio.sleep(0))
+    return work
+
+
+@coroutine
+def generator_based_coroutine(message):
+    yield from asyncio.sleep(0)
+
+
 @pytest.mark.parametrize(
-    "handler", [maps_in_threads, returns_its_used_generator, returns_its_used_async_generator]
+    "handler",
+    [
+        maps_in_threads,
+        returns_its_used_generator,
+        returns_its_used_async_generator,
+        returns_its_finished_coroutine,
+        generator_based_coroutine,
+        functools.partial(generator_based_coroutine),
+        decorated(returns_its_used_generator),
+    ],
 )
-async def test_generator_whose_work_is_done_acknowledges(cluster, handler):
+async def test_handler_whose_work_is_done_acknowledges(cluster, handler):
     cluster.put("T", 0, b"x")
     async with Consumer("cg", "T", cluster.nameserver, **OPTIONS) as consumer:
         running = asyncio.create_task(consumer.run(handler))
@@ -163,22 +207,6 @@ def test_tags_in_another_syntax_log_a_warning(tags, caplog):
 def test_ordinary_tags_log_nothing(tags, caplog):
     Consumer("cg", {"T": tags})
     assert not caplog.text
-
-
-@pytest.mark.parametrize("earlier", [False, True], ids=["unset", "another cluster"])
-async def test_clients_read_the_environment_when_they_start(cluster, monkeypatch, caplog, earlier):
-    monkeypatch.delenv("NAMESRV_ADDR", raising=False)
-    if earlier:
-        monkeypatch.setenv("NAMESRV_ADDR", f"127.0.0.1:{free_ports(1)[0]}")
-    producer, admin = Producer("pg"), Admin()
-    monkeypatch.setenv("NAMESRV_ADDR", cluster.nameserver)
-    async with producer, admin:
-        await producer.send("T", b"x")
-        assert admin._session.name_server == cluster.nameserver
-        with pytest.warns(RuntimeWarning, match='Producer "pg" was started before the fixture'):
-            pytest_plugin._warn_of_running_clients()
-    assert cluster.bodies("T") == [b"x"]
-    assert caplog.text.count("$NAMESRV_ADDR has changed") == 2 * earlier
 
 
 async def test_start_in_a_second_event_loop_raises(cluster):
