@@ -177,7 +177,7 @@ class Admin:
         self._name_servers = NameServers(Transport("Admin"), nameserver)
         self._timeout_s = to_seconds("timeout", timeout)
         self._opened: Session | None = None
-        # The event loop of the first call since `start`, which owns the connections.
+        # The event loop that owns the connections.
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def start(self) -> Self:
@@ -190,7 +190,6 @@ class Admin:
         self._name_servers.read_environment()
         addresses = await self._name_servers.addresses(timeout_ms)
         self._opened = Session(addresses, timeout_ms, self._keys, tls=self._tls, wait_ms=timeout_ms)
-        self._loop = None
         return self
 
     async def close(self) -> None:
@@ -205,7 +204,8 @@ class Admin:
     def _session(self) -> Session:
         if self._opened is None:
             raise ClientClosed("Admin is not open", "Use `async with …:`, or await start()")
-        self._loop = self._loop or asyncio.get_running_loop()
+        if not self._opened.is_connected:
+            self._loop = asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise WrongLoop(
                 "Admin was used in another event loop",

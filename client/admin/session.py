@@ -100,6 +100,11 @@ class Session:
         await self._client.close(_CLOSE_MS)
 
     @property
+    def is_connected(self) -> bool:
+        """Whether a connection is open."""
+        return bool(self._client.connections())
+
+    @property
     def name_server(self) -> str:
         """The name server that is asked first; for use in error texts."""
         return self._name_servers[0]

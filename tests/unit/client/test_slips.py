@@ -246,6 +246,17 @@ async def test_admin_stays_with_the_event_loop_of_its_first_call(cluster):
     await admin.close()
 
 
+async def test_admin_without_a_connection_may_retry_in_another_event_loop(cluster):
+    [server] = cluster.name_servers
+    admin = await Admin(cluster.nameserver, timeout=0.1).start()
+    await server.stop()
+    with pytest.raises(ClientError, match="no name server"):
+        await asyncio.to_thread(asyncio.run, admin.topics())
+    with pytest.raises(ClientError, match="no name server"):
+        await admin.topics()
+    await admin.close()
+
+
 async def test_seek_with_a_queue_id_does_not_move_the_group(cluster):
     async with PullConsumer("cg", "T", cluster.nameserver) as consumer:
         with pytest.raises(WrongType, match="queue"):
