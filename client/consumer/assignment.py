@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ledgermq.base.clock import mono_ms, wall_ms
-from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, ClientError, RequestFailed
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.failure import FOLLOW_LEADER_CODES
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.codes import ResponseCode
@@ -46,6 +46,8 @@ _LIMIT_BYTES_PER_MESSAGE = 64 << 10
 _NEEDS_HEARTBEAT = frozenset(
     {ResponseCode.SUBSCRIPTION_NOT_EXIST, ResponseCode.SUBSCRIPTION_NOT_LATEST}
 )
+# A node that starts, stops or has no leader responds with these.
+_OF_OUTAGES = FOLLOW_LEADER_CODES | _NEEDS_HEARTBEAT
 # Errors that a retry cannot fix; they are raised to the application.
 _PERMANENT_REFUSALS = frozenset(
     {ResponseCode.SUBSCRIPTION_PARSE_FAILED, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
@@ -138,7 +140,8 @@ class Assignment:
         self._deliver = deliver
         self._to_commit = to_commit
         self._pause_s = _FIRST_RETRY_PAUSE_S
-        self._once = LogOnce(log)
+        # The key of the last rejection that was logged; the queues of a topic share it.
+        self._rejection: tuple[str, str, int] | None = None
         # Increased whenever pulling stops, so that the response to an earlier pull is ignored.
         self._stops = 0
         # The connection and the time of the last response that continued the process queue.
@@ -178,6 +181,7 @@ class Assignment:
         self._stops += 1
         self.is_full = False
         self._task.cancel()
+        self._instance.outage.forget(self)
         if self._committing is not None:
             self._committing.cancel()
 
@@ -236,7 +240,9 @@ class Assignment:
                 return
         self.last_pull_ms = wall_ms()
         done = partial(self._on_pulled, self._stops, queue, target, offset, now_ms)
-        self._puller.send(target, offset, commit, done)
+        # A held pull would delay the end of an outage.
+        may_wait = not self._instance.outage.is_failing(self)
+        self._puller.send(target, offset, commit, done, may_wait=may_wait)
 
     async def _return_to_committed(self, queue: ProcessQueue) -> None:
         """Without a message to compare, continue at the group's offset if that is lower."""
@@ -299,7 +305,10 @@ class Assignment:
             self._task = self._spawn(self._handle_error(outcome))
             return
         self._pause_s = _FIRST_RETRY_PAUSE_S
-        self._once.reset()
+        self._instance.outage.over(self)
+        if self._rejection is not None:
+            self._instance.once.forget(self._rejection)
+            self._rejection = None
         self._puller.broker_id = outcome.header.suggest_which_broker_id
         try:
             messages = outcome.decode()
@@ -349,7 +358,7 @@ class Assignment:
     async def _handle_error(self, error: ClientError) -> None:
         """Refresh the route or the registration, and pull again after a pause.
 
-        An error that repeats is logged once. A lost connection is a warning only if the next pull,
+        All queues share one warning. A lost connection is a warning only if the next pull,
         which asks another node, fails too.
 
         Raises:
@@ -360,8 +369,12 @@ class Assignment:
             raise error
         if isinstance(error, RequestFailed) and self._pause_s == _FIRST_RETRY_PAUSE_S:
             log.info("%s: %s", self.queue, error)
+        elif code is None or code in _OF_OUTAGES:
+            self._instance.outage.failed(f"{self.queue}: {error}", self)
         else:
-            self._once.warning("%s: %s", self.queue, error)
+            self._instance.outage.over(self)
+            self._rejection = self.queue.topic, self.queue.broker_name, code
+            self._instance.once.warning("%s: %s", self.queue, error, key=self._rejection)
         if code in _NEEDS_HEARTBEAT:
             self._instance.send_heartbeats()
         else:

@@ -481,7 +481,8 @@ class Member:
         try:
             await self._commit_one(assignment, _COMMIT_TIMEOUT_MS)
         except (ClientError, PeerError) as e:
-            log.warning("%s: offset %d not committed: %s", assignment.queue, queue.committable, e)
+            text = "%s: offsets not committed, so finished messages come again. First at %s: %s"
+            self.instance.once.warning(text, self.instance.transport.name, queue.queue, e, key=text)
 
     async def _give_back_overtaken(self, assignment: Assignment) -> None:
         """Have the broker store again what is unfinished, so that the commit can pass it."""
@@ -500,7 +501,8 @@ class Member:
                 if retries.read_queues:
                     await asyncio.gather(*map(give_back, overtaken))
         except (ClientError, TimeoutError) as e:
-            log.warning("%s: messages behind an unfinished one come again: %s", assignment.queue, e)
+            text = "%s: messages behind an unfinished one come again. First at %s: %s"
+            self.instance.once.warning(text, self.instance.transport.name, queue.queue, e, key=text)
 
     async def seek(self, to: Start, timeout_ms: int) -> None:
         """Let the whole group continue at another time, in all its topics.

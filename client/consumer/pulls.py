@@ -199,14 +199,25 @@ class Puller:
             raise self._failed(address, e) from e
         return PullTarget(address, connection, address == route.master(queue.broker_name))
 
-    def send(self, target: PullTarget, offset: int, commit: int | None, done: OnPulled) -> None:
+    def send(
+        self,
+        target: PullTarget,
+        offset: int,
+        commit: int | None,
+        done: OnPulled,
+        *,
+        may_wait: bool = True,
+    ) -> None:
         """Pull from `offset` on, and call `done` once with the outcome.
 
-        `commit` is the consumer group's offset; only a leader stores it.
+        `commit` is the consumer group's offset; only a leader stores it. Without `may_wait`, the
+        broker responds at once.
         """
-        flags, opaque = self._flags | _COMMIT_BIT, next_opaque()
+        flags, opaque = self._flags if may_wait else _SUBSCRIPTION_BIT, next_opaque()
         if commit is None or not target.is_leader:
-            flags, commit = self._flags, 0
+            commit = 0
+        else:
+            flags |= _COMMIT_BIT
         data = json_frame(self._header % (opaque, offset, commit, flags), b"")
         target.connection.call_encoded(
             self._instance.transport.signed(EncodedRequest(opaque, RequestCode.PULL_MESSAGE, data)),

@@ -171,6 +171,7 @@ class Settlement:
         if not queue.is_open(received.offset):
             self._member.ready.end_iteration(received)
             return
+        once, key = self._member.instance.once, ("send back", received.message.broker_name)
         queue.sending += 1
         self.sending += 1
         try:
@@ -181,9 +182,11 @@ class Settlement:
             self._member.ready.add(received)
             raise
         except ClientError as e:
-            log.warning("%s not sent back, redelivering locally: %s", describe(received), e)
+            text = "%s not sent back; redelivering failed messages locally meanwhile: %s"
+            once.warning(text, describe(received), e, key=key)
             self._redeliver_later(received, _REDELIVER_S)
         else:
+            once.forget(key)
             if delay_level == _DEAD_LETTER_LEVEL:
                 self._stats.dead_lettered += 1
             else:

@@ -188,6 +188,7 @@ class TransactionProducer(Producer):
     ) -> None:
         if transaction.is_rolled_back:
             header.commit_or_rollback = SysFlag.TRANSACTION_ROLLBACK
+        once, key = self._instance.once, ("end", transaction.queue.broker_name)
         try:
             self._instance.check()
             await self._calls.end_transaction(transaction.queue, header, timeout_ms)
@@ -201,12 +202,16 @@ class TransactionProducer(Producer):
                     header.msg_id,
                 )
                 return
-            log.warning(
-                "%s: the end of transaction %s is not confirmed; the broker asks if it is open: %s",
+            once.warning(
+                "%s: the end of transaction %s is not confirmed; the broker asks for each open"
+                " transaction: %s",
                 name,
                 header.msg_id,
                 e,
+                key=key,
             )
+        else:
+            once.forget(key)
 
     # --- transaction checks -------------------------------------------------------------------
 

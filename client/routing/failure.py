@@ -16,7 +16,7 @@ _NO_BUYER_ID, _NOT_IN_CURRENT_UNIT = 204, 205
 
 STORED_CODES = frozenset(int(status) for status in SendStatus)
 # The broker is busy or not the leader; it or another node of the group will accept the request.
-_FOLLOW_LEADER_CODES = frozenset(
+FOLLOW_LEADER_CODES = frozenset(
     {ResponseCode.SYSTEM_BUSY, ResponseCode.SERVICE_NOT_AVAILABLE, ResponseCode.GO_AWAY}
 )
 # Remarks of temporary refusals with code 1: the leader changes, replicas are missing, a queue or
@@ -86,7 +86,7 @@ def _classify_refusal(address: str, reply: RemotingCommand) -> Failure:
     if reply.code == ResponseCode.SYSTEM_BUSY:
         with suppress(PeerError):  # other causes have no such header
             return Failure(Step.NEW_LAYOUT, error, False, LayoutChangedResponse.of(reply).layout)
-    if reply.code in _FOLLOW_LEADER_CODES or (
+    if reply.code in FOLLOW_LEADER_CODES or (
         reply.code == ResponseCode.SYSTEM_ERROR and _TEMPORARY_REMARK.search(reply.remark or "")
     ):
         step = Step.FOLLOW_LEADER

@@ -9,8 +9,10 @@ from weakref import WeakSet
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import ConnectError, LedgerMQError
+from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
+from ledgermq.base.outage import Outage
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.connection.encryption import Tls, encryption
 from ledgermq.client.connection.shared_connections import Group
@@ -19,6 +21,7 @@ from ledgermq.client.errors import (
     BackgroundFailure,
     BrokerRefused,
     ClientError,
+    NameServerUnreachable,
     RequestFailed,
     TopicNotFound,
 )
@@ -84,6 +87,8 @@ class Instance:
         local_ip: the local address of the connection to the name server.
         watches_brokers: `watch_brokers` has been called.
         answers_checks: brokers must know the client even if it sends nothing.
+        outage: reports the background jobs that reach no server.
+        once: reports other failures that many queues or messages share.
     """
 
     def __init__(
@@ -105,6 +110,8 @@ class Instance:
         self.local_ip = "127.0.0.1"
         self.watches_brokers = False
         self.answers_checks = False
+        self.outage = Outage(log, name)
+        self.once = LogOnce(log)
         self.transport = Transport(
             name,
             registry,
@@ -350,7 +357,7 @@ class Instance:
             topics |= self._topics - known.keys()
             if self.answers_checks and SELF_TEST_TOPIC not in known:
                 topics.add(SELF_TEST_TOPIC)  # every broker has it
-            if tick % ticks_per_round == 0:
+            if tick % ticks_per_round == 0 or self.outage.is_failing(self.routes):
                 topics |= known.keys()
             for topic in topics:
                 create = topic in known and known[topic].provisional
@@ -358,9 +365,12 @@ class Instance:
                     await self.routes.refresh(topic, create=create)
                 except TopicNotFound as e:
                     log.debug("%s", e)
-                except ClientError as e:
-                    log.warning("%s: routes not refreshed: %s", self.transport.name, e)
+                except NameServerUnreachable as e:
+                    self.outage.failed(f"routes not refreshed: {e}", self.routes)
                     break
+                except ClientError as e:
+                    self.once.warning("%s: route not refreshed: %s", self.transport.name, e)
+                self.outage.over(self.routes)
 
     def _route_changed(self, route: TopicRoute) -> None:
         addresses = route.addresses(masters_only=self._consumer_data is None)

@@ -11,6 +11,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import URL_SCHEMES, address_server_url
+from ledgermq.base.outage import Outage
 from ledgermq.client.arguments import name_servers
 from ledgermq.client.connection.transport import Transport
 from ledgermq.client.errors import (
@@ -100,6 +101,7 @@ class NameServers:
         self._endpoint: str | None = None
         self.known: list[str] = []
         self._refresh_after_ms = 0
+        self._outage = Outage(log, f"address server of {transport.name}")
         self.follows_environment = configured is None
         self._at_creation = os.environ.get(ENVIRONMENT_KEY)
         if configured is not None:
@@ -243,4 +245,6 @@ class NameServers:
         except OSError as e:
             if not self.known:
                 raise NameServerUnreachable(str(e), self.source) from e
-            log.warning("name server list not refreshed from %s", e)
+            self._outage.failed(f"name server list not refreshed from {e}")
+        else:
+            self._outage.over()

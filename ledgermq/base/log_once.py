@@ -38,6 +38,10 @@ class LogOnce:
         """See `log`."""
         self.log(logging.ERROR, text, *args, key=key)
 
+    def forget(self, key: Hashable) -> None:
+        """Forget one line, because its problem is gone."""
+        self.logged_ms.pop(key, None)
+
     def reset(self, is_gone: Callable[[Any], bool] = lambda _key: True) -> None:
         """Forget the lines whose problem is gone, by their keys; by default all."""
         if self.logged_ms:

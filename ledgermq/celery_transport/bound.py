@@ -18,8 +18,8 @@ from ledgermq.client.errors import ClientError
 from ledgermq.remoting.message import MessageExt
 
 from .link import BUS, KEPT, STORED_IN, Link
+from .logs import log, outage_of
 from .names import exchange_tag, is_transient, queue_tag, topic_of
-from .outage import Outage, log
 from .target import SEND_S
 
 _POLL_S: Final = 5.0
@@ -36,7 +36,7 @@ class BoundQueue:
         self._link = link
         self._queue = queue
         self._bindings = link.declared.bindings_of(queue)
-        self._outage = Outage(f"exchanges of queue {queue}")
+        self._outage = outage_of(f"exchanges of queue {queue}")
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self) -> None:

@@ -27,8 +27,8 @@ from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, MESSAGE_TYPE,
 from ledgermq.remoting.response_codes import ResponseCode
 
 from .delayed import DelayedTasks
+from .logs import log
 from .names import is_owner_group, owner_group, second_topic_of, topic_of
-from .outage import log
 from .target import SEND_S, Options, Target
 
 # How long a failed topic lookup is cached, so that replies do not repeat it each time.

@@ -18,8 +18,8 @@ from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
 
 from .link import STORED_IN, Link
+from .logs import log, outage_of
 from .names import Payload, exchange_tag, queue_tag
-from .outage import Outage, log
 
 _POLL_S: Final = 15.0
 # How often an inbox looks for new queues of the bus in the cached route.
@@ -54,7 +54,7 @@ class Inbox:
         self._first_queues, self._since_ms = set(start), wall_ms()
         self._expires_s = expires_s
         self._bindings = link.declared.bindings_of(queue)
-        self._outage = Outage(f"queue {queue}")
+        self._outage = outage_of(f"queue {queue}")
         self._reading = asyncio.create_task(self._read())
 
     def stop(self) -> None:

@@ -27,8 +27,8 @@ from ledgermq.client.result import MessageQueue
 from .bindings import Bindings
 from .catalog import Catalog, until_done
 from .link_thread import LinkThread
+from .logs import log
 from .names import Payload, due_s, exchange_tag, queue_tag
-from .outage import log
 from .priorities import task_priority
 from .target import SEND_S, Target
 

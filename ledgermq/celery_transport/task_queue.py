@@ -23,8 +23,8 @@ from ledgermq.remoting.message import MessageExt, PropertyName
 
 from .bound import BoundQueue
 from .link import Link
+from .logs import log, outage_of
 from .names import Payload, due_s
-from .outage import Outage, log
 from .target import SEND_S, Options
 
 _POLL_S: Final = 5.0
@@ -82,7 +82,7 @@ class TaskQueue:
         self._acknowledging: asyncio.Task[None] | None = None
         self._returning = Tasks()
         self._bound = BoundQueue(link, queue)
-        self._outage = Outage(f"queue {queue}")
+        self._outage = outage_of(f"queue {queue}")
         self._invisible_ms = invisible_ms = round(options.invisible_s * 1000)
         # A message is renewed after a third of its invisible time, which leaves time for retries.
         schedule = Schedule([invisible_ms], invisible_ms * 2 // 3, check_ms=invisible_ms // 12)

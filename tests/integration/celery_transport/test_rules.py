@@ -11,7 +11,8 @@ from kombu import Connection
 
 import ledgermq.celery  # noqa: F401 (makes the URLs known)
 from ledgermq import InvalidArgument
-from ledgermq.celery_transport import names, outage
+from ledgermq.base.outage import Outage
+from ledgermq.celery_transport import logs, names
 from ledgermq.celery_transport.prefetch import MAX_REQUEST, room
 from ledgermq.celery_transport.target import Options, Target
 
@@ -172,7 +173,7 @@ def test_room_for_messages(limit, own, others, expected):
 
 def test_an_outage_is_logged_once_if_it_lasts(caplog):
     clock = iter([0, 2, 3, 4, 9]).__next__
-    found = outage.Outage("queue a", clock)
+    found = Outage(logs.log, "queue a", logs._FAILOVER_S, clock)
     for _ in range(4):
         found.failed(ValueError("no leader"))
     found.over()
