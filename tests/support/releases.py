@@ -1,4 +1,4 @@
-"""Runs the servers of an earlier release, taken from this repository's history."""
+"""The files and the servers of an earlier release, taken from this repository's history."""
 
 import io
 import os
@@ -13,7 +13,7 @@ from tests.interop.jvm import cache_folder, locked
 from tests.support.cluster import ROOT, Node, PythonLauncher
 
 # The commits of all releases, oldest first; CONTRIBUTING.md, "A release".
-RELEASES = ("8ef67c92", "c2f87615", "b96b76e8", "8981730f", "ea18987e")
+RELEASES = ("8ef67c92", "c2f87615", "b96b76e8", "8981730f", "ea18987e", "dcebe815")
 
 
 class ReleaseMissingError(Exception):
@@ -40,11 +40,20 @@ class ReleaseLauncher(PythonLauncher):
         return super().env(node) | {"PYTHONPATH": path}
 
 
+def extract(commit: str, folder: Path, *paths: str) -> None:
+    """Write a commit's files into a folder: those in `paths`, by default all.
+
+    Raises:
+        ReleaseMissingError: see there.
+    """
+    with tarfile.open(fileobj=io.BytesIO(_run("git", "archive", commit, *paths))) as archive:
+        archive.extractall(folder, filter="data")
+
+
 def _unpack(commit: str, folder: Path) -> None:
     part = folder.with_name(f"{folder.name}.part")
     shutil.rmtree(part, ignore_errors=True)
-    with tarfile.open(fileobj=io.BytesIO(_run("git", "archive", commit))) as archive:
-        archive.extractall(part)
+    extract(commit, part)
     project = tomllib.loads((part / "pyproject.toml").read_text("utf-8"))["project"]
     target = f"--target={part / 'dependencies'}"
     _run(sys.executable, "-m", "pip", "install", "-q", target, *project["dependencies"])
