@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 from tests.drill.fast_try import ROOT, copy_of_the_tree
@@ -18,6 +19,26 @@ from tests.unit.docs.blocks import Block
 # An installation compiles some functions.
 BLOCK_TIMEOUT_S = 180
 _NOT_THE_READERS = {"LEDGERMQ_VENV", "VIRTUAL_ENV"}
+
+
+def run_program(
+    argv: list[object], folder: Path, env: Mapping[str, str], where: str, stop_after_lines: int = 0
+) -> str:
+    """Run a program that must succeed, and return its output; see `Reader.run`."""
+    with subprocess.Popen(
+        [*map(str, argv)], cwd=folder, env=env, text=True,
+        stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+    ) as program:  # fmt: skip
+        try:
+            first = "".join(read_line(program) for _ in range(stop_after_lines))
+            if stop_after_lines:
+                program.terminate()
+            rest, errors = program.communicate(timeout=BLOCK_TIMEOUT_S)
+        finally:
+            program.kill()
+    assert program.returncode == 0, f"{where}: {errors or rest}"
+    assert "Traceback" not in errors, f"{where}: {errors}"
+    return first + rest
 
 
 class Terminal:
@@ -106,21 +127,8 @@ class Reader:
         # Those that the pages make, else that of the commands.
         environments = shop / ".venv", self.root / ".venv"
         python = next(e / "bin" / "python" for e in environments if e.exists())
-        with subprocess.Popen(
-            [str(python), "-u", str(shop / block.file_name)],
-            cwd=shop, env=self.env | {"NAMESRV_ADDR": self.name_server}, text=True,
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-        ) as program:  # fmt: skip
-            try:
-                first = "".join(read_line(program) for _ in range(stop_after_lines))
-                if stop_after_lines:
-                    program.terminate()
-                rest, errors = program.communicate(timeout=BLOCK_TIMEOUT_S)
-            finally:
-                program.kill()
-        assert program.returncode == 0, f"{page}:{block.line}: {errors}"
-        assert "Traceback" not in errors, f"{page}:{block.line}: {errors}"
-        return first + rest
+        env, where = self.env | {"NAMESRV_ADDR": self.name_server}, f"{page}:{block.line}"
+        return run_program([python, "-u", block.file_name], shop, env, where, stop_after_lines)
 
     def own_processes(self) -> list[int]:
         """Return the pids of all processes in this copy's folder or in a home folder."""

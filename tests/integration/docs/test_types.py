@@ -1,12 +1,10 @@
 """pyright, the type checker of VS Code, accepts what the pages and the examples show."""
 
-import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.pyright import pyright_errors
 from tests.unit.docs.blocks import blocks_of
 
 pytest.importorskip("basedpyright", reason="pyright has no package for this platform")
@@ -34,14 +32,6 @@ def test_pyright_accepts_the_examples(tmp_path: Path) -> None:
     for program in (released, *(ROOT / "examples").glob("*.py")):
         (tmp_path / program.name).write_text(program.read_text())
     (tmp_path / "mistake.py").write_text(MISTAKE)
-    settings = {"typeCheckingMode": "standard", "extraPaths": [str(ROOT)]}
-    (tmp_path / "pyrightconfig.json").write_text(json.dumps(settings))
-    command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
-    done = subprocess.run([*command, "-p", tmp_path], check=False, stdout=subprocess.PIPE)
-    found = [
-        (Path(problem["file"]).name, problem["range"]["start"]["line"], problem["message"])
-        for problem in json.loads(done.stdout)["generalDiagnostics"]
-        if problem["severity"] == "error"
-    ]
+    found = pyright_errors(tmp_path)
     assert [mistake for mistake in found if mistake[0] != "mistake.py"] == []
     assert [line for _, line, _ in found] == [4, 5]
