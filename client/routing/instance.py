@@ -359,18 +359,22 @@ class Instance:
                 topics.add(SELF_TEST_TOPIC)  # every broker has it
             if tick % ticks_per_round == 0 or self.outage.is_failing(self.routes):
                 topics |= known.keys()
-            for topic in topics:
-                create = topic in known and known[topic].provisional
-                try:
-                    await self.routes.refresh(topic, create=create)
-                except TopicNotFound as e:
-                    log.debug("%s", e)
-                except NameServerUnreachable as e:
-                    self.outage.failed(f"routes not refreshed: {e}", self.routes)
-                    break
-                except ClientError as e:
-                    self.once.warning("%s: route not refreshed: %s", self.transport.name, e)
-                self.outage.over(self.routes)
+            if topics:
+                await self._refresh_routes({t: t in known and known[t].provisional for t in topics})
+
+    async def _refresh_routes(self, may_create: dict[str, bool]) -> None:
+        """Refresh the routes of these topics, until the name servers fail."""
+        for topic, create in may_create.items():
+            try:
+                await self.routes.refresh(topic, create=create)
+            except TopicNotFound as e:
+                log.debug("%s", e)
+            except NameServerUnreachable as e:
+                self.outage.failed(f"routes not refreshed: {e}", self.routes)
+                return
+            except ClientError as e:
+                self.once.warning("%s: route not refreshed: %s", self.transport.name, e)
+        self.outage.over(self.routes)
 
     def _route_changed(self, route: TopicRoute) -> None:
         addresses = route.addresses(masters_only=self._consumer_data is None)

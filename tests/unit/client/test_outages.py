@@ -8,6 +8,7 @@ from ledgermq import Consumer, Reject, TransactionProducer
 from ledgermq.client.consumer import assignment, member
 from ledgermq.client.routing import instance
 from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import response
 from ledgermq.remoting.names import DEFAULT_TOPIC, SELF_TEST_TOPIC
 from tests.support import until
 
@@ -56,6 +57,21 @@ async def test_idle_transaction_producer(cluster, caplog):
     begin, end = caplog.messages
     assert "routes not refreshed" in begin
     assert "recovered" in end
+
+
+async def test_route_that_keeps_failing_is_one_outage(cluster, caplog):
+    [server], code = cluster.name_servers, RequestCode.GET_ROUTEINFO_BY_TOPIC
+
+    def fail_every_second_request(*_):
+        is_failure = server.count(code) % 2
+        return response(ResponseCode.SYSTEM_BUSY if is_failure else ResponseCode.TOPIC_NOT_EXIST)
+
+    async with Consumer("cg", {"A": "*", "B": "*"}, cluster.nameserver):
+        caplog.clear()
+        server.hooks[code], before = fail_every_second_request, server.count(code)
+        await until(lambda: server.count(code) > before + 8)
+    [warning] = caplog.messages
+    assert "routes not refreshed" in warning
 
 
 async def test_lasting_rejection_is_logged_once_and_hides_no_outage(cluster, caplog):
