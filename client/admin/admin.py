@@ -189,6 +189,7 @@ class Admin:
         self._name_servers.read_environment()
         addresses = await self._name_servers.addresses(timeout_ms)
         self._opened = Session(addresses, timeout_ms, self._keys, tls=self._tls, wait_ms=timeout_ms)
+        self._loop = None
         return self
 
     async def close(self) -> None:
@@ -203,7 +204,7 @@ class Admin:
     def _session(self) -> Session:
         if self._opened is None:
             raise ClientClosed("Admin is not open", "Use `async with …:`, or await start()")
-        if not self._opened.is_connected:
+        if self._loop is None or not self._opened.is_connected:
             self._loop = asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise WrongLoop(
