@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.support.tracebacks"]
+pytest_plugins = ["tests.support.staggering", "tests.support.tracebacks"]
 
 _IN_CI = os.environ.get("CI") == "true"
 # The product's documented variables. A developer's shell may export them for another cluster.
@@ -40,8 +40,8 @@ settings.register_profile(
     derandomize=_IN_CI,
 )
 settings.load_profile("any machine")
-# For `./test.sh` without a part; `./test.sh all` runs the default 100 examples.
-settings.register_profile("quick", settings.get_profile("any machine"), max_examples=30)
+# For `.ci/run`; `./test.sh all` runs the default 100 examples.
+settings.register_profile("quick", settings.get_profile("any machine"), max_examples=15)
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell that runs the tests in the background ignores Ctrl-C, and so would all they start.

@@ -32,6 +32,7 @@ _SPLIT = {
     "tests/chaos/test_payments.py": 3,
     "tests/chaos/test_orders.py": 2,
     "tests/drill/test_celery_control.py": 2,
+    "tests/drill/test_released_programs.py": 2,
     "tests/interop/test_moving.py": 2,
 }
 # Only the mutants need this file; the job sim/fixed has its seeds.
@@ -166,7 +167,8 @@ def _without_processes(sources: Sources, tests: Tests) -> Iterator[Job]:
     slow = {*PROCESS_MARKS, "thorough"}
     quick = [path for path, of in tests.items() if any(not m & slow for m in of.values())]
     yield pytest("pure/quick", "not thorough and not compiled", quick, pure=True)
-    hardships = "--random-order", "-p", "tests.support.busy", "-p", "tests.support.stalls"
+    plugins = "random_order", "tests.support.busy", "tests.support.stalls"
+    hardships = *(f"-p{plugin}" for plugin in plugins), "--random-order"
     yield pytest("shuffled", "not thorough", quick, "--hypothesis-profile=quick", *hardships)
     module = "tests.jobs.sanitizers"
     inputs = sources.checkout(module, *(path for path in tests if path.startswith(SANITIZED)))

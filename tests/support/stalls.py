@@ -1,4 +1,4 @@
-"""A pytest plugin that finds tests which depend on the machine's speed: `./test.sh stalls`.
+"""A pytest plugin that finds tests which depend on the machine's speed: the job `shuffled`.
 
 It blocks the event loop now and then, as a busy machine does, at the worst moment: just after a
 short timeout has started. A correct test passes.

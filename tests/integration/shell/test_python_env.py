@@ -118,7 +118,8 @@ def installs(venv: Path) -> list[str]:
 
 
 PLAIN = ["dependencies.txt", "*.whl"]
-WITH_TEST_TOOLS = ["constraints.txt", "*.whl"]
+NEW_PIP = "pip>=25.1"
+WITH_TEST_TOOLS = [NEW_PIP, "constraints.txt", "*.whl"]
 
 
 def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -> None:
@@ -165,7 +166,7 @@ def test_adds_test_packages_and_never_drops_them(checkout: Path, fake_venv: Path
     sh.call("ensure_venv test-unit; ensure_venv test; ensure_venv test-unit", root=checkout)
     (checkout / "broker" / "b.py").touch()
     sh.call("ensure_venv test-unit", root=checkout)
-    assert installs(fake_venv) == ["constraints-unit.txt", "*.whl", *WITH_TEST_TOOLS * 2]
+    assert installs(fake_venv) == [NEW_PIP, "constraints-unit.txt", "*.whl", *WITH_TEST_TOOLS * 2]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A few seeds of the group simulation; `make sim` runs thousands."""
+"""A few seeds of the group simulation; `make sim` runs over a thousand."""
 
 import json
 
