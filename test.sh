@@ -172,7 +172,7 @@ await_background() {
 first() {
     in_background "$python" -P -m pytest -q --timeout 300 -s "$DRILL"
     # shellcheck disable=SC2086  # a list of arguments
-    part "Unit tests, scenarios, golden files" quick_tests -n 3 "$FEW_EXAMPLES" $FIRST
+    part "Unit tests, scenarios, golden files" quick_tests "$FEW_EXAMPLES" $FIRST
     part "Killed leader" await_background
 }
 

@@ -229,8 +229,8 @@ pip_install() (
     pinned=$(constraints_of "$1")
     if [ -n "$pinned" ]; then
         bytecode=--no-compile
-        # An older pip needs twice as long to find so many packages in the index.
-        "$python" -m pip install --compile 'pip>=25.1' || exit
+        # An older pip works too, but needs twice as long to find so many packages in the index.
+        "$python" -m pip install --compile 'pip>=25.1' || :
         "$python" -m pip install "$bytecode" --no-deps --requirement "$pinned" &
     else
         bytecode=--compile
