@@ -56,6 +56,16 @@ async def group_table(session: Session, address: str) -> dict[str, SubscriptionG
     return (await session.read(address, code, SubscriptionGroupTable)).subscription_group_table
 
 
+async def groups_to_update(
+    session: Session, address: str, groups: SubscriptionGroupList
+) -> dict[str, SubscriptionGroupConfig]:
+    """Return the present settings of those groups that a broker has; only ledgermq serves it."""
+    found = await session.call_broker(
+        address, RequestCode.GET_GROUPS_TO_UPDATE, body=groups.encode()
+    )
+    return SubscriptionGroupTable.decode(found.body).subscription_group_table
+
+
 async def group_names(session: Session) -> set[str]:
     """Return the consumer groups of all leaders, the predefined ones included."""
     return set().union(*(await session.at_leaders(group_table)).values())

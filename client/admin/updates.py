@@ -2,10 +2,13 @@
 
 RocketMQ's requests replace all settings, so the caller first reads the present ones. A broker group
 that lacks the topic or the consumer group starts from the settings at the other chosen ones.
+
+The right to update suffices for that read. Java brokers and those of 0.3.0 may demand more. The
+update must still work then, so it reports that the omitted settings get their defaults.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -13,18 +16,22 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from ledgermq.client.errors import AdminError, response_code
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from ledgermq.remoting.bodies.registration import TopicConfig
-from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.codes import RequestCode, ResponseCode
 
-from .groups import group_config, group_table
+from .groups import group_config, group_table, groups_to_update
 from .reordering import writable_queues
 from .session import Session, TopicMissingError
 from .topics import additions, topic_config
+from .users import get_rules
 
 S = TypeVar("S", TopicConfig, SubscriptionGroupConfig)
 
 DEFAULT_QUEUES = 8
+UNREAD = "omitted settings -> their defaults. To keep them, give the account the action Get"
+_REFUSALS = frozenset({ResponseCode.NO_PERMISSION, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
 
 
 class _Omitted(int):
@@ -36,10 +43,17 @@ QUEUES_OMITTED: int = _Omitted(DEFAULT_QUEUES)
 
 @dataclass(slots=True)
 class Update(Generic[S]):
-    """The settings at one broker: `before` is None if it has none, and the caller edits `after`."""
+    """The settings at one broker.
+
+    Attributes:
+        before: None if the broker has none, or if `is_unread`.
+        after: the caller edits them.
+        is_unread: the broker has refused to show its settings.
+    """
 
     before: S | None
     after: S
+    is_unread: bool = False
 
     def set(self, **given: Any) -> None:
         """Set the fields whose value is not None.
@@ -62,6 +76,8 @@ class Update(Generic[S]):
 
     def differences(self, attribute_changes: Iterable[str] = ()) -> Iterator[str]:
         """Yield each change of present settings, as in "perm 6 -> 4"."""
+        if self.is_unread:
+            yield UNREAD
         if self.before is None:
             return
         after = msgspec.to_builtins(self.after)
@@ -96,10 +112,8 @@ async def topic_updates(
 
 
 async def _present_topic(session: Session, address: str, topic: str) -> TopicConfig | None:
-    try:
+    with _unless_refused():
         return await topic_config(session, address, topic)
-    except AdminError as e:
-        _raise_unless_refused(e)
     # At a Java broker, an account may create topics that it may not read.
     with suppress(TopicMissingError):
         route = await session.route(topic)
@@ -113,45 +127,67 @@ async def _present_topic(session: Session, address: str, topic: str) -> TopicCon
 
 
 async def group_updates(
-    session: Session, leaders: Iterable[str], new: Collection[SubscriptionGroupConfig]
+    session: Session, leaders: Iterable[str], new: list[SubscriptionGroupConfig]
 ) -> dict[str, dict[str, Update[SubscriptionGroupConfig]]]:
     """Return consumer group -> address -> an update that changes nothing yet.
 
     `new` has the settings with which each consumer group starts if no broker has it.
     """
-    names = [group.group_name for group in new]
-    tables = {address: await _present_groups(session, address, names) for address in leaders}
+    tables = {address: await _present_groups(session, address, new) for address in leaders}
     found = {}
-    for name, defaults in zip(names, new, strict=True):
-        known = {address: table.get(name) for address, table in tables.items()}
+    for defaults in new:
+        name = defaults.group_name
+        known = {address: (table or {}).get(name) for address, table in tables.items()}
         # Prefer an operator's settings to those that a broker has created for a consumer.
         automatic = SubscriptionGroupConfig(group_name=name)
         models = sorted(filter(None, known.values()), key=lambda group: group == automatic)
         found[name] = _updates(known, models[0] if models else defaults)
+        for address, table in tables.items():
+            found[name][address].is_unread = table is None
     return found
 
 
 async def _present_groups(
-    session: Session, address: str, names: Iterable[str]
-) -> Mapping[str, SubscriptionGroupConfig | None]:
-    """Only the table shows whether a consumer group exists, but it needs more rights."""
-    try:
+    session: Session, address: str, new: list[SubscriptionGroupConfig]
+) -> Mapping[str, SubscriptionGroupConfig | None] | None:
+    """Return the settings by name; None if the account may not read them."""
+    with _unless_refused():
+        asked = SubscriptionGroupList(group_config_list=new)
+        return await groups_to_update(session, address, asked)
+    # Only the table shows whether a group exists, but it needs more rights and may be too long.
+    with suppress(AdminError):
         return await group_table(session, address)
-    except AdminError as e:
-        _raise_unless_refused(e)
-    return {name: await group_config(session, address, name) for name in names}
+    with _unless_refused():
+        return {g.group_name: await group_config(session, address, g.group_name) for g in new}
+    return None
+
+
+async def present_rules(session: Session, addresses: Iterable[str], name: str) -> list[Rule] | None:
+    """Return a user's rules from the first broker that has a response; None if it refuses."""
+    errors: list[AdminError] = []
+    for address in addresses:
+        try:
+            for code in (RequestCode.GET_RULES_TO_UPDATE, RequestCode.AUTH_GET_ACL):
+                with _unless_refused():
+                    return await get_rules(session, address, name, code)
+            return None
+        except AdminError as e:
+            errors.append(e)
+    raise errors[0]
 
 
 def _updates(known: Mapping[str, S | None], model: S) -> dict[str, Update[S]]:
     return {address: Update(own, copy(own or model)) for address, own in known.items()}
 
 
-def _raise_unless_refused(error: AdminError) -> None:
-    if response_code(error) not in {
-        ResponseCode.NO_PERMISSION,
-        ResponseCode.REQUEST_CODE_NOT_SUPPORTED,
-    }:
-        raise error
+@contextmanager
+def _unless_refused() -> Iterator[None]:
+    """Continue after the block if the account lacks the right, or the broker lacks the request."""
+    try:
+        yield
+    except AdminError as e:
+        if response_code(e) not in _REFUSALS:
+            raise
 
 
 def _json(value: object) -> str:

@@ -1,4 +1,4 @@
-"""Reads and changes users and their rules: the requests 3001 to 3010 and 77041."""
+"""Reads and changes users and their rules: the requests 3001 to 3010, 77041 and 77042."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
@@ -103,10 +103,12 @@ async def list_rules(
     return {name_in(acl.subject): rules_in(acl) for acl in _rows(answer.body, AclInfo, address)}
 
 
-async def get_rules(session: Session, address: str, name: str) -> list[Rule]:
+async def get_rules(
+    session: Session, address: str, name: str, code: int = RequestCode.AUTH_GET_ACL
+) -> list[Rule]:
     """Return the rules of a user; the broker refuses the request for an unknown one."""
     header = AclRequest(subject=subject_of(name))
-    answer = await session.call_broker(address, RequestCode.AUTH_GET_ACL, header)
+    answer = await session.call_broker(address, code, header)
     return rules_in(AclInfo.decode(answer.body))
 
 
@@ -208,15 +210,9 @@ async def _group_node(session: Session, addresses: list[str]) -> str | None:
     return None
 
 
-async def cluster_rules(session: Session, cluster: str, name: str) -> list[Rule]:
-    """Like `get_rules`, from the first broker of a cluster that returns them."""
-    errors: list[AdminError] = []
-    for store in await _stores(session, cluster):
-        try:
-            return await get_rules(session, store.address, name)
-        except AdminError as e:
-            errors.append(e)
-    raise errors[0]
+async def store_addresses(session: Session, cluster: str) -> list[str]:
+    """Return the addresses of the brokers that store a cluster's users."""
+    return [store.address for store in await _stores(session, cluster)]
 
 
 async def change_broker(

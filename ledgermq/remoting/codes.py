@@ -245,6 +245,8 @@ class RequestCode(IntEnum):
         [group.SubscriptionGroupConfig])
     GET_ALL_SUBSCRIPTIONGROUP_CONFIG = Row(201, ANY_NODE, reading(ALL_GROUPS), [],
         [group.SubscriptionGroupTable])
+    GET_GROUPS_TO_UPDATE = Row(77_031, LEADER_WITHOUT_LEASE, reading(who.of_groups),
+        [group.SubscriptionGroupList], [group.SubscriptionGroupTable])
     GET_CONSUMER_CONNECTION_LIST = Row(203, LEADER_WITHOUT_LEASE | SLAVE,
         reading(on(Perm.SUB | Perm.GET, groups=["consumerGroup"])),
         [client.ConsumerConnectionRequest], [consumer.ConsumerConnection])
@@ -295,6 +297,8 @@ class RequestCode(IntEnum):
     GET_USER_CHANGES = Row(77_040, ANY_NODE, servers(SUPER))
     CHECK_ACCESS = Row(77_041, ANY_NODE, operators(READ_CLUSTER), [acl.CheckAccessRequest],
         [acl.CheckAccessResponse])
+    GET_RULES_TO_UPDATE = Row(77_042, LEADER_WITHOUT_LEASE | SLAVE, servers(UPDATE_CLUSTER),
+        [acl.AclRequest], [acl_bodies.AclInfo])
 
     # The broker itself. The leader decides which log files its group removes.
     GET_BROKER_CONFIG = Row(26, ANY_NODE, reading(READ_CLUSTER), [], [broker.BrokerConfigResponse])

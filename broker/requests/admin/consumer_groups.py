@@ -1,6 +1,6 @@
 """Consumer and producer groups, for operators.
 
-200, 201, 203, 204, 207, 208, 225, 300, 317, 328, 352.
+200, 201, 203, 204, 207, 208, 225, 300, 317, 328, 352, 77031.
 """
 
 from collections.abc import Iterable
@@ -137,6 +137,16 @@ def all_groups(
         return body
 
     return connection.answer(table)
+
+
+@serves(RequestCode.GET_GROUPS_TO_UPDATE)
+def groups_to_update(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """The settings of those named groups that exist; the right to update them suffices."""
+    names = (g.group_name for g in SubscriptionGroupList.decode(command.body).group_config_list)
+    found = {n: known for n in names if (known := rules.find_group(broker.metadata.groups, n))}
+    return connection.answer(lambda: SubscriptionGroupTable(subscription_group_table=found))
 
 
 @serves(RequestCode.DELETE_SUBSCRIPTIONGROUP)

@@ -146,7 +146,7 @@ async def delete_rules(
     return await _change(broker, connection, command, name, delete)
 
 
-@serves(RequestCode.AUTH_GET_ACL)
+@serves(RequestCode.AUTH_GET_ACL, RequestCode.GET_RULES_TO_UPDATE)
 def get_rules(
     broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:

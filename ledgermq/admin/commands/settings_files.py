@@ -259,10 +259,11 @@ class _Entry(Generic[S]):
         self, batches: Mapping[str, _Batch[S]], subject: str, updates: Mapping[str, Update[S]]
     ) -> None:
         """Apply the written keys to the update of each broker, and add the result to its batch."""
+        kind = type(self.settings)
         given = {
-            known.name: getattr(self.settings, known.name)
-            for known in msgspec.structs.fields(self.settings)
-            if self.written.get(known.encode_name) is not None
+            name: getattr(self.settings, name)
+            for name, key in zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True)
+            if self.written.get(key) is not None
         }
         own = given.pop("attributes", {})
         changes = [
@@ -288,10 +289,13 @@ def _read(path: Path, table: str, kind: type[S]) -> list[_Entry[S]]:
         raise AdminError(
             f"{path} has neither a list nor {table}", "Write one: mqadmin exportMetadata -f ."
         )
-    try:
-        return [_Entry(kind.decode(msgspec.json.encode(entry)), entry) for entry in value]
-    except PeerError as e:
-        raise AdminError(f"{path} has an invalid entry: {e.remark}", "Correct it") from e
+    entries = []
+    for number, entry in enumerate(value, 1):
+        try:
+            entries.append(_Entry(kind.decode(msgspec.json.encode(entry)), entry))
+        except PeerError as e:
+            raise AdminError(f"{path}, entry {number}: {e.remark}", "Correct that entry") from e
+    return entries
 
 
 async def _send(

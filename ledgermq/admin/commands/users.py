@@ -16,8 +16,8 @@ from ledgermq.base.errors import PeerError
 from ledgermq.base.net.addresses import join_address, without_brackets
 from ledgermq.client.admin import users
 from ledgermq.client.admin.session import Session
+from ledgermq.client.admin.updates import UNREAD, present_rules
 from ledgermq.client.admin.users import Change
-from ledgermq.client.errors import AdminError
 from ledgermq.remoting.acl.rules import ALLOW, DENY, Rule
 from ledgermq.remoting.acl.users import name_in, subject_of
 from ledgermq.remoting.bodies.acl import UserInfo
@@ -308,35 +308,26 @@ def _rules_command(verb: str, help_text: str) -> click.Command:
         source_ips: str | None,
     ) -> None:
         rules = [Rule(r, _split(actions), decision, _split(source_ips)) for r in _split(resources)]
-        try:
-            known = await _present_rules(common, broker_addr, cluster, name)
-        except AdminError as e:
-            if source_ips is None:
-                step = (
-                    f"{e.next_step.rstrip('.')}. With -i ('' for all), the rules need not be read"
-                )
-                raise AdminError(e.problem, step) from e
-            known = []
-        pairs = [(_replaced(known, rule), rule) for rule in rules]
+        async with common.session() as session:
+            if cluster is None:
+                addresses = await chosen_leaders(session, broker_addr, None)
+            else:
+                addresses = await users.store_addresses(session, cluster.strip())
+            known = await present_rules(session, addresses, name)
+        pairs = [(_replaced(known or (), rule), rule) for rule in rules]
         if source_ips is None:
             pairs = [(old, replace(r, source_ips=old.source_ips) if old else r) for old, r in pairs]
         change = Change.put_rules(name, [rule for _, rule in pairs])
         await _change(common, broker_addr, cluster, change, f"{verb} acl")
+        place = cluster or addresses[0]
+        if known is None and source_ips is None:
+            output.show_changes(f"the rules of {name}", place, [UNREAD])
         for old, rule in pairs:
             if old:
                 subject = f"the rule of {name} for {old.resource}"
-                output.show_changes(subject, cluster or broker_addr or "", _differences(old, rule))
+                output.show_changes(subject, place, _differences(old, rule))
 
     return put_rules
-
-
-async def _present_rules(
-    common: CommonOptions, broker_addr: str | None, cluster: str | None, name: str
-) -> list[Rule]:
-    async with common.session() as session:
-        if cluster is not None:
-            return await users.cluster_rules(session, cluster.strip(), name)
-        return await users.get_rules(session, await _source(session, broker_addr, None), name)
 
 
 def _replaced(known: Sequence[Rule], new: Rule) -> Rule | None:
@@ -357,6 +348,8 @@ def _differences(old: Rule, new: Rule) -> Iterator[str]:
     ):
         if before.lower() != after.lower():
             yield f"{what} {before or '(all)'} -> {after or '(all)'}"
+    if old.decision.lower() != new.decision.lower() and old.source_ips == new.source_ips != []:
+        yield f"still only for {','.join(new.source_ips)}; -i '' means all addresses"
 
 
 create_acl = _rules_command("create", "Give a user rules; each replaces that of the same resource.")

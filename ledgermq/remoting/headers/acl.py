@@ -101,7 +101,7 @@ class ListUsersRequest(Header):
 
 
 class AclRequest(UserChangeRequest):
-    """Codes 3006 to 3009.
+    """Codes 3006 to 3009, and 77042.
 
     Attributes:
         subject: "User:NAME".

@@ -87,11 +87,38 @@ async def test_route_stands_in_for_a_denied_read_and_every_write_queue_is_read(
 
 
 async def test_failed_read_changes_nothing(name_server, broker):
-    for code in (Code.GET_TOPIC_CONFIG, Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG):
+    for code in (Code.GET_TOPIC_CONFIG, Code.GET_GROUPS_TO_UPDATE):
         broker.answers[code] = lambda _: response(ResponseCode.SYSTEM_BUSY)
     for words in (["updateTopic", "-t", "T"], ["updateSubGroup", "-g", "stock"]):
         assert (await mqadmin(*words, "-c", CLUSTER, "-n", name_server)).code == 1
     assert {command.code for command in broker.asked} <= broker.answers.keys()
+
+
+async def test_update_works_at_a_broker_that_demands_more_rights_for_the_read(name_server, broker):
+    reads = Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, Code.GET_SUBSCRIPTIONGROUP_CONFIG
+    for code in (*reads, Code.AUTH_GET_ACL):
+        broker.answers[code] = lambda _: response(ResponseCode.NO_PERMISSION)
+    for code in (Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, Code.AUTH_CREATE_ACL):
+        broker.answers[code] = lambda _: response(0)
+    for line in ("updateSubGroup -g stock", "updateAcl -s User:shop -r Topic:T -a Pub -d Allow"):
+        assert "omitted settings -> their defaults" in (await run(name_server, line)).err
+
+
+async def test_older_broker_with_a_group_table_that_is_too_long(name_server, broker):
+    known = SubscriptionGroupConfig(group_name="stock", consume_message_orderly=True)
+    broker.answers |= {
+        Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG: lambda _: response(0, body=bytes(17 << 20)),
+        Code.GET_SUBSCRIPTIONGROUP_CONFIG: lambda _: response(0, body=known.encode()),
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: lambda _: response(0),
+    }
+    assert "Orderly=true" in (await run(name_server, "updateSubGroup -g stock -r 3")).out
+
+
+async def test_error_names_the_invalid_entry_of_a_file(tmp_path):
+    path = tmp_path / "topics.json"
+    path.write_text('[{"topicName": "T"}, {"topicName": "U", "perm": "all"}]')
+    result = await mqadmin("updateTopicList", "-c", CLUSTER, "-f", str(path), "-n", "127.0.0.1:1")
+    assert f"{path}, entry 2: " in result.err
 
 
 async def test_consumer_group_keeps_its_settings(name_server, apps, tmp_path):
@@ -127,6 +154,8 @@ async def test_rule_keeps_its_source_addresses(name_server, groups):
     result = await admin("updateAcl -s User:shop -r topic:T,Topic:U -a Pub,Sub -d Allow")
     assert await addresses() == {"Topic:T": ["10.0.0.0/8"], "Topic:U": []}
     assert result.err.endswith(f"shop for Topic:T at {CLUSTER}: actions Pub -> Pub,Sub\n")
+    result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Deny")
+    assert "decision Allow -> Deny, still only for 10.0.0.0/8" in result.err
     result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Allow -i", "")
     assert await addresses() == {"Topic:T": [], "Topic:U": []}
     assert "sourceIps 10.0.0.0/8 -> (all)" in result.err

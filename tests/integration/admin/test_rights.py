@@ -23,6 +23,7 @@ from ledgermq import (
     TransactionProducer,
 )
 from ledgermq.admin.mqadmin import cli
+from ledgermq.client.admin.groups import group_settings
 from ledgermq.remoting.message import PropertyName
 from tests.support import until
 from tests.support.brokers import CLUSTER, Brokers
@@ -144,7 +145,10 @@ async def watch_group(t: Trial) -> None:
 
 async def change_group(t: Trial) -> None:
     await t.admin.create_group(t.group, max_retries=3)
+    await t.root.delete_group(t.group)
     await t.run("updateSubGroup -c {c} -g {g}")
+    settings = await group_settings(t.root._session, t.group)
+    assert not settings.consume_broadcast_enable, "the default of a new group"
 
 
 async def read_cluster(t: Trial) -> None:
@@ -155,6 +159,9 @@ async def read_cluster(t: Trial) -> None:
 
 async def change_cluster(t: Trial) -> None:
     await t.admin.create_user(f"by-{t.user}", "p")
+    rule = f"-c {{c}} -s User:by-{t.user} -r Topic:a -d Allow -a"
+    await t.run(f"createAcl {rule} Pub -i 10.0.0.7", f"updateAcl {rule} Sub")
+    assert await t.root.rules(f"by-{t.user}") == [Rule("Topic:a", ["Sub"], "Allow", ["10.0.0.7"])]
     await t.run("deleteExpiredCommitLog -c {c}")
 
 
