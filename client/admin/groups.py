@@ -57,12 +57,11 @@ async def group_table(session: Session, address: str) -> dict[str, SubscriptionG
 
 
 async def groups_to_update(
-    session: Session, address: str, groups: SubscriptionGroupList
+    session: Session, address: str, groups: list[SubscriptionGroupConfig]
 ) -> dict[str, SubscriptionGroupConfig]:
     """Return the present settings of those groups that a broker has; only ledgermq serves it."""
-    found = await session.call_broker(
-        address, RequestCode.GET_GROUPS_TO_UPDATE, body=groups.encode()
-    )
+    body = SubscriptionGroupList(group_config_list=groups).encode()
+    found = await session.call_broker(address, RequestCode.GET_GROUPS_TO_UPDATE, body=body)
     return SubscriptionGroupTable.decode(found.body).subscription_group_table
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from ledgermq.client.errors import AdminError, response_code
 from ledgermq.remoting.acl.rules import Rule
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 
@@ -31,6 +31,8 @@ S = TypeVar("S", TopicConfig, SubscriptionGroupConfig)
 
 DEFAULT_QUEUES = 8
 UNREAD = "omitted settings -> their defaults. To keep them, give the account the action Get"
+# Topics or consumer groups in one request; the settings of each have up to about 400 bytes.
+_PART = 5000
 _REFUSALS = frozenset({ResponseCode.NO_PERMISSION, ResponseCode.REQUEST_CODE_NOT_SUPPORTED})
 
 
@@ -95,6 +97,11 @@ def as_map(attribute_changes: Iterable[str]) -> dict[str, str]:
     return {name: value for name, _, value in (c.partition("=") for c in attribute_changes)}
 
 
+def parts_of(settings: list[S]) -> Iterator[list[S]]:
+    """Split a list into parts that each fit into a frame."""
+    return (settings[n : n + _PART] for n in range(0, len(settings), _PART))
+
+
 def queues_after(updates: Mapping[str, Update[TopicConfig]]) -> dict[str, int]:
     """Return address -> the number of writable queues after the update."""
     return {a: writable_queues(u.after.write_queue_nums, u.after.perm) for a, u in updates.items()}
@@ -152,8 +159,10 @@ async def _present_groups(
 ) -> Mapping[str, SubscriptionGroupConfig | None] | None:
     """Return the settings by name; None if the account may not read them."""
     with _unless_refused():
-        asked = SubscriptionGroupList(group_config_list=new)
-        return await groups_to_update(session, address, asked)
+        found: dict[str, SubscriptionGroupConfig] = {}
+        for part in parts_of(new):
+            found |= await groups_to_update(session, address, part)
+        return found
     # Only the table shows whether a group exists, but it needs more rights and may be too long.
     with suppress(AdminError):
         return await group_table(session, address)

@@ -27,6 +27,7 @@ from ledgermq.client.admin.updates import (
     Update,
     as_map,
     group_updates,
+    parts_of,
     queues_after,
     topic_updates,
 )
@@ -306,10 +307,13 @@ async def _send(
 ) -> None:
     errors: list[AdminError] = []
     for addr, batch in batches.items():
-        try:
-            await put(addr, batch.settings)
-        except AdminError as e:  # all others are stored, at this broker and at the next ones
-            errors.append(e)
+        count = len(errors)
+        for part in parts_of(batch.settings):
+            try:
+                await put(addr, part)
+            except AdminError as e:  # all others are stored, at this broker and at the next ones
+                errors.append(e)
+        if len(errors) > count:
             continue
         if not common.as_json:
             output.print_line(

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ledgermq import Admin
+from ledgermq.client.admin import updates
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
@@ -112,6 +113,17 @@ async def test_older_broker_with_a_group_table_that_is_too_long(name_server, bro
         Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: lambda _: response(0),
     }
     assert "Orderly=true" in (await run(name_server, "updateSubGroup -g stock -r 3")).out
+
+
+async def test_long_file_is_sent_in_parts(name_server, broker, tmp_path, monkeypatch):
+    monkeypatch.setattr(updates, "_PART", 2)
+    codes = [Code.GET_GROUPS_TO_UPDATE, Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST]
+    broker.answers |= dict.fromkeys(codes, lambda _: response(0))
+    path = tmp_path / "groups.json"
+    path.write_text(json.dumps([{"groupName": name} for name in "abc"]))
+    assert len((await run(name_server, f"updateSubGroupList -f {path}")).lines) == 1
+    sent = [(command.code, command.body.count(b"groupName")) for command in broker.asked]
+    assert sent == [(code, count) for code in codes for count in (2, 1)]
 
 
 async def test_error_names_the_invalid_entry_of_a_file(tmp_path):
