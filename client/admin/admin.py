@@ -65,7 +65,14 @@ from .topics import (
     put_topic,
     topic_offsets,
 )
-from .updates import DEFAULT_QUEUES, QUEUES_OMITTED, queues_after, topic_updates
+from .updates import (
+    ACCESS_OMITTED,
+    DEFAULT_QUEUES,
+    QUEUES_OMITTED,
+    queues_after,
+    topic_updates,
+    with_bits,
+)
 from .users import Change, UserSettings
 
 log = logging.getLogger(__name__)
@@ -237,15 +244,14 @@ class Admin:
         *,
         queues: int = QUEUES_OMITTED,
         cluster: str | None = None,
-        writable: bool = True,
-        readable: bool = True,
+        writable: bool = ACCESS_OMITTED,
+        readable: bool = ACCESS_OMITTED,
         attributes: Mapping[str, str] | None = None,
         priorities: int | None = None,
     ) -> None:
         """Create a topic, or change its settings; return when producers can find it.
 
-        An existing topic keeps its order, its other attributes and, without `queues`, its queues.
-        `writable` and `readable` always apply.
+        The defaults are those of a new topic. An existing one keeps each setting that you omit.
 
         A change that maps keys to other queues logs a warning, because new messages can then
         overtake unread ones. `mqadmin spreadTopic` makes such a change in order.
@@ -277,8 +283,9 @@ class Admin:
             raise InvalidArgument(f"queues={queues}", "Give 1 or more")
         leaders = await self._session.leaders(await self._cluster(cluster))
         updates = await topic_updates(self._session, leaders.values(), topic)
+        access = {PERM_READ: readable, PERM_WRITE: writable}
         for update in updates.values():
-            update.set(perm=PERM_READ * readable + PERM_WRITE * writable)
+            update.set(perm=with_bits(update.after.perm, access))
             if queues is not QUEUES_OMITTED:
                 reads = None if priorities and update.before else queues
                 update.set(read_queue_nums=reads, write_queue_nums=queues)

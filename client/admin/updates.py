@@ -11,10 +11,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
+from ledgermq.base.override import override
 from ledgermq.client.errors import AdminError, response_code
 from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -40,7 +41,16 @@ class _Omitted(int):
     """A default that keeps its released type and value, and that `is` tells from a given number."""
 
 
+class _OmittedTrue(_Omitted):
+    """The same for True; `bool` allows no subclass."""
+
+    @override
+    def __repr__(self) -> str:
+        return "True"
+
+
 QUEUES_OMITTED: int = _Omitted(DEFAULT_QUEUES)
+ACCESS_OMITTED = cast("bool", _OmittedTrue(True))
 
 
 @dataclass(slots=True)
@@ -95,6 +105,14 @@ class Update(Generic[S]):
 def as_map(attribute_changes: Iterable[str]) -> dict[str, str]:
     """Return changes as a request body has them: "+name" -> value and "-name" -> ""."""
     return {name: value for name, _, value in (c.partition("=") for c in attribute_changes)}
+
+
+def with_bits(flags: int, given: Mapping[int, bool | None]) -> int:
+    """Set or clear each bit whose value is given."""
+    for bit, is_set in given.items():
+        if is_set is not None and is_set is not ACCESS_OMITTED:
+            flags = flags | bit if is_set else flags & ~bit
+    return flags
 
 
 def parts_of(settings: list[S]) -> Iterator[list[S]]:

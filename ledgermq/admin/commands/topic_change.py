@@ -18,7 +18,7 @@ from ledgermq.client.admin.reordering import reorder_warning, would_reorder
 from ledgermq.client.admin.session import Session
 from ledgermq.client.admin.topics import delete_topic as delete_everywhere
 from ledgermq.client.admin.topics import put_topic
-from ledgermq.client.admin.updates import Update, queues_after, topic_updates
+from ledgermq.client.admin.updates import Update, queues_after, topic_updates, with_bits
 from ledgermq.client.errors import AdminError, BrokerRefused
 from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.bodies.route import ClusterInfo
@@ -126,15 +126,11 @@ def _apply(
     unit: bool | None,
     unit_sub: bool | None,
 ) -> None:
-    flags = update.after.topic_sys_flag
-    for bit, is_set in ((_UNIT, unit), (_UNIT_SUB, unit_sub)):
-        if is_set is not None:
-            flags = flags | bit if is_set else flags & ~bit
     update.set(
         read_queue_nums=reads,
         write_queue_nums=writes,
         perm=int(perm) if perm else None,
-        topic_sys_flag=flags,
+        topic_sys_flag=with_bits(update.after.topic_sys_flag, {_UNIT: unit, _UNIT_SUB: unit_sub}),
         order=order,
     )
 

@@ -44,10 +44,13 @@ async def _check_order(ask: Ask, name: str, queues: Mapping[str, int]) -> None:
 def create_form(ask: Ask, clusters: Sequence[str]) -> Form:
     """Return the button that creates a topic."""
     t = ask.t
+    # Nothing is preset: for a topic that exists, a preset value would replace its setting.
+    types = {"": t("type_omitted")} | {name: name for name in _TYPES}
+    hint = f"{t('queues_form_hint')} {t('queues_omitted', count=DEFAULT_QUEUES)}"
     fields = [
         Field("name", t("topic")),
-        Field("queues", t("queues"), DEFAULT_QUEUES, "number", hint=t("queues_form_hint")),
-        Field("type", t("type"), "NORMAL", "choice", {name: name for name in _TYPES}),
+        Field("queues", t("queues"), kind="number", hint=hint, required=False),
+        Field("type", t("type"), "", "choice", types),
         Field("cluster", t("cluster"), "", "choice", {name: name for name in clusters}),
         *hidden(reordering="stop"),
     ]

@@ -66,8 +66,10 @@ async def test_topic_keeps_its_settings_at_each_broker_group(name_server, apps, 
 
     async with Admin(nameserver=name_server) as client:
         await client.create_topic("T", attributes={"message.type": "FIFO"})
-        assert topics(apps) == [(16, 12, 6, True), (20, 20, 6, True)]
-        await client.create_topic("T", queues=8)
+        assert topics(apps) == expected
+        await client.create_topic("T", writable=True)
+        assert topics(apps) == [(16, 12, 6, True), (20, 20, 2, True)]
+        await client.create_topic("T", queues=8, readable=True)
     assert topics(apps) == [(8, 8, 6, True)] * 2
 
 

@@ -299,12 +299,17 @@ async def test_an_omitted_field_keeps_its_setting(
     where: str, browser: aiohttp.ClientSession
 ) -> None:
     async with Dashboard(Settings(where, port=0)) as dashboard, Admin(where) as admin:
-        await admin.create_topic("Kept", queues=12, attributes={"message.type": "FIFO"})
+        await admin.create_topic(
+            "Kept", queues=12, writable=False, attributes={"message.type": "FIFO"}
+        )
         await admin.create_group("kept")
         before = await admin.settings("Kept")
-        [token, *_] = re.findall(TOKEN, await text_of(browser, f"{dashboard.url}/topics"))
+        page = await text_of(browser, f"{dashboard.url}/topics")
+        [token, *_] = re.findall(TOKEN, page)
+        presets = re.findall(r'name="(queues|type)"(?:>\s*<option)? value="(\w*)"', page)
+        assert presets == [("queues", ""), ("type", "")]
         for path, form in (
-            ("topics/create", {"name": "Kept"}),
+            ("topics/create", {"name": "Kept", **dict(presets)}),
             ("consumer/change", {"group": "kept", "enabled": "false"}),
             ("consumer/change", {"group": "kept", "retries": "3"}),
         ):
