@@ -56,6 +56,11 @@ class ClockSteps:
         """Number of steps so far."""
         return len(self._steps)
 
+    @property
+    def forward_ms(self) -> int:
+        """Sum of the steps forward so far."""
+        return sum(step_ms for step_ms, _ in self._steps if step_ms > 0)
+
     def after(self, count: int) -> int:
         """Return the sum of all steps after the first `count`, ms."""
         return sum(step_ms for step_ms, _ in self._steps[count:])

@@ -94,6 +94,11 @@ class DelayRules:
         """Number of delay levels."""
         return len(self._levels_ms)
 
+    @property
+    def max_delay_ms(self) -> int:
+        """Maximum delay of a timer message."""
+        return self._config.timer_max_delay_sec * 1000
+
     # --- new messages -------------------------------------------------------------------------
 
     def hold(self, message: OutgoingRecord) -> OutgoingRecord:
@@ -157,7 +162,7 @@ class DelayRules:
             )
         value = _number(properties, name)
         due_ms = now_ms + value * _DELAY_UNITS_MS[name] if name in _DELAY_UNITS_MS else value
-        if due_ms - now_ms > self._config.timer_max_delay_sec * 1000:
+        if due_ms - now_ms > self.max_delay_ms:
             raise PeerError(
                 ResponseCode.MESSAGE_ILLEGAL,
                 f"{name}={value} is {(due_ms - now_ms) // 1000} s ahead, more than"

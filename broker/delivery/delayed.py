@@ -11,6 +11,7 @@ offset at which the message has waited, see `internal_queues.py`.
 import asyncio
 import logging
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec import structs
@@ -51,6 +52,19 @@ _STORE_AGAIN_S: Final = 30.0
 _MAX_SKEW_MS: Final = 60_000
 
 
+@dataclass
+class _Sweep:
+    """The processing of all messages that were due at one time; it needs their recalls.
+
+    Attributes:
+        start_ms: that time, ms since 1970.
+        ends: for each queue that was due and has not caught up yet, its end at that time.
+    """
+
+    start_ms: int = 0
+    ends: dict[QueueKey, int] = field(default_factory=dict)
+
+
 class DelayedMessages(LeaderService):
     """Delivers the delayed messages of one broker."""
 
@@ -83,9 +97,7 @@ class DelayedMessages(LeaderService):
         self._known_steps = 0
         # When to read the first message of each non-empty queue, ms since 1970.
         self._wake_ms: dict[QueueKey, int] = {}
-        # The queues that were due at `_behind_ms` and may not have caught up -> their ends then.
-        self._behind: dict[QueueKey, int] = {}
-        self._behind_ms = 0
+        self._sweep = _Sweep()
         # How many messages to read next from the queues whose last batch had due messages.
         self._batch_sizes: dict[QueueKey, int] = {}
         # When to look for recalled messages, on the clock of `mono_ms`; 0: no recall is new.
@@ -189,7 +201,7 @@ class DelayedMessages(LeaderService):
         await self._add_queues()
         await self._correct_offsets()
         await self._recalls.clear()
-        self._behind, self._behind_ms = {}, 0
+        self._sweep = _Sweep()
         self._find_queues()
 
     async def _work(self) -> None:
@@ -209,7 +221,7 @@ class DelayedMessages(LeaderService):
         if self._known_steps != self._steps.count:
             self._known_steps = self._steps.count
             self._wake_ms = dict.fromkeys(self._wake_ms, 0)
-            self._behind, self._behind_ms = {}, 0
+            self._sweep = _Sweep()
         if 0 < self._drop_ms <= mono_ms():
             self._drop_ms = 0
             later = [queue for queue, wake_ms in self._wake_ms.items() if wake_ms > now_ms]
@@ -225,15 +237,17 @@ class DelayedMessages(LeaderService):
                 self._wake_ms[queue] = 0  # it stays due, so that its recalls are not forgotten
                 raise
             if self._wake_ms.get(queue) != 0:  # no message of the queue is due
-                self._behind.pop(queue, None)
+                self._sweep.ends.pop(queue, None)
         return bool(due)
 
     def _forget_recalls(self, due: list[QueueKey], now_ms: int) -> None:
-        """Expire recalls without an idle round: under steady load, some queue is always due."""
-        if not any(self._next_offset(queue) < self._behind.get(queue, 0) for queue in due):
-            self._recalls.forget(self._behind_ms if due else now_ms)
-            self._behind = {queue: self._reader.max_offset(*queue) for queue in due}
-            self._behind_ms = now_ms
+        """Expire recalls after each sweep; under steady load, there is no round without work."""
+        if any(self._next_offset(queue) < self._sweep.ends.get(queue, 0) for queue in due):
+            return
+        swept_ms = self._sweep.start_ms if due else now_ms
+        # If the clock was set forward, a delay ends that much after the time that its recall names.
+        self._recalls.forget(swept_ms - min(self._steps.forward_ms, self._rules.max_delay_ms))
+        self._sweep = _Sweep(now_ms, {queue: self._reader.max_offset(*queue) for queue in due})
 
     async def _wait_for_next(self) -> None:
         """Wait until a queue is due, a message arrives, or `store_again` is called."""

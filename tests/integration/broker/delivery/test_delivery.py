@@ -159,6 +159,29 @@ async def test_recalled_messages_are_not_delivered(tmp_path: Path, delay_ms: int
         assert {answer.ext["MSG_REGION"] for answer in (reply, late)} == {"DefaultRegion"}
 
 
+@pytest.mark.parametrize("is_step", [True, False], ids=["clock set forward", "long stall"])
+async def test_recall_outlives_its_message(tmp_path: Path, is_step: bool) -> None:
+    """The message waits behind several batches, and the time in its recall is long past."""
+    async with StandaloneBroker(tmp_path) as broker:
+        await broker.create_topic("T")
+        service = broker.app.delivery.delayed
+        steps, wall_ms = service._steps, now_ms()
+        steady_ms = steps._steady_ms()
+        steps._wall_ms, steps._steady_ms = lambda: wall_ms, lambda: steady_ms
+        for n in range(300):
+            timer = delays(TIMER_DELAY_SEC=5, UNIQ_KEY=f"id{n}")
+            sent = await broker.ask(send_request("T", properties=timer))
+        assert (await recall(broker, sent.ext["recallHandle"])).code == 0
+        if is_step:
+            wall_ms += 3_600_000
+            service._changed.set()
+            await until(lambda: min(service._wake_ms.values()) > wall_ms + 1000)
+        wall_ms, steady_ms = wall_ms + 600_000, steady_ms + 600_000
+        service._changed.set()
+        await until(lambda: service.is_idle, what="the end of all waits")
+        assert broker.app.reader.max_offset("T", 0) == 299
+
+
 async def test_recalled_message_that_is_sent_again_for_another_time(tmp_path: Path) -> None:
     """Clients keep the unique key of a message object."""
 
