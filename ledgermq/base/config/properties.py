@@ -31,7 +31,8 @@ _ESCAPED = str.maketrans({"\\": "\\\\"} | {c: f"\\{name}" for name, c in _CONTRO
 # Full-width "=" and ":", which Chinese input methods produce.
 _FULL_WIDTH = ("\uff1d", "\uff1a")
 _SECRET = re.compile(
-    r"password|secret|access.?key|objectStore\w*Key|metricsGrpcExporterHeader", re.IGNORECASE
+    r"password|secret|access.?key|objectStore\w*Key|metricsGrpcExporterHeader|:[^\s:]*@",
+    re.IGNORECASE,
 )
 
 

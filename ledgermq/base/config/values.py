@@ -171,6 +171,7 @@ def choice(*names: str) -> Reader:
 def _refuse_wide_characters(value: str) -> None:
     for wide, narrow in wide_characters(value).items():
         meant = "".join(wide_characters(value).get(c, c) for c in value)
+        meant = without_password(meant)
         raise ValueError(
             f"holds the full-width character {wide!r}. Type the ASCII {narrow!r}: {meant}"
         )

@@ -13,6 +13,8 @@ from functools import partial
 from typing import Any
 
 from ledgermq.base.errors import shortened
+from ledgermq.base.log_once import LogOnce
+from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 from ledgermq.base.threads import in_own_thread
 
@@ -23,6 +25,8 @@ REFRESH_MS = 120_000
 MAX_BYTES = 64 * 1024
 MAX_SERVERS = 100
 _SHOWN_CHARS = 400
+
+_once = LogOnce(get_logger(__name__))
 
 
 async def fetch(
@@ -85,7 +89,11 @@ def get_text(url: str, timeout_s: float) -> str:
         raise
     except http.client.HTTPException as e:
         raise OSError(f"invalid HTTP reply: {e!r}") from e
-    return next(iter(body.strip().splitlines()), b"").decode("utf-8").strip()
+    first, *others = body.strip().splitlines() or [b""]
+    if others:
+        text = "%s: only the first line of the reply counts. Join all addresses with ';' in it"
+        _once.warning(text, without_password(url))
+    return first.decode("utf-8").strip()
 
 
 class _TimedHandler(urllib.request.AbstractHTTPHandler):

@@ -9,6 +9,7 @@ import pytest
 from ledgermq.base import threads
 from ledgermq.base.net import address_server
 from ledgermq.base.net.addresses import address_server_url, split_name_servers
+from ledgermq.broker.config.load import read_config
 from ledgermq.client.connection.transport import Transport
 from ledgermq.client.routing.nameservers import NameServers
 from tests.support import until
@@ -75,9 +76,12 @@ async def test_rejects_a_reply_with_a_short_error(reply, problem):
 
 
 @pytest.mark.parametrize("rest", [b"\n# comment", b"\r\nc:3\r\n", b"\r\xff"])
-async def test_reads_only_the_first_line(rest):
+async def test_reads_only_the_first_line(rest, caplog):
+    address_server._once.reset()
     async with serving(OK + b"\r\n\n a:1;b:2" + rest) as (url, _):
-        assert await address_server.fetch(url, 10) == ["a:1", "b:2"]
+        for _ in range(2):
+            assert await address_server.fetch(url, 10) == ["a:1", "b:2"]
+    assert caplog.text.count("only the first line") == 1
 
 
 async def test_sends_the_password_only_to_the_named_server():
@@ -102,6 +106,13 @@ async def test_errors_hide_the_password():
             with pytest.raises(ValueError, match=r"\*\*\*@") as caught:
                 read(text)
             assert "hunter2" not in str(caught.value)
+
+
+def test_wrong_settings_hide_the_password():
+    url = "http://u:hunter2@127.0.0.1:1/list"
+    given = {"addressServerURL": url, "namesrvAddr": f"127.0.0.1:1\uff1b{url}"}
+    reading = read_config(None, given, {}, local_ip=lambda: "127.0.0.1")
+    assert "hunter2" not in str([reading.config.inert, reading.problems, reading.warnings])
 
 
 async def test_hung_calls_take_a_limited_number_of_threads(monkeypatch):
