@@ -16,6 +16,8 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
+from ledgermq.base.tools import output_of
+
 from .errors import TrialError
 
 log = logging.getLogger(__name__)
@@ -40,7 +42,10 @@ def _output(*words: str) -> str:
     """Return what a tool of the system prints, "" if there is none."""
     if not shutil.which(words[0]):
         return ""
-    return subprocess.run(words, capture_output=True, text=True, check=False).stdout.strip()
+    try:
+        return output_of(*words)
+    except TimeoutError as e:  # "" would mean that the process has ended
+        raise TrialError(f"{e}. Check the load of this machine, and repeat the command.") from e
 
 
 def _read(pid: int, name: str) -> str:

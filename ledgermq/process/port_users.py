@@ -2,10 +2,10 @@
 
 import contextlib
 import re
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+
+from ledgermq.base.tools import output_of
 
 from .printable import printable
 
@@ -45,11 +45,7 @@ def _sockets() -> Iterator[tuple[int, str]]:
 
 def pids_from_lsof(port: int) -> list[int]:
     """Return the processes that have a socket with this local port, from lsof (macOS)."""
-    if not shutil.which("lsof"):
-        return []
-    shown = subprocess.run(
-        ["lsof", "-nP", f"-iTCP:{port}", "-Fpn"], capture_output=True, text=True, check=False
-    ).stdout
+    shown = _output("lsof", "-nP", f"-iTCP:{port}", "-Fpn")
     rows = re.findall(r"^p(\d+)\n((?:[^p].*\n?)*)", shown, re.MULTILINE)
     ours = re.compile(rf"^n[^>\s]*:{port}(->|$)", re.MULTILINE)
     return sorted({int(pid) for pid, names in rows if ours.search(names)})
@@ -61,10 +57,12 @@ def command(pid: int) -> str:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         text = b" ".join(words).decode(errors="replace").strip()
     except OSError:
-        text = subprocess.run(
-            ["ps", "-ww", "-p", str(pid), "-o", "args="],
-            capture_output=True,
-            text=True,
-            check=False,
-        ).stdout.strip()
+        text = _output("ps", "-ww", "-p", str(pid), "-o", "args=")
     return printable(text) or "command unknown"
+
+
+def _output(*words: str) -> str:
+    """Return "" if the tool is missing or hangs: it only adds details to an error."""
+    with contextlib.suppress(OSError):
+        return output_of(*words)
+    return ""

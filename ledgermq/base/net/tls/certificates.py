@@ -2,7 +2,6 @@
 
 import re
 import ssl
-import subprocess
 from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -10,6 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import Final, Literal
 
 from ledgermq.base.errors import CallerError, why_unreadable
+from ledgermq.base.tools import output_of
 
 from .settings import TlsSettings
 
@@ -188,8 +188,8 @@ def load_test_certificate(context: ssl.SSLContext) -> None:
         certificate, private_key = Path(folder, "cert.pem"), Path(folder, "key.pem")
         command = (*_NEW_TEST_CERTIFICATE, "-out", certificate, "-keyout", private_key)
         try:
-            subprocess.run(command, check=True, capture_output=True)
-        except (OSError, subprocess.CalledProcessError) as e:
+            output_of(*command, check=True)
+        except OSError as e:
             raise CallerError(
                 f"no certificate for the test mode: the program openssl failed: {e}. Install it, or"
                 " set tls.server.certPath and tls.server.keyPath"
