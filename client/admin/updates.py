@@ -8,7 +8,7 @@ update must still work then, so it reports that the omitted settings get their d
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, cast
@@ -207,14 +207,14 @@ def _updates(known: Mapping[str, S | None], model: S) -> dict[str, Update[S]]:
     return {address: Update(own, copy(own or model)) for address, own in known.items()}
 
 
-@contextmanager
-def _unless_refused() -> Iterator[None]:
-    """Continue after the block if the account lacks the right, or the broker lacks the request."""
-    try:
-        yield
-    except AdminError as e:
-        if response_code(e) not in _REFUSALS:
-            raise
+class _unless_refused:
+    """Continues after the block if the account lacks the right, or the broker lacks the request."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        return isinstance(error, AdminError) and response_code(error) in _REFUSALS
 
 
 def _json(value: object) -> str:
