@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from ledgermq import Admin
+from ledgermq.client.admin import updates
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode as Code
 from ledgermq.remoting.codes import ResponseCode
@@ -65,8 +66,10 @@ async def test_topic_keeps_its_settings_at_each_broker_group(name_server, apps, 
 
     async with Admin(nameserver=name_server) as client:
         await client.create_topic("T", attributes={"message.type": "FIFO"})
-        assert topics(apps) == [(16, 12, 6, True), (20, 20, 6, True)]
-        await client.create_topic("T", queues=8)
+        assert topics(apps) == expected
+        await client.create_topic("T", writable=True)
+        assert topics(apps) == [(16, 12, 6, True), (20, 20, 2, True)]
+        await client.create_topic("T", queues=8, readable=True)
     assert topics(apps) == [(8, 8, 6, True)] * 2
 
 
@@ -87,11 +90,49 @@ async def test_route_stands_in_for_a_denied_read_and_every_write_queue_is_read(
 
 
 async def test_failed_read_changes_nothing(name_server, broker):
-    for code in (Code.GET_TOPIC_CONFIG, Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG):
+    for code in (Code.GET_TOPIC_CONFIG, Code.GET_GROUPS_TO_UPDATE):
         broker.answers[code] = lambda _: response(ResponseCode.SYSTEM_BUSY)
     for words in (["updateTopic", "-t", "T"], ["updateSubGroup", "-g", "stock"]):
         assert (await mqadmin(*words, "-c", CLUSTER, "-n", name_server)).code == 1
     assert {command.code for command in broker.asked} <= broker.answers.keys()
+
+
+async def test_update_works_at_a_broker_that_demands_more_rights_for_the_read(name_server, broker):
+    reads = Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, Code.GET_SUBSCRIPTIONGROUP_CONFIG
+    for code in (*reads, Code.AUTH_GET_ACL):
+        broker.answers[code] = lambda _: response(ResponseCode.NO_PERMISSION)
+    for code in (Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, Code.AUTH_CREATE_ACL):
+        broker.answers[code] = lambda _: response(0)
+    for line in ("updateSubGroup -g stock", "updateAcl -s User:shop -r Topic:T -a Pub -d Allow"):
+        assert "omitted settings -> their defaults" in (await run(name_server, line)).err
+
+
+async def test_older_broker_with_a_group_table_that_is_too_long(name_server, broker):
+    known = SubscriptionGroupConfig(group_name="stock", consume_message_orderly=True)
+    broker.answers |= {
+        Code.GET_ALL_SUBSCRIPTIONGROUP_CONFIG: lambda _: response(0, body=bytes(17 << 20)),
+        Code.GET_SUBSCRIPTIONGROUP_CONFIG: lambda _: response(0, body=known.encode()),
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: lambda _: response(0),
+    }
+    assert "Orderly=true" in (await run(name_server, "updateSubGroup -g stock -r 3")).out
+
+
+async def test_long_file_is_sent_in_parts(name_server, broker, tmp_path, monkeypatch):
+    monkeypatch.setattr(updates, "_PART", 2)
+    codes = [Code.GET_GROUPS_TO_UPDATE, Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST]
+    broker.answers |= dict.fromkeys(codes, lambda _: response(0))
+    path = tmp_path / "groups.json"
+    path.write_text(json.dumps([{"groupName": name} for name in "abc"]))
+    assert len((await run(name_server, f"updateSubGroupList -f {path}")).lines) == 1
+    sent = [(command.code, command.body.count(b"groupName")) for command in broker.asked]
+    assert sent == [(code, count) for code in codes for count in (2, 1)]
+
+
+async def test_error_names_the_invalid_entry_of_a_file(tmp_path):
+    path = tmp_path / "topics.json"
+    path.write_text('[{"topicName": "T"}, {"topicName": "U", "perm": "all"}]')
+    result = await mqadmin("updateTopicList", "-c", CLUSTER, "-f", str(path), "-n", "127.0.0.1:1")
+    assert f"{path}, entry 2: " in result.err
 
 
 async def test_consumer_group_keeps_its_settings(name_server, apps, tmp_path):
@@ -127,6 +168,8 @@ async def test_rule_keeps_its_source_addresses(name_server, groups):
     result = await admin("updateAcl -s User:shop -r topic:T,Topic:U -a Pub,Sub -d Allow")
     assert await addresses() == {"Topic:T": ["10.0.0.0/8"], "Topic:U": []}
     assert result.err.endswith(f"shop for Topic:T at {CLUSTER}: actions Pub -> Pub,Sub\n")
+    result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Deny")
+    assert "decision Allow -> Deny, still only for 10.0.0.0/8" in result.err
     result = await admin("updateAcl -s User:shop -r Topic:T -a Pub,Sub -d Allow -i", "")
     assert await addresses() == {"Topic:T": [], "Topic:U": []}
     assert "sourceIps 10.0.0.0/8 -> (all)" in result.err
