@@ -151,8 +151,12 @@ def test_user_without_rules_gets_nothing() -> None:
     assert allowed == {
         Code.END_TRANSACTION, Code.VIEW_MESSAGE_BY_ID, Code.CHECK_CLIENT_CONFIG, Code.HEART_BEAT,
         Code.BATCH_ACK_MESSAGE, Code.UPDATE_AND_CREATE_TOPIC_LIST,
-        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST,
+        Code.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST, Code.GET_GROUPS_TO_UPDATE,
     }  # fmt: skip
+    named = b'{"groupConfigList": [{"groupName": "G"}]}'
+    assert not is_allowed(guard, request(Code.GET_GROUPS_TO_UPDATE, {}, named))
+    creator = guard_of(User(SHOP.access_key, SHOP.secret_key, rules=[allow("Group:G", "Create")]))
+    assert is_allowed(creator, request(Code.GET_GROUPS_TO_UPDATE, {}, named))
 
 
 @pytest.mark.parametrize("authorizes", [True, False])
