@@ -4,6 +4,7 @@ A skip there would hide that the tests never ran.
 """
 
 import gc
+import logging
 import os
 import re
 import shutil
@@ -72,6 +73,16 @@ def patient_clients() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ledgermq.remoting.client.CONNECT_TIMEOUT_MS", 30_000)
         yield
+
+
+@pytest.fixture(autouse=True)
+def own_log_levels() -> Iterator[None]:
+    """Undo the levels that a program's `main` sets: they decide what `caplog` gets later."""
+    levels = {logger: logger.level for logger in map(logging.getLogger, ("", "ledgermq"))}
+    yield
+    for logger, level in levels.items():
+        if logger.level != level:
+            logger.setLevel(level)
 
 
 def _forbid_skip(report: Any) -> Any:

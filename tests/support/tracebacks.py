@@ -47,6 +47,9 @@ class _Collector(logging.Handler):
             _found.append(self.format(record))
 
 
+_COLLECTOR = _Collector()
+
+
 class _WatchedTask(asyncio.Task[Any]):
     """A task whose unread exception is reported in time.
 
@@ -109,12 +112,14 @@ def _watch_for_tracebacks(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[None]:
     request.config.stash[_LOGS] = ServerLogs(tmp_path_factory.getbasetemp())
-    collector = _Collector()
-    logging.getLogger().addHandler(collector)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(asyncio.tasks, "Task", _WatchedTask)
         yield
-    logging.getLogger().removeHandler(collector)
+
+
+def pytest_runtest_setup() -> None:
+    """Add the handler for each test, because a server's `main` replaces all handlers."""
+    logging.getLogger().addHandler(_COLLECTOR)
 
 
 @pytest.hookimpl(wrapper=True)
