@@ -24,8 +24,18 @@ finally:
 
 
 @pytest.fixture(scope="module")
-def inputs():
-    sources = Sources()
+def sources():
+    return Sources()
+
+
+def test_every_file_of_tests_is_in_the_import_graph(sources):
+    """The graph lacks a folder without `__init__.py`, and all imports of its modules."""
+    files = {str(path) for path in Path("tests").rglob("test_*.py")}
+    assert files <= sources.imported(*files)
+
+
+@pytest.fixture(scope="module")
+def inputs(sources):
     found = {entry: sources.imported(entry) for entry in (SMALL_CASES, MODEL, SIMULATION)}
     return found | {entry: sources.checkout(entry) for entry in (DRILL, ORDERS)}
 
