@@ -532,7 +532,7 @@ async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
         broker.app.node.flush_offsets()
         await until(lambda: len(runs) > 3)
         await broker.restart(kill=True)
-        change.cancel()
+        await asyncio.gather(change, return_exceptions=True)
         again = await broker.ask(pop_request(pollTime=8000))
         assert [m.body for m in decode_records(again.body)] == [message.body]
 

@@ -515,16 +515,18 @@ async def test_follower_serves_committed_messages(tmp_path: Path) -> None:
         leader = await filled(group)
         assert (await group.ask(leader, pull_request("T", 0))).code == 0  # creates the group
         await group.same_metadata()
+        asking = []
         for follower in await group.followers():
             await until(lambda f=follower: f.reader.max_offset("T", 0) == 5)
             ours = await group.ask(follower, pull_request("T", 0))
             assert ours.body == (await group.ask(leader, pull_request("T", 0))).body
             filtered = await group.ask(follower, sql("TAGS = 'Tag1'"))
             assert [m.body for m in decode_records(filtered.body)] == [b"m1", b"m3"]
-            asking = asyncio.create_task(group.ask(follower, waiting(5)))
+            asking.append(asyncio.create_task(group.ask(follower, waiting(5))))
             await held(follower)
         await send(group, b"new")
-        assert [m.body for m in decode_records((await asking).body)] == [b"new"]
+        for reply in await asyncio.gather(*asking):
+            assert [m.body for m in decode_records(reply.body)] == [b"new"]
 
 
 @pytest.mark.parametrize("messages", [0, 5], ids=["empty", "shorter"])
