@@ -87,7 +87,7 @@ def _compile(package: Path, temporary: Path) -> None:
     from setuptools import Extension  # noqa: PLC0415
     from setuptools.dist import Distribution  # noqa: PLC0415
 
-    # Python's own -O3 takes longer to compile, and the twins run no faster.
+    # -O2 compiles faster than Python's default, -O3. A level in CFLAGS takes precedence.
     flags = ["-g0"] if "-O" in os.environ.get("CFLAGS", "") else ["-g0", "-O2"]
     # The largest first, so that no core waits for it at the end.
     sources = sorted(package.glob("*.pyx"), key=lambda path: -path.stat().st_size)
@@ -102,7 +102,7 @@ def _compile(package: Path, temporary: Path) -> None:
         include_path=[str(temporary)],
         quiet=True,
         nthreads=os.cpu_count() or 1,
-        # Nobody inspects or pickles a twin; the code for that is slow to compile.
+        # Omit the support for introspection and pickling, which slows down the compiler.
         compiler_directives={"binding": False, "auto_pickle": False},
     )
     command = Distribution({"ext_modules": made}).get_command_obj("build_ext")
