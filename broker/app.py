@@ -28,6 +28,7 @@ from .group.dispatch import Dispatcher
 from .group.engine import GroupEngine, GroupEvents
 from .group.exports import Exports
 from .group.leadership_transfer import LeadershipTransfer, wait_for
+from .group.rivals import RivalCheck
 from .group.supervisor import Supervisor
 from .interfaces import Arrivals
 from .layout.other_groups import OtherGroups
@@ -168,6 +169,7 @@ class BrokerApp:
 
             yield NameServerList(config, self.registrar)
         if isinstance(engine, GroupEngine):
+            yield RivalCheck(config, engine.log, self.registrar)
             yield Exports(config.store_path_root_dir / "config", self.metadata)
             if config.has_group_address:
                 from .address.service import GroupAddress  # noqa: PLC0415

@@ -30,7 +30,7 @@ from ledgermq.remoting.bodies.registration import (
     TopicConfigSerializeWrapper,
     retired_topic,
 )
-from ledgermq.remoting.bodies.route import ClusterInfo, QueueData, TopicRouteData
+from ledgermq.remoting.bodies.route import ClusterInfo, KVTable, QueueData, TopicRouteData
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -379,6 +379,21 @@ class Registrar:
         """The addresses of this master's slaves, from all name servers that answer."""
         answers = await asyncio.gather(*map(self._addresses_at, self._config.namesrv_addr))
         return {a for known in answers if known for number, a in known.items() if number}
+
+    async def statuses(self) -> dict[str, dict[str, str]]:
+        """The status of each registered broker of this brokerName; empty for a silent one."""
+        answers = await asyncio.gather(*map(self._addresses_at, self._config.namesrv_addr))
+        addresses = sorted({a for known in answers if known for a in known.values()})
+        tables = await asyncio.gather(*map(self._status_of, addresses))
+        return dict(zip(addresses, tables, strict=True))
+
+    async def _status_of(self, broker: str) -> dict[str, str]:
+        with suppress(LedgerMQError):
+            question = request(RequestCode.GET_BROKER_RUNTIME_INFO)
+            reply = await self._client.request(broker, question, _ASK_TIMEOUT_MS)
+            if reply.code == ResponseCode.SUCCESS:
+                return KVTable.decode(reply.body).table
+        return {}
 
     async def reaches_name_server(self) -> bool:
         """Whether a name server responds to this node now, even with an error."""

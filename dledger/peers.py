@@ -18,7 +18,7 @@ from .host import Host
 from .ids import Greeting, NodeId
 from .member_list import MemberList, Members
 from .raft.core import RaftCore
-from .raft.identity import Holder, Verdict, is_outdated, may_follow
+from .raft.identity import Holder, Verdict, may_follow
 from .raft.messages import HeartbeatReply, InstallSnapshotReply, Message, VoteReply
 from .rpc import codec
 from .rpc.codec import Channel, Frame, Hello, Kind, Refusal
@@ -31,11 +31,24 @@ from .rpc.wire import Wire
 # Messages whose payload is the sender's clock; see `clocks`.
 _MESSAGES_WITH_CLOCK = VoteReply, HeartbeatReply
 _FRAMES_WITH_CLOCK = Kind.VOTE_REPLY, Kind.HEARTBEAT_REPLY
-# Both nodes log this, and the one that refuses may have the outdated list.
-_STAY_AWAY = (
-    "If the group works without the refused node, stop that node. To use it again, keep its store,"
-    " start it with another storePathRootDir, and see mqadmin addPeer"
-)
+# The reason of each refusal, and whether the refused store is no member. Both nodes log the reason,
+# and the one that refuses may have the outdated list.
+_REFUSALS = {
+    Verdict.REPLACED: (
+        "another machine has replaced {peer}, at {place}. If the group works without the refused"
+        " node, stop that node. To use it again, keep its store, start it with another"
+        " storePathRootDir, and see mqadmin addPeer",
+        True,
+    ),
+    Verdict.OTHER_INCARNATION: (
+        "the stores of {peer} and {own} are not of the same group: it was restored, or has replaced"
+        " all its stores, without one of them. Stop that node. To use it again, keep its store and"
+        " start it with another storePathRootDir",
+        True,
+    ),
+    Verdict.OCCUPIED: ("another store is connected as {peer}", False),
+    Verdict.OUTDATED: ("the store of {own} is an old one, which the group has replaced", False),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -403,22 +416,13 @@ class Peers:
 
     def _check_stores(self, hello: Hello) -> Refusal | None:
         """Return why the sender's store and this node's do not belong together, or None."""
-        peer, greeting, newer = (
-            NodeId(hello.sender),
-            announced(hello).greeting,
-            self._newer_list(hello),
+        peer, greeting = NodeId(hello.sender), announced(hello).greeting
+        newer = self._newer_list(hello)
+        holder = self._holder(peer, (newer.members if newer else self._everyone)[peer][:2])
+        listed = newer.members[self._self_id].store_id if newer else ""
+        return self._judge(peer, greeting) or self._refusal(
+            peer, self._core.judge_place(peer, greeting, holder, listed)
         )
-        member = (newer.members if newer is not None else self._everyone)[peer]
-        if refusal := self._judge(peer, greeting):
-            return refusal
-        holder = self._holder(peer, member[:2])
-        if holder is not None and self._core.is_occupied(peer, greeting, holder):
-            return Refusal(f"another store is connected as {peer}")
-        if newer and is_outdated(self._core.greeting, newer.members[self._self_id].store_id):
-            return Refusal(
-                f"the store of {self._self_id} is an old one, which the group has replaced"
-            )
-        return None
 
     def _holder(self, peer: NodeId, place: tuple[str, int]) -> Holder | None:
         """Describe the store that has the connections of an id, whose address is `place`."""
@@ -439,19 +443,14 @@ class Peers:
     ) -> Refusal | None:
         """Return the core's verdict on a store as a refusal; None if the store may connect."""
         is_reached = is_reached or self._reached(peer) == greeting.store
-        verdict = self._core.judge(peer, greeting, is_reached=is_reached)
+        return self._refusal(peer, self._core.judge(peer, greeting, is_reached=is_reached))
+
+    def _refusal(self, peer: NodeId, verdict: Verdict) -> Refusal | None:
         if verdict is Verdict.ACCEPTED:
             return None
-        if verdict is Verdict.REPLACED:
-            place = join_address(*self._everyone[peer][:2]) if peer in self._everyone else "?"
-            reason = f"another machine has replaced {peer}, at {place}. {_STAY_AWAY}"
-        else:
-            reason = (
-                f"the stores of {peer} and {self._self_id} are not of the same group: it was"
-                " restored, or has replaced all its stores, without one of them. Stop that node."
-                " To use it again, keep its store and start it with another storePathRootDir"
-            )
-        return Refusal(reason, is_outsider=True)
+        place = join_address(*self._everyone[peer][:2]) if peer in self._everyone else "?"
+        reason, is_outsider = _REFUSALS[verdict]
+        return Refusal(reason.format(peer=peer, own=self._self_id, place=place), is_outsider)
 
     def _is_certified(self, hello: Hello, wire: Wire, newer: MemberList | None) -> bool:
         """Whether the sender has a certificate for its host.

@@ -381,6 +381,11 @@ class LogServer:
         return self.core.standing is Standing.LOST and self.core.is_copy
 
     @property
+    def replaces_old_stores(self) -> bool:
+        """Whether this store was restored with --fence-old."""
+        return self._store.replaces
+
+    @property
     def lost_power(self) -> bool:
         """Whether files that were not synced before this start may lack bytes."""
         return self._store.lost_power

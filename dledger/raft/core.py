@@ -222,13 +222,20 @@ class RaftCore:
         """Whether the list still names the original of this store."""
         return identity.is_copy(self._s, self.self_id)
 
+    @property
+    def is_restored(self) -> bool:
+        """Whether this store is from a backup or an archive, and no entry has bound it yet."""
+        return identity.is_restored(self._s)
+
     def judge(self, peer: NodeId, greeting: Greeting, *, is_reached: bool) -> identity.Verdict:
         """Return whether a store may connect as `peer`; see `identity.judge`."""
         return identity.judge(self._s, peer, greeting, is_reached=is_reached)
 
-    def is_occupied(self, peer: NodeId, greeting: Greeting, holder: identity.Holder) -> bool:
-        """Return whether another store keeps the connections of `peer`; see `identity`."""
-        return identity.is_occupied(self._s, peer, greeting, holder)
+    def judge_place(
+        self, peer: NodeId, greeting: Greeting, holder: identity.Holder | None, listed: str
+    ) -> identity.Verdict:
+        """Return whether a store may take the connections of `peer`; see `identity.judge_place`."""
+        return identity.judge_place(self._s, peer, greeting, holder, listed)
 
     def change_obstacle(self, changed_at: int, voters: tuple[NodeId, ...]) -> str:
         """Return why this leader cannot append another list of voters yet; "" if it can.

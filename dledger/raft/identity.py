@@ -25,6 +25,10 @@ class Verdict(Enum):
     # The list has another store, or another machine, in its place.
     REPLACED = auto()
     OTHER_INCARNATION = auto()
+    # Another store keeps the connections of the id.
+    OCCUPIED = auto()
+    # The newer list of the other store has replaced this member's store.
+    OUTDATED = auto()
 
 
 class Holder(NamedTuple):
@@ -143,7 +147,26 @@ def judge(s: RaftState, peer: NodeId, other: Greeting, *, is_reached: bool) -> V
     return Verdict.ACCEPTED if other.is_new or is_open or is_free else Verdict.REPLACED
 
 
-def is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) -> bool:
+def judge_place(
+    s: RaftState, peer: NodeId, other: Greeting, holder: Holder | None, listed: str
+) -> Verdict:
+    """Return whether a store that `judge` accepts may take the connections of its id now.
+
+    Args:
+        s: this member.
+        peer: the id that the store claims.
+        other: its greeting.
+        holder: the store that has these connections, if any.
+        listed: the store in this member's place, if the other store has a newer list.
+    """
+    if holder is not None and _is_occupied(s, peer, other, holder):
+        return Verdict.OCCUPIED
+    # A leader of 0.2.0 does not look at the store that answers it, so this member stays away.
+    is_outdated = listed not in {"", s.store} and not own_greeting(s).is_new
+    return Verdict.OUTDATED if is_outdated else Verdict.ACCEPTED
+
+
+def _is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) -> bool:
     """Return whether another store keeps the connections of an id, so that two do not fight.
 
     It does if it leads, answers at the same address, or has a newer list of the same group.
@@ -161,14 +184,6 @@ def is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) -> 
         return True
     is_newer = held.version > other.version and not held.stores.isdisjoint(other.stores)
     return is_newer and holder.is_heard
-
-
-def is_outdated(own: Greeting, listed: str) -> bool:
-    """Return whether a member must stay away, because a newer list has `listed` in its place.
-
-    A leader of 0.2.0 does not look at the store that answers it.
-    """
-    return listed not in {"", own.store} and not own.is_new
 
 
 # --- the leader binds stores ------------------------------------------------------------------

@@ -93,7 +93,6 @@ class MemberStore:
         self._host = host or Host()
         self._folder = folder
         self._sync_flush = sync_flush
-        disk = self._host.disk
         with ExitStack() as opened:
             self._identity = StoreIdentity(
                 folder,
@@ -108,29 +107,10 @@ class MemberStore:
             if logged := [known for known in self.lists if known.is_logged]:
                 alone = all(len(known.members) == 1 for known in logged)
             lost_id = not self._identity.found or self._identity.damage is not None
-            self.hard_state = HardState(folder, disk)
-            opened.callback(self.hard_state.close)
-            self._last_run = LastRunFile(folder, disk)
-            opened.callback(self._last_run.close)
-            self.lost_power = self._last_run.may_have_lost_power(self._host.boot_id)
-            self._damage_file = DamageFile(folder, disk)
-            opened.callback(self._damage_file.close)
-            self.snapshots = SnapshotStore(folder / "snapshot", disk)
-            self.ledger: Ledger = open_ledger(
-                folder,
-                segment_bytes,
-                data_folder,
-                disk=disk,
-                verify_from=self._damage_file.pos,
-                snapshot_index=self.snapshots.index,
-            )
-            opened.callback(self.ledger.abandon)
+            self._open_files(opened, segment_bytes, data_folder)
             if bootstrap:
                 self._drop_later_snapshots()
-            with translated_errors(folder / "mark", "read"):
-                self._file_id = disk.file_id(folder / "mark")
-                self.marker = CopyMarker(folder, disk)
-            self._is_copied = is_copied(self._identity, self._file_id, self.marker)
+            self._look_for_copy()
             self.standing, self.standing_reason = self._find_standing(
                 alone=alone, bootstrap=bootstrap
             )
@@ -138,6 +118,33 @@ class MemberStore:
             self._save_standing()
             opened.pop_all()
         self.store_id, self.originals = self._identity.store_id, self._identity.originals
+
+    def _open_files(self, opened: ExitStack, segment_bytes: int, data_folder: Path | None) -> None:
+        folder, disk = self._folder, self._host.disk
+        self.hard_state = HardState(folder, disk)
+        opened.callback(self.hard_state.close)
+        self._last_run = LastRunFile(folder, disk)
+        opened.callback(self._last_run.close)
+        self.lost_power = self._last_run.may_have_lost_power(self._host.boot_id)
+        self._damage_file = DamageFile(folder, disk)
+        opened.callback(self._damage_file.close)
+        self.snapshots = SnapshotStore(folder / "snapshot", disk)
+        self.ledger: Ledger = open_ledger(
+            folder,
+            segment_bytes,
+            data_folder,
+            disk=disk,
+            verify_from=self._damage_file.pos,
+            snapshot_index=self.snapshots.index,
+        )
+        opened.callback(self.ledger.abandon)
+
+    def _look_for_copy(self) -> None:
+        folder, disk = self._folder, self._host.disk
+        with translated_errors(folder / "mark", "read"):
+            self._file_id = disk.file_id(folder / "mark")
+            self.marker = CopyMarker(folder, disk)
+        self._is_copied = is_copied(self._identity, self._file_id, self.marker)
 
     def _read_marks(self) -> None:
         folder, disk = self._folder, self._host.disk

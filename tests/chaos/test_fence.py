@@ -1,6 +1,7 @@
 """Replaced stores return to real name servers and peers."""
 
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -120,6 +121,45 @@ def stored(node: Node) -> list[str]:
     return [message.body.decode() for body in found for message in decode_records(body)]
 
 
+def restore(cluster: Cluster, backup: Path, *flags: str) -> None:
+    for node in cluster.nodes:
+        cluster.write_conf(node)
+        mqadmin("restoreStore", "-c", node.conf, "-d", backup, *flags)
+
+
+@pytest.mark.parametrize("kind", ["copies", "--bootstrap", "backup"])
+def test_rehearsal_at_the_name_server_of_the_living_group_is_refused(
+    tmp_path: Path, kind: str
+) -> None:
+    with Cluster(tmp_path / "old") as old:
+        send(old, "order")
+        new = Cluster(tmp_path / "new", name_servers=0, extra_conf={"namesrvAddr": old.name_server})
+        mqadmin("backupStore", "-c", leader_of(old).conf, "-d", tmp_path / "backup")
+        if kind == "backup":
+            restore(new, tmp_path / "backup")
+        else:
+            for original, copy in zip(old.nodes, new.nodes, strict=True):
+                old.terminate(original)
+                shutil.copytree(original.folder / "store", copy.folder / "store")
+                old.restart(original)
+        refused = new.nodes
+        if kind == "--bootstrap":
+            # Only the flag shows that this copy is no move.
+            old.terminate(old.nodes[0])
+            refused, new.nodes[0].options = new.nodes[:1], ("--bootstrap", "--force")
+        wait_until(lambda: old.leader() not in (None, *[n for n in old.nodes if not n.alive]))
+        try:
+            for node in refused:
+                new.spawn(node)
+            for node in refused:
+                assert node.wait(30) == 1
+                assert "For a rehearsal, set another namesrvAddr" in node.log_tail()
+        finally:
+            new.stop()
+        send(old, "again")
+        assert old.listed() == {node.address for node in old.nodes if node.alive}
+
+
 @pytest.mark.parametrize("fences", [False, True], ids=["a rehearsal", "a disaster"])
 def test_restore_fences_the_old_stores_only_if_told_to(tmp_path: Path, fences: bool) -> None:
     with Cluster(tmp_path / "old") as old:
@@ -127,13 +167,16 @@ def test_restore_fences_the_old_stores_only_if_told_to(tmp_path: Path, fences: b
         mqadmin("backupStore", "-c", leader_of(old).conf, "-d", tmp_path / "backup")
         new = Cluster(tmp_path / "new", name_servers=0, extra_conf={"namesrvAddr": old.name_server})
         try:
+            restore(new, tmp_path / "backup", *["--fence-old"] * fences)
+            # Silent nodes must not delay a recovery.
+            for node in () if fences else old.nodes:
+                node.send(signal.SIGSTOP)
             for node in new.nodes:
-                new.write_conf(node)
-                flags = ["--fence-old"] * fences
-                mqadmin("restoreStore", "-c", node.conf, "-d", tmp_path / "backup", *flags)
                 new.spawn(node)
             addresses = {node.address for node in new.nodes}
             wait_until(lambda: old.listed() == addresses, 60, "routes to the restored nodes only")
+            for node in old.nodes:
+                node.send(signal.SIGCONT)
             for node in old.nodes if fences else ():
                 wait_until(partial(is_fenced, node), 30, f"{node.name} is fenced")
         finally:

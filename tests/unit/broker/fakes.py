@@ -134,7 +134,7 @@ class FakeNode(BrokerNode):
         self.write(TopicCreate(config))
 
     def _store_begin(self, op):
-        raise NotImplementedError
+        self.write(op)
 
     async def delete_topic(self, name: str, holders=()) -> None:
         self.write(TopicDelete(name))

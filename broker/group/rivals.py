@@ -1,0 +1,62 @@
+"""Refuses a start that would take the place of a living group (docs/adr/0011).
+
+Copied and restored stores, and a node with --bootstrap, can form a group of their own. That group
+would take the routes of their brokerName, and could fence the stores from which it was copied.
+"""
+
+from collections.abc import Collection, Mapping
+
+from ledgermq.broker.config.fields import BrokerConfig
+from ledgermq.broker.registration import Registrar
+from ledgermq.broker.services import BrokerService
+from ledgermq.dledger.errors import CallerError
+from ledgermq.dledger.raft.effects import Role
+from ledgermq.dledger.server import LogServer
+from ledgermq.remoting.bodies.route import NODE, ROLE
+
+
+def find_rival(
+    self_id: str, members: Collection[str], running: Mapping[str, Mapping[str, str]]
+) -> str | None:
+    """Describe the node that shows that another group serves this brokerName; None if none does.
+
+    Args:
+        self_id: the id of the starting node.
+        members: the ids whose leadership it may follow.
+        running: the status of the registered nodes that respond, by address.
+    """
+    ids = {address: status[NODE] for address, status in running.items() if NODE in status}
+    leaders = [address for address in ids if running[address].get(ROLE) == Role.LEADER.name]
+    twins = [address for address, node in ids.items() if node == self_id]
+    if leaders and twins:
+        return f"its {self_id} runs at {twins[0]}"
+    strangers = (f"{ids[at]} leads it at {at}" for at in leaders if ids[at] not in members)
+    return next(strangers, None)
+
+
+class RivalCheck(BrokerService):
+    """Asks the registered nodes before this one joins; silent ones do not count."""
+
+    def __init__(self, config: BrokerConfig, log: LogServer, registrar: Registrar) -> None:
+        self._config, self._log, self._registrar = config, log, registrar
+
+    async def prepare(self) -> None:
+        """Raise CallerError if the start is refused."""
+        log, members = self._log, list[str](self._log.members.now)
+        if log.core.is_copy:
+            reason = "this store is a copy"
+            if log.config.bootstrap:
+                reason, members = f"{reason}, and the node has --bootstrap", []
+        elif log.core.is_restored and not log.replaces_old_stores:
+            reason = "this store was restored without --fence-old"
+        elif log.config.bootstrap and not log.config.force:
+            reason = "this node has --bootstrap"
+        else:
+            return
+        config = self._config
+        if rival := find_rival(config.dleger_self_id, members, await self._registrar.statuses()):
+            raise CallerError(
+                f"{reason}, but the group {config.broker_name} still works: {rival}. For a"
+                " rehearsal, set another namesrvAddr or brokerName. To replace that node or its"
+                " group, stop it first"
+            )
