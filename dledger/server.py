@@ -22,7 +22,7 @@ from . import steady
 from .bootstrap import LogComparison
 from .client_reads import ClientReads
 from .config import ServerCallbacks, ServerConfig
-from .errors import REFILL, CallerError, DamagedError, DiskFullError, FencedError, InvariantError
+from .errors import REFILL, CallerError, DamagedError, DiskFullError, InvariantError
 from .flusher import Flusher
 from .group_members import GroupMembers
 from .host import Host
@@ -326,7 +326,7 @@ class LogServer:
         self._queue.clear()
         if isinstance(reason, DamagedError):
             self.note_damage(reason)
-        if not isinstance(reason, FencedError):
+        if not isinstance(reason, CallerError):  # a refusal or a fence needs no traceback
             log.critical("this node stops: %s", reason, exc_info=reason)
         self._callbacks.on_stop(reason)
 
