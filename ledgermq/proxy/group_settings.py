@@ -6,10 +6,19 @@ has created it with the defaults at its first request; neither may undo an opera
 
 from collections.abc import Collection, Mapping
 
+from msgspec.structs import replace
+
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
 
-# The settings by broker name; None: that broker group does not have the consumer group.
+# The settings by broker name; None: no operator has set any at that broker group.
 Reports = Mapping[str, SubscriptionGroupConfig | None]
+
+
+def is_automatic(settings: SubscriptionGroupConfig) -> bool:
+    """Whether a request could have created these settings; a missing group has them too."""
+    defaults = SubscriptionGroupConfig(group_name=settings.group_name)
+    rest = replace(settings, group_retry_policy=None, subscription_data_set=None)
+    return rest == defaults and not _differs(settings, defaults)
 
 
 def merged(before: Reports, new: Reports) -> Reports:

@@ -27,12 +27,12 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
-from ledgermq.remoting.headers.client import GroupConfigResponse, GroupRequest
+from ledgermq.remoting.headers.client import GroupRequest
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import SELF_TEST_TOPIC
 
 from .config import ProxyConfig
-from .group_settings import Reports, chosen, merged
+from .group_settings import Reports, chosen, is_automatic, merged
 from .messages import DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION
 from .status import Code, Rejection
 from .upstream import Upstream
@@ -152,7 +152,8 @@ class Metadata:
     async def _read_types(self, topic: str, known: _Known[tuple[int, ...]]) -> None:
         routes, header = self._upstream.instance.routes, TopicRequest(topic=topic)
         route = await self.route(topic, _TIMEOUT_MS)
-        answers, errors = await self._ask([route], RequestCode.GET_TOPIC_CONFIG, header, known)
+        code = RequestCode.GET_TOPIC_CONFIG
+        answers, errors = await self._ask([route], code, header, known, one_suffices=True)
         if errors:
             routes.refresh_in_background(topic)
         for _, reply in sorted(answers.items()):
@@ -251,9 +252,17 @@ class Metadata:
         return known.value
 
     async def _ask(
-        self, routes: Sequence[TopicRoute], code: int, header: Header, known: _Known[T]
+        self,
+        routes: Sequence[TopicRoute],
+        code: int,
+        header: Header,
+        known: _Known[T],
+        *,
+        one_suffices: bool = False,
     ) -> _Replies:
         """Send a request to the leader of each broker group in the routes.
+
+        `one_suffices`: after a success, the others get only `_REFRESH_WAIT_S` to respond.
 
         Raises:
             BrokerRefused: mqproxy lacks the permission at all of them.
@@ -272,10 +281,14 @@ class Metadata:
                 if reply.code not in _ANSWERS:
                     raise BrokerRefused(address, reply.code, reply.remark)
                 replies.answers[name] = reply
+                if one_suffices and reply.code == ResponseCode.SUCCESS and limit.when() is None:
+                    limit.reschedule(asyncio.get_running_loop().time() + _REFRESH_WAIT_S)
             except LedgerMQError as e:
                 replies.errors[name] = e
 
-        await asyncio.gather(*map(ask, names))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                await asyncio.gather(*map(ask, names))
         errors = replies.errors
         known.problem = "; ".join(f"{n}: {errors[n]}" for n in sorted(errors)) or "no broker runs"
         if errors and not replies.answers and all(map(_is_denial, errors.values())):
@@ -300,6 +313,7 @@ def _is_denial(error: Exception) -> bool:
 
 
 def _report(reply: RemotingCommand) -> SubscriptionGroupConfig | None:
-    if reply.code != ResponseCode.SUCCESS or GroupConfigResponse.of(reply).lmq_missing:
+    if reply.code != ResponseCode.SUCCESS:
         return None
-    return SubscriptionGroupConfig.decode(reply.body)
+    settings = SubscriptionGroupConfig.decode(reply.body)
+    return None if is_automatic(settings) else settings

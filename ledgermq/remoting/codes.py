@@ -242,7 +242,7 @@ class RequestCode(IntEnum):
         operators(on(Perm.DELETE, groups=["groupName"])), [client.DeleteSubscriptionGroupRequest])
     GET_SUBSCRIPTIONGROUP_CONFIG = Row(352, LEADER_WITHOUT_LEASE | SLAVE,
         reading(on(Perm.SUB | Perm.CREATE | Perm.GET, groups=["group"])), [client.GroupRequest],
-        [client.GroupConfigResponse, group.SubscriptionGroupConfig])
+        [group.SubscriptionGroupConfig])
     GET_ALL_SUBSCRIPTIONGROUP_CONFIG = Row(201, ANY_NODE, reading(ALL_GROUPS), [],
         [group.SubscriptionGroupTable])
     GET_GROUPS_TO_UPDATE = Row(77_031, LEADER_WITHOUT_LEASE, reading(who.of_groups),

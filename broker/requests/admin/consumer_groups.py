@@ -44,7 +44,6 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.client import (
     ConsumerConnectionRequest,
     DeleteSubscriptionGroupRequest,
-    GroupConfigResponse,
     GroupRequest,
     ProducerConnectionRequest,
 )
@@ -172,8 +171,7 @@ def group_config(
     name = GroupRequest.of(command).group
     known = rules.find_group(broker.metadata.groups, name)
     settings = known or rules.new_group(name, broker.config)
-    header = GroupConfigResponse(lmq_missing=None if known else True)
-    return response(ResponseCode.SUCCESS, ext=header.to_ext(), body=settings.encode())
+    return response(ResponseCode.SUCCESS, body=settings.encode())
 
 
 @serves(RequestCode.GET_CONSUMER_CONNECTION_LIST)

@@ -92,9 +92,3 @@ class DeleteSubscriptionGroupRequest(Header):
     group_name: str
     clean_offset: bool = False
     remove_offset: bool = False
-
-
-class GroupConfigResponse(Header):
-    """Reply of 352; `lmq_missing`: the broker lacks the group, and the body has the defaults."""
-
-    lmq_missing: bool | None = None

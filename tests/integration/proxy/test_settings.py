@@ -7,6 +7,7 @@ import pytest
 from ledgermq.proxy import metadata
 from ledgermq.proxy.schema import pb
 from tests.support import until
+from tests.support.requests import pull_request
 from tests.unit.proxy.endpoint import Endpoint, message
 
 FIFO = 2
@@ -33,18 +34,22 @@ async def test_a_consumer_is_ordered_wherever_and_whenever_its_topics_are_create
         assert await is_ordered(endpoint, "New")
 
 
+@pytest.mark.parametrize("is_created", [False, True], ids=["missing", "created by a request"])
 async def test_a_consumer_waits_for_the_broker_group_that_may_have_its_settings(
-    tmp_path, monkeypatch, caplog
+    tmp_path, monkeypatch, caplog, is_created
 ):
     monkeypatch.setattr("ledgermq.proxy.calls.telemetry._TIMEOUT_MS", 200)
     monkeypatch.setattr("ledgermq.proxy.calls.telemetry._RETRY_S", 0)
     async with Endpoint(tmp_path) as endpoint, endpoint.other_group("A") as other:
         await endpoint.create("T", ordered=True, at=other)
         await endpoint.create("U")
+        leader = await endpoint.group.leader()
+        if is_created:
+            await endpoint.group.ask(leader, pull_request("U", 0, consumer_group="GT"))
         with endpoint.unreachable(other), endpoint.telemetry(consumer("U")) as stream:
             await until(lambda: "waits for its settings" in caplog.text)
             assert (stream.answers.qsize(), stream.ended.is_set()) == (0, False)
-            assert "GT" not in (await endpoint.group.leader()).node.metadata.groups
+            assert ("GT" in leader.node.metadata.groups) == is_created
         assert await is_ordered(endpoint, "U")
         with endpoint.unreachable(other):
             assert await is_ordered(endpoint, "U"), "the last known settings"
@@ -54,8 +59,8 @@ async def test_a_consumer_waits_for_the_broker_group_that_may_have_its_settings(
 async def test_clients_continue_without_the_first_broker_group(tmp_path, monkeypatch, is_known):
     monkeypatch.setattr(metadata, "_CACHE_MS", 0)
     async with Endpoint(tmp_path) as endpoint, endpoint.other_group("A") as first:
-        await endpoint.create("T", at=first)
-        await endpoint.create("T")
+        await endpoint.create("T", at=first, retries=3)
+        await endpoint.create("T", retries=3)
         if is_known:
             await endpoint.ask("QueryRoute", topic={"name": "T"})
         await first.crash()
@@ -73,3 +78,12 @@ async def test_any_broker_group_tells_the_type_of_a_topic(tmp_path):
         with endpoint.unreachable(first):
             route = await endpoint.ask("QueryRoute", topic={"name": "T"})
         assert [list(queue.accept_message_types) for queue in route.message_queues] == [[FIFO]] * 2
+
+
+async def test_a_silent_broker_group_does_not_hold_up_a_route(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, endpoint.other_group("A") as first:
+        await endpoint.create("T", at=first)
+        await endpoint.create("T")
+        with endpoint.unreachable(first, hangs=True):
+            route = await endpoint.ask("QueryRoute", topic={"name": "T"})
+        assert route.status.code == 20000

@@ -164,13 +164,15 @@ class Endpoint:
             yield new
 
     @contextmanager
-    def unreachable(self, group) -> Iterator[None]:
+    def unreachable(self, group, *, hangs=False) -> Iterator[None]:
         """The endpoint cannot read settings from a broker group, which stays in the routes."""
         instance = self.app._metadata._upstream.instance
         send = instance.request
 
         async def refuse(address, *more):
             if address == group.apps["n0"].config.address:
+                if hangs:
+                    await asyncio.Event().wait()
                 raise LedgerMQError("unreachable")
             return await send(address, *more)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ledgermq.proxy.group_settings import chosen, merged
+from ledgermq.proxy.group_settings import chosen, is_automatic, merged
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
 
 DEFAULTS = SubscriptionGroupConfig(group_name="G")
@@ -38,3 +38,9 @@ def test_defaults_count_last(reports, silent, has_fifo_topic, expected):
 def test_the_report_of_a_silent_broker_group_lasts_until_a_change(before, new, is_kept):
     reports = merged({"silent": ORDERED, "b": before}, {"b": new})
     assert reports == {"b": new} | ({"silent": ORDERED} if is_kept else {})
+
+
+def test_any_difference_shows_an_operator():
+    of_mqadmin = SubscriptionGroupConfig(group_name="G", consume_broadcast_enable=False)
+    settings = [DEFAULTS, JAVA_DEFAULTS, of_mqadmin, NO_RETRIES]
+    assert [*map(is_automatic, settings)] == [True, True, False, False]
