@@ -38,7 +38,7 @@ class Transaction:
         pos: physical offset of that copy.
         store_ms: store time of that copy, ms since 1970.
         group: the producer group.
-        checks: number of transaction checks that were sent.
+        checks: number of transaction checks that have reached a producer.
         check_ms: when the next check is due, ms since 1970.
     """
 

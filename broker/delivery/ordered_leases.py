@@ -20,6 +20,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         times: how often the first unacknowledged message was delivered before. Deliveries behind a
             failed message do not count, because the consumer may not have processed them.
         attempt: the client's id of the request; a request that repeats it gets the messages again.
+        has_failed: its last change reported a failure. Older nodes skip this field, and drop it.
     """
 
     pop_ms: int
@@ -27,6 +28,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
     waiting: dict[int, int]
     times: int = 0
     attempt: str = ""
+    has_failed: bool = False
 
     @property
     def first(self) -> int:
@@ -59,9 +61,10 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         is_ahead = ahead_ms > 0 and self.pop_ms <= self.visible_ms
         return self.clock_set(-ahead_ms) if is_ahead else self
 
-    def prolonged(self, offset: int, visible_ms: int) -> "OrderedLease":
+    def prolonged(self, offset: int, visible_ms: int, *, failed: bool = False) -> "OrderedLease":
         """Return the lease with a new expiry for one of its messages."""
-        return msgspec.structs.replace(self, waiting=self.waiting | {offset: visible_ms})
+        waiting = self.waiting | {offset: visible_ms}
+        return msgspec.structs.replace(self, waiting=waiting, has_failed=failed)
 
 
 def next_lease(

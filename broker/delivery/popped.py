@@ -359,9 +359,9 @@ class PoppedMessages(LeaderService):
         return note
 
     def has_failed(self, handle: Handle, offset: int) -> bool:
-        """Whether a message's redelivery would count as a retry; if ordered, that of its lease."""
-        if self._lease_of(handle) is not None:
-            return handle.queue not in self._without_failure
+        """Whether a message's redelivery counts as a retry; if ordered, whether it has failed."""
+        if (lease := self._lease_of(handle)) is not None:
+            return lease.has_failed  # a leader of 0.3.0 sets `Popped.failed` for every lease
         invisible = self._invisible.get(self._invisible.successor(handle, offset) or handle)
         return invisible is not None and invisible.note.failed
 
@@ -378,7 +378,7 @@ class PoppedMessages(LeaderService):
         """
         lease = self._lease_of(handle)
         if lease is not None and offset in lease.waiting:
-            changed = lease.prolonged(offset, self.now_ms() + invisible_ms)
+            changed = lease.prolonged(offset, self.now_ms() + invisible_ms, failed=failed)
             await self._notes.written([self._change_lease(handle.queue, changed, failed=failed)])
             return lease.pop_ms, changed.waiting[offset] - lease.pop_ms
         table, now_ms = self._invisible, self.now_ms()

@@ -11,6 +11,7 @@ removes no open half message. Source: TransactionalMessageServiceImpl of RocketM
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import Final
 
@@ -45,9 +46,9 @@ _TRIES, _PAUSE_S = 20, 0.05
 # How long a stopping broker waits for the commits and rollbacks that it has received.
 _DRAIN_S: Final = 1.0
 
-# Sends a transaction check. Arguments: the producer group, the record of the half message, and the
-# number of the check. Returns False if no producer of the group is connected.
-SendCheck = Callable[[str, bytes, int], bool]
+# Sends a transaction check. Arguments: the producer group, the record of the half message, the
+# number of the check, and a function that is called, at once or later, if it reaches a producer.
+SendCheck = Callable[[str, bytes, int, Callable[[], None]], None]
 
 
 class TransactionService(LeaderService):
@@ -166,10 +167,18 @@ class TransactionService(LeaderService):
         if transaction.checks >= self._config.transaction_check_max:
             await self._abandon(transaction, read_stored(record))
             return
-        is_sent = self._send_check(transaction.group, record, transaction.checks + 1)
-        transaction.checks += is_sent
+        number = transaction.checks + 1
+        on_reached = partial(self._count, transaction.key, number)
+        self._send_check(transaction.group, record, number, on_reached)
         is_far = self._queues.end_pos() - transaction.pos > _OLD_BYTES
-        if is_sent or is_far or now_ms - transaction.store_ms > self._old_ms:
+        if transaction.checks < number and (is_far or now_ms - transaction.store_ms > self._old_ms):
+            self._stale.append(transaction)
+
+    def _count(self, key: int, number: int) -> None:
+        """Record that a check has reached a producer, unless the transaction has ended."""
+        transaction = self._open.by_key.get(key)
+        if transaction is not None and transaction.checks < number:
+            transaction.checks = number
             self._stale.append(transaction)
 
     async def _abandon(self, transaction: Transaction, half: OutgoingRecord) -> None:

@@ -36,6 +36,7 @@ class Member:
         version: ordinal of the client's version, see MQVersion of RocketMQ.
         last_seen_ms: last heartbeat, on the clock of `now_ms`.
         topics: those that a connected consumer has subscribed; other members may have others.
+        confirms_checks: see `HeartbeatData.lmq_confirms_checks`.
     """
 
     client_id: str
@@ -44,6 +45,7 @@ class Member:
     version: int
     last_seen_ms: int
     topics: tuple[str, ...] = ()
+    confirms_checks: bool = False
 
 
 @dataclass(slots=True)
@@ -187,6 +189,10 @@ class ClientTable(Generic[C]):
         """Connections of a producer group's members."""
         return list(self._producers.get(group, ()))
 
+    def confirms_checks(self, group: str, connection: C) -> bool:
+        """Whether a member of a producer group responds to the checks that reach it."""
+        return self._producers[group][connection].confirms_checks
+
     def find_producer(self, client_id: str) -> C | None:
         """The newest connection of a client with a producer; None when it is not connected."""
         return next(reversed(self._producer_clients.get(client_id, {})), None)
@@ -269,6 +275,7 @@ class ClientTable(Generic[C]):
     ) -> HeartbeatChange:
         """Update the client's groups from its heartbeat; groups it omits are unchanged."""
         member = Member(data.client_id, address, language, version, now_ms)
+        member.confirms_checks = bool(data.lmq_confirms_checks)
         change = HeartbeatChange()
         joined = self._joined.setdefault(connection, {})
         for producer in data.producer_data_set:

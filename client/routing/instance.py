@@ -426,6 +426,7 @@ class Instance:
             client_id=self.client_id,
             producer_data_set=[ProducerData(group_name=g) for g in self._producer_groups()],
             consumer_data_set=[self._consumer_data()] if self._consumer_data else [],
+            lmq_confirms_checks=True if self._identity else None,
         )
         command = request(RequestCode.HEART_BEAT, body=data.encode())
         if self._identity:

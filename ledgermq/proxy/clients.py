@@ -6,6 +6,7 @@ of one account send their requests on shared connections, so a leader can batch 
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from enum import Enum
 from functools import partial
@@ -44,6 +45,10 @@ _OPEN_MS: Final = 3000
 _PAUSE_S: Final = 1.0
 # A producer that has not confirmed a transaction check after this time gets no further ones.
 _CONFIRM_S: Final = 1.0
+# With more unconfirmed checks of one producer, the oldest does not count.
+_MAX_UNCONFIRMED: Final = 1000
+# The number of messages that the warning about a vanished consumer names.
+_MAX_NAMED: Final = 8
 # A broker may still respond to a cancelled pop; the connections stay open this long to release it.
 _LATE_POP_MS: Final = 300
 # Maximum number of topics that one client may publish or subscribe to.
@@ -106,6 +111,8 @@ class Client:
         # Runs while a transaction check is not confirmed.
         self._check_timer: asyncio.TimerHandle | None = None
         self._is_reachable = True
+        # The stream and the `on_arrival` of each check that is not confirmed, the oldest first.
+        self._unconfirmed: deque[tuple[Call, Callable[[], None]]] = deque(maxlen=_MAX_UNCONFIRMED)
         self.may_send: Callable[[str], bool] = lambda _topic: False
         self.streams: list[Call] = []
         self.subscriptions: dict[str, Subscription] = {}
@@ -177,7 +184,7 @@ class Client:
         self._published = published
 
     def update_registration(self) -> None:
-        """Register a producer for exactly the checks that can reach it: brokers count each one."""
+        """Register a producer for exactly the checks that can reach it; older brokers count all."""
         can_check = self.streams and self._is_reachable
         before, self.topics = (
             self.topics,
@@ -188,7 +195,7 @@ class Client:
         if new := self.topics - before:
             self.run(self._announce(new))
 
-    def send_check(self, topic: str, command: bytes) -> bool:
+    def send_check(self, topic: str, command: bytes, on_arrival: Callable[[], None]) -> bool:
         """Send the producer a transaction check; False: it is not registered for the topic."""
         if topic not in self.topics or not self.may_send(topic):
             self.topics.add(topic)  # the broker thinks so
@@ -197,9 +204,21 @@ class Client:
         if self._check_timer is None:
             loop = asyncio.get_running_loop()
             self._check_timer = loop.call_later(_CONFIRM_S, self._set_reachable, False)
-        self.streams[-1].send(command)
-        self.streams[-1].confirm(partial(self._set_reachable, True))
+        stream = self.streams[-1]
+        self._unconfirmed.append((stream, on_arrival))
+        stream.send(command)
+        stream.confirm(partial(self._confirm_checks, stream, on_arrival))
         return True
+
+    def _confirm_checks(self, stream: Call, last: Callable[[], None]) -> None:
+        """Report the arrival of a check, and of the earlier ones on its stream."""
+        is_waiting = (stream, last) in self._unconfirmed
+        while is_waiting:
+            sent_on, on_arrival = self._unconfirmed.popleft()
+            if sent_on is stream:
+                on_arrival()
+            is_waiting = on_arrival is not last
+        self._set_reachable(True)
 
     def _set_reachable(self, is_reachable: bool) -> None:
         if self._check_timer is not None:
@@ -266,6 +285,20 @@ class Client:
             await asyncio.sleep((self.cancelled_ms + _LATE_POP_MS - mono_ms()) / 1000)
         await asyncio.gather(*self.releases)
         await self.upstream.close()
+
+
+def _warn_of_unsettled(client: Client) -> None:
+    """Name the messages of a vanished consumer: one that crashes it would return for ever."""
+    if receipts := [held.message for held in client.renewals if held.is_handled]:
+        log.warning(
+            "%s of consumer group %s has vanished while it was handling %d messages. Unless it has"
+            " settled them through another mqproxy, they return without using up a retry. If this"
+            " repeats, one of them may crash the consumer: %s",
+            client.id,
+            client.group,
+            len(receipts),
+            "; ".join(receipt.place() for receipt in receipts[:_MAX_NAMED]),
+        )
 
 
 def _check_topic_count(count: int) -> None:
@@ -385,6 +418,7 @@ class Clients:
     def _drop_if_silent(self, client: Client) -> None:
         if client.is_silent(mono_ms()) and client in self.find(client.id, client.keys):
             log.info("gRPC client %s has expired", client.id)
+            _warn_of_unsettled(client)
             self.drop(client)
 
     async def close(self) -> None:

@@ -66,6 +66,12 @@ class Receipt(NamedTuple):
         """Return the receipt handle for the client."""
         return f"{self.handle.text()} {self.physical_offset}"
 
+    def place(self) -> str:
+        """Return the command that shows the message."""
+        handle, topic = self.handle, self.handle.stored_topic(self.group, self.topic)
+        where = f"-t {topic} -b {handle.broker_name} -i {handle.queue_id} -o {handle.offset}"
+        return f"mqadmin queryMsgByOffset {where}"
+
     @property
     def is_renewable(self) -> bool:
         """Whether its broker keeps the handle valid, and refuses renewals after the settlement."""
@@ -119,9 +125,9 @@ class Receipt(NamedTuple):
     ) -> Self:
         code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
         reply = await calls.ask("change invisible time", self._queue, code, header, timeout_ms)
+        if header.lmq_renewal:
+            return self  # every leader, also one of 0.3.0, keeps the last request's handle valid
         changed = ChangeInvisibleTimeResponse.from_ext(reply.ext)
-        if changed.revive_qid == RENEWABLE:
-            return self  # the broker keeps the handle of the last request valid
         return self._replace(handle=self.handle.renewed(changed))
 
     async def dead_letter(self, calls: LeaderCalls, message_id: str, timeout_ms: int) -> None:

@@ -22,7 +22,6 @@ from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.bodiless import decoder_of, read_bodiless
 from ledgermq.remoting.headers.pop import (
-    RENEWABLE,
     AckMessageRequest,
     ChangeInvisibleTimeRequest,
     ChangeInvisibleTimeResponse,
@@ -127,10 +126,7 @@ async def change_time(
         )
     await broker.node.confirm()
     pop_ms, invisible_ms = changed
-    mark = RENEWABLE if header.lmq_renewal else 0
-    reply = ChangeInvisibleTimeResponse(
-        pop_time=pop_ms, invisible_time=invisible_ms, revive_qid=mark
-    )
+    reply = ChangeInvisibleTimeResponse(pop_time=pop_ms, invisible_time=invisible_ms, revive_qid=0)
     return response(ResponseCode.SUCCESS, ext=reply.to_ext())
 
 

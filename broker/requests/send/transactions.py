@@ -3,6 +3,7 @@
 With access control, only producers that may send to the message's topic take part.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import choice
 
@@ -18,6 +19,7 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.transaction import (
+    CHECK_CONFIRM_MS,
     CheckTransactionStateRequest,
     EndTransactionRequest,
 )
@@ -28,6 +30,7 @@ from ledgermq.remoting.message import (
     peek_record,
     whole_number,
 )
+from ledgermq.remoting.pending_calls import Outcome
 from ledgermq.remoting.request_tasks import error_reply
 
 
@@ -65,8 +68,8 @@ class ProducerChecks:
     broker_name: str
     access: Access
 
-    def send(self, group: str, record: bytes, number: int) -> bool:
-        """Send the `number`th check to one producer of the group; False: none is connected.
+    def send(self, group: str, record: bytes, number: int, on_reached: Callable[[], None]) -> None:
+        """Send the `number`th check to one producer of the group, if any; see `SendCheck`.
 
         The producer responds with a request 37.
         Source: AbstractTransactionalMessageCheckListener of RocketMQ.
@@ -80,7 +83,7 @@ class ProducerChecks:
             if not c.closed and self.access.may_send(c, topic)
         ]
         if not producers:
-            return False
+            return
         unique = properties.get(PropertyName.UNIQ_KEY)
         header = CheckTransactionStateRequest(
             tran_state_table_offset=peek.queue_offset,
@@ -97,6 +100,15 @@ class ProducerChecks:
             whole_number(properties.get(PropertyName.REAL_QID, "")),
             {PropertyName.TRANSACTION_CHECK_TIMES: str(number)},
         )
-        code = RequestCode.CHECK_TRANSACTION_STATE
-        choice(producers).oneway(request(code, header.to_ext(), body))
-        return True
+        check = request(RequestCode.CHECK_TRANSACTION_STATE, header.to_ext(), body)
+        producer = choice(producers)
+
+        def on_reply(outcome: Outcome) -> None:
+            if isinstance(outcome, RemotingCommand) and outcome.code == ResponseCode.SUCCESS:
+                on_reached()
+
+        if self.clients.confirms_checks(group, producer):
+            producer.call(check, CHECK_CONFIRM_MS, on_reply)
+        else:
+            producer.oneway(check)
+            on_reached()

@@ -7,6 +7,7 @@ from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.consumer.renewal import Held
 from ledgermq.proxy.clients import Client, Handlers
 from ledgermq.proxy.messages import delivered
@@ -16,9 +17,9 @@ from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo,
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
-from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
-from ledgermq.remoting.headers.transaction import CheckTransactionStateRequest
+from ledgermq.remoting.headers.transaction import CHECK_CONFIRM_MS, CheckTransactionStateRequest
 from ledgermq.remoting.message import decode_record
 
 from .transactions import TransactionId
@@ -29,8 +30,10 @@ log = get_logger(__name__)
 _STACK_TRACE_S: Final = 2.0
 
 
-def check_transaction(client: Client, _connection: Connection, command: RemotingCommand) -> None:
-    """Pass a broker's transaction check (request 39) to the producer."""
+def check_transaction(
+    client: Client, _connection: Connection, command: RemotingCommand
+) -> HandlerResult:
+    """Pass a broker's transaction check (request 39) to the producer; respond once it arrives."""
     header = CheckTransactionStateRequest.of(command)
     message = decode_record(command.body)
     check = pb.TelemetryCommand()
@@ -42,8 +45,17 @@ def check_transaction(client: Client, _connection: Connection, command: Remoting
         message.msg_id,
     ).text()
     orphan.message.CopyFrom(delivered(message))
-    if not client.send_check(message.topic, check.SerializeToString()):
+    arrived = asyncio.Event()
+    if not client.send_check(message.topic, check.SerializeToString(), arrived.set):
         log.info("%s can no longer get transaction checks of %s", client.id, message.topic)
+    elif not command.is_oneway:
+        return _confirm(arrived)
+    return None
+
+
+async def _confirm(arrived: asyncio.Event) -> RemotingCommand:
+    await wait_up_to(CHECK_CONFIRM_MS / 1000, arrived.wait())
+    return response(ResponseCode.SUCCESS if arrived.is_set() else ResponseCode.SYSTEM_ERROR)
 
 
 async def running_info(

@@ -123,7 +123,10 @@ async def _deliverable(
 
 
 def _renew_after_arrival(call: Call, client: Client, receipts: Sequence[Receipt]) -> None:
-    """Renew messages once their response has arrived; else nobody would ever settle them."""
+    """Start to renew messages when the client confirms their response.
+
+    A client cannot settle the messages of a lost response, so renewals would keep them hidden.
+    """
     messages = [
         client.renewals.add(r.text(), r, r.handle.broker_name, r.handle.invisible_time)
         for r in receipts

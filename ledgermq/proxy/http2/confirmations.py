@@ -14,7 +14,7 @@ class Confirmations:
     """The unconfirmed responses of one connection; one PING is in flight at a time.
 
     Attributes:
-        is_implied: the peer would not acknowledge the PING, so a sent response counts as received.
+        is_implied: the peer may not acknowledge the PING, so a sent response counts as received.
     """
 
     def __init__(self) -> None:

@@ -24,7 +24,11 @@ class Settings(NamedTuple):
 
     @property
     def is_nginx(self) -> bool:
-        """Whether these are nginx's settings; it reads no further frame after a response."""
+        """Whether these are nginx's settings.
+
+        nginx 1.22 acknowledges a PING after a response only if it reads both together. If the PING
+        arrives later, nginx closes the connection instead, also with `keepalive`.
+        """
         return self.table_bytes == 0 and self.stream_window == frames.MAX_WINDOW
 
 

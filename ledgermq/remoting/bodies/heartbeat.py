@@ -69,6 +69,8 @@ class HeartbeatData(Body):
     Attributes:
         heartbeat_fingerprint: not 0 in the second form, which may omit subscriptions.
         without_sub: subscriptions are omitted; the broker keeps those that it has.
+        lmq_confirms_checks: ledgermq; the sender relays transaction checks, and responds to those
+            that reach the producer.
     """
 
     client_id: str = msgspec.field(name="clientID", default="")
@@ -76,6 +78,7 @@ class HeartbeatData(Body):
     consumer_data_set: list[ConsumerData] = []
     heartbeat_fingerprint: int = 0
     without_sub: bool = False
+    lmq_confirms_checks: bool | None = None
 
     @classmethod
     def adapt(cls, tree: object) -> object:

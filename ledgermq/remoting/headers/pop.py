@@ -6,7 +6,7 @@ from .base import Header, Int32, Int64
 
 # Source: KeyBuilder.POP_ORDER_REVIVE_QUEUE of RocketMQ.
 IN_ORDER: Final = 999
-# In the same place of a handle: the broker has understood `lmq_renewable` or `lmq_renewal`.
+# In the same place of a handle: the broker has understood `lmq_renewable`.
 RENEWABLE: Final = 1000
 
 

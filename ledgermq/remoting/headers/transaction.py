@@ -1,8 +1,13 @@
 """Headers for ending a transaction and checking its state at the producer."""
 
+from typing import Final
+
 import msgspec
 
 from .base import Header, Int32, Int64
+
+# A transaction check that mqproxy cannot confirm within this time does not count.
+CHECK_CONFIRM_MS: Final = 10_000
 
 
 class EndTransactionRequest(Header):
@@ -25,7 +30,10 @@ class EndTransactionRequest(Header):
 
 
 class CheckTransactionStateRequest(Header):
-    """Code 39, broker to producer, one-way; the body is the half message as a record."""
+    """Code 39, broker to producer, the body is the half message as a record.
+
+    It is one-way, except with `HeartbeatData.lmq_confirms_checks`.
+    """
 
     tran_state_table_offset: Int64
     commit_log_offset: Int64

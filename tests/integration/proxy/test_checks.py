@@ -1,4 +1,4 @@
-"""Brokers count each transaction check, so they know only the producers that one can reach."""
+"""Brokers know only the producers that a check can reach, and count only checks that arrive."""
 
 import pytest
 
@@ -34,3 +34,28 @@ async def test_a_producer_without_a_working_stream_is_unregistered(tmp_path, mon
         with endpoint.telemetry(PRODUCER):
             await registered(1)
         assert len(endpoint.app._clients.all()) == 1
+
+
+async def test_only_a_confirmed_check_counts(tmp_path):
+    async with Endpoint(tmp_path, transaction_timeout_ms=0) as endpoint:
+        await endpoint.create("T", "TRANSACTION")
+        leader = await endpoint.group.leader()
+        table = leader.delivery.transactions._open.by_key
+
+        async def check_on(stream, count):
+            await stream.command()
+            stream.confirms = False
+            await until(lambda: leader.clients.producer_connections("T"))
+            for _ in range(count):
+                await endpoint.send("T", kind=TRANSACTION)
+            for _ in range(count):
+                assert (await stream.command()).HasField("recover_orphaned_transaction_command")
+
+        with endpoint.telemetry(PRODUCER) as broken:
+            await check_on(broken, 1)
+        await until(lambda: not leader.clients.producer_connections("T"))
+        with endpoint.telemetry(PRODUCER) as stream:
+            await check_on(stream, 2)
+            assert [t.checks for t in table.values()] == [0, 0, 0]
+            stream.unconfirmed[-1]()
+            await until(lambda: sorted(t.checks for t in table.values()) == [0, 1, 1], 9)

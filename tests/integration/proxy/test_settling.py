@@ -10,6 +10,7 @@ from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.message import SysFlag
 from tests.integration.proxy.test_users import OPEN_BROKERS, PROXY, change, set_up
 from tests.support import until
+from tests.support.brokers import GROUP
 from tests.support.requests import send_request
 from tests.support.users import SHOP, create_user, put_rules, update_user
 from tests.unit.proxy.endpoint import Endpoint, FakeCall
@@ -68,6 +69,29 @@ async def test_a_renewal_does_not_postpone_a_retry_from_another_proxy(tmp_path, 
         await renew(one)
         assert not renewals(one)
         assert (await receive_one(other)).system_properties.delivery_attempt == 2
+
+
+async def test_a_lease_that_an_old_leader_has_changed_is_still_renewed(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T", ordered=True)
+        await endpoint.send("T")
+        await receive_one(endpoint)
+        (await popped(endpoint))._without_failure.clear()  # as after a note of 0.3.0
+        await renew(endpoint)
+        assert len(renewals(endpoint)) == 1
+
+
+async def test_the_log_names_the_messages_of_a_vanished_consumer(tmp_path, caplog):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        await endpoint.send("T")
+        await receive_one(endpoint)
+        client = endpoint.app._clients.all()[-1]
+        client._last_call_ms -= 91_000
+        endpoint.app._clients._drop_if_silent(client)
+        assert (
+            f"crash the consumer: mqadmin queryMsgByOffset -t T -b {GROUP} -i 0 -o 0" in caplog.text
+        )
 
 
 @each_order
