@@ -116,9 +116,9 @@ has() {
     for program in "$@"; do command -v "$program" >/dev/null 2>&1 || return; done
 }
 
-# Toxiproxy and the load generator of bench/ need it.
+# Whether Go is new enough for the programs of the tests, or can download a toolchain that is.
 has_go() {
-    go version 2>/dev/null | grep -Eq 'go(1\.(2[2-9]|[3-9][0-9])|[2-9])'
+    (cd tests/interop/go_grpc && go list -m) >/dev/null 2>&1
 }
 
 need_compiler() {
@@ -188,7 +188,7 @@ check() {
 }
 
 smoke() {
-    if need "Go 1.22 or newer" golang-go has_go; then
+    if need "Go 1.25, or 1.22 with GOTOOLCHAIN=auto" golang-go has_go; then
         in_background "$python" -m tests.chaos run --seed 0xC4A06 --faults 8
     fi
     need "a JDK with Maven" "default-jdk-headless maven" has javac mvn
@@ -256,7 +256,7 @@ esac
 cd "$root" || exit 1
 began_s=$(date +%s)
 # Go's installer uses this folder, and does not change the PATH.
-has_go || [ ! -d /usr/local/go/bin ] || PATH=/usr/local/go/bin:$PATH
+[ ! -d /usr/local/go/bin ] || (export GOTOOLCHAIN=local && has_go) || PATH=/usr/local/go/bin:$PATH
 ensure_venv "$extra"
 # Thousands of interpreters are started: each would compile everything again, half a second of work.
 unset PYTHONDONTWRITEBYTECODE
