@@ -3,6 +3,7 @@
     python -m tests.chaos run                          # two runs with all kinds of faults
     python -m tests.chaos run --seed 0x5f1c --faults 10
     python -m tests.chaos run --only "kill the leader" --faults 5
+    python -m tests.chaos run --grpc --seed 2          # also gRPC clients and two proxies
     python -m tests.chaos long                         # takes an hour
 
 The report is written to build/chaos: report.html for people, report.json for programs. The exit
@@ -21,6 +22,7 @@ from ledgermq.local.chaos.record import RunRecord
 from ledgermq.local.chaos.report import write_report
 
 from . import long_run, suite
+from .grpc_field import FAULTS
 
 OUT = click.option(
     "--out", type=click.Path(path_type=Path), default="build/chaos", show_default=True,
@@ -49,15 +51,16 @@ def main() -> None:
 )  # fmt: skip
 @click.option("--faults", default=suite.FAULTS, show_default=True, help="Number of faults per run.")
 @click.option(
-    "--only", multiple=True, type=click.Choice(sorted(KINDS)), metavar="FAULT",
+    "--only", multiple=True, type=click.Choice(sorted([*KINDS, *FAULTS])), metavar="FAULT",
     help="Kind of fault; may be repeated. An unknown one lists all.",
 )  # fmt: skip
+@click.option("--grpc", is_flag=True, help="Add gRPC clients, two proxies, and their faults.")
 @OUT
-def run(seeds: tuple[int, ...], faults: int, only: tuple[str, ...], out: Path) -> None:
+def run(seeds: tuple[int, ...], faults: int, only: tuple[str, ...], grpc: bool, out: Path) -> None:
     """Run these seeds; by default those of CI, with its minimums."""
-    plans = [suite.plan_of(s, faults, only or None, out) for s in seeds or suite.SEEDS]
+    plans = [suite.plan_of(s, faults, only or None, out, grpc=grpc) for s in seeds or suite.SEEDS]
     records = suite.carry_out(plans, click.echo)
-    is_whole = not seeds and not only and faults >= suite.FAULTS
+    is_whole = not (seeds or only or grpc) and faults >= suite.FAULTS
     _end(records, suite.breaches(records) if is_whole else suite.violations(records), out)
 
 

@@ -9,6 +9,7 @@ import asyncio
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.errors import ConnectError, LedgerMQError
 from ledgermq.client.routing.failure import classify_outcome
+from ledgermq.remoting.acl.credentials import find_credentials
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.client import RemotingClient
 from ledgermq.remoting.codes import RequestCode
@@ -26,7 +27,7 @@ _PAUSE_S, _PERIOD_S = 0.05, 0.2
 
 
 class Caller:
-    """A client with one connection per server.
+    """A client with one connection per server; it signs with the keys in the environment.
 
     Args:
         name_servers: "host:port;host:port".
@@ -34,7 +35,8 @@ class Caller:
 
     def __init__(self, name_servers: str) -> None:
         self._name_servers = name_servers.split(";")
-        self._client = RemotingClient()
+        keys = find_credentials()
+        self._client = RemotingClient(sign=keys.sign if keys else None)
         self._leader = ""
         self._search: asyncio.Task[None] | None = None
         self._look_after_s = 0.0

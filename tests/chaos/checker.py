@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Generic, NamedTuple, TypeVar
 
-from .history import Delayed, History, MaxSeen, Outcome, Queue, Send, Transaction
+from .history import Delayed, History, KeyedHistory, MaxSeen, Outcome, Queue, Send, Transaction
 
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
@@ -58,6 +58,16 @@ def check(history: History, *, lost_progress_ms: int) -> list[Violation]:
         "one_outcome": one_outcome,
         "open_transactions_end": open_transactions_end,
     }
+    return _violations(rules, history) + check_keyed(history.grpc)
+
+
+def check_keyed(history: KeyedHistory) -> list[Violation]:
+    """Return the violations of the rules for gRPC clients."""
+    rules = keyed_delivered, keys_in_order, hidden_within_lease, no_failure
+    return _violations({rule.__name__: rule for rule in rules}, history)
+
+
+def _violations(rules: Mapping[str, Callable[[T], Iterator[str]]], history: T) -> list[Violation]:
     return [
         Violation(name, text)
         for name, rule in rules.items()
@@ -278,6 +288,57 @@ def open_transactions_end(h: History) -> Iterator[str]:
     for sent in h.transactions:
         if sent.outcome is Outcome.OK and not sent.decisions:
             yield f"the producer of {sent.value!r} was never asked for its outcome"
+
+
+# --- gRPC clients -----------------------------------------------------------------------------
+
+
+def keyed_delivered(h: KeyedHistory) -> Iterator[str]:
+    """Every consumer group gets every acknowledged message."""
+    for group in h.handled:
+        for message in sorted(h.due - h.first_deliveries(group).keys()):
+            yield f"{message} was acknowledged and {group} never got it"
+
+
+def keys_in_order(h: KeyedHistory) -> Iterator[str]:
+    """An ordered group first gets a message after it has handled the earlier ones of its key."""
+    for group in h.ordered & h.handled.keys():
+        latest: dict[str, tuple[int, bool]] = {}
+        for (key, number), is_end in dict.fromkeys(event[:2] for event in h.handled[group][:]):
+            if key and (before := latest.get(key, (-1, False))) > (number, is_end):
+                yield f"{group} got {before[0]} of {key} before it had handled {number}"
+            latest[key] = number, is_end
+
+
+def hidden_within_lease(h: KeyedHistory) -> Iterator[str]:
+    """A message waits at most `hidden_ns` after its acknowledgement, and after each fault.
+
+    In an ordered group, it also waits for the message before it.
+    """
+    for group in h.handled:
+        delivered, previous = h.first_deliveries(group), dict[str, int]()
+        for message, since_ns in h.acked.copy().items():
+            until_ns = delivered.get(message, h.observed_ns)
+            if group in h.ordered:
+                since_ns = max(since_ns, previous.get(message.key, 0))  # noqa: PLW2901
+                previous[message.key] = until_ns
+            if (waited_ns := _longest_calm(h.outages, since_ns, until_ns)) > h.hidden_ns:
+                yield f"{message} was hidden from {group} for {waited_ns // MS} ms without a fault"
+
+
+def no_failure(h: KeyedHistory) -> Iterator[str]:
+    """No client gives up, and there is no dead letter, because no handler fails."""
+    yield from h.failures
+    yield from (f"{group} has dead letters" for group in h.dead_letters)
+
+
+def _longest_calm(outages: Iterable[tuple[int, int]], since_ns: int, until_ns: int) -> int:
+    """Return the length of the longest part of a period that has no outage."""
+    longest_ns = 0
+    for begun_ns, ended_ns in sorted(outages):
+        longest_ns = max(longest_ns, min(begun_ns, until_ns) - since_ns)
+        since_ns = max(since_ns, ended_ns)
+    return max(longest_ns, until_ns - since_ns)
 
 
 # --- inside -----------------------------------------------------------------------------------

@@ -34,8 +34,11 @@ transactionCheckMax=1000
 class Field(field.Field):
     """A group behind toxiproxy; its last broker has a small disk if this user can mount one."""
 
-    def __init__(self, folder: Path, server: ToxiproxyServer, *, size: int = 3) -> None:
-        super().__init__(folder, server, size=size, extra_conf=CONF)
+    def __init__(
+        self, folder: Path, server: ToxiproxyServer, *, size: int = 3, conf: str = ""
+    ) -> None:
+        super().__init__(folder, server, size=size, extra_conf=CONF + conf)
+        self.server = server
         for node in self.brokers:
             node.store.mkdir(parents=True)
             self.machine_of(node).write_bytes(LAYOUT.pack(0, 0))
@@ -80,10 +83,13 @@ class Field(field.Field):
 
 
 @contextmanager
-def running_field(folder: Path, size: int = 3) -> Iterator[Field]:
-    """Run toxiproxy, which Go builds once, and a group behind it."""
+def running_field(folder: Path, size: int = 3, conf: str = "") -> Iterator[Field]:
+    """Run toxiproxy, which Go builds once, and a group behind it; `conf`: further lines."""
     program = go.install(MODULE, VERSION, "server")
-    with ToxiproxyServer(program, folder) as server, Field(folder, server, size=size) as running:
+    with (
+        ToxiproxyServer(program, folder) as server,
+        Field(folder, server, size=size, conf=conf) as running,
+    ):
         yield running
 
 

@@ -1,89 +1,120 @@
-"""Two proxies and two broker groups with users; toxiproxy carries each connection to them.
+"""Two proxies in front of a cluster, and their faults; toxiproxy carries each connection.
 
-Clients connect by TLS to one link, which is an L4 balancer: it leads to one proxy at a time.
+Clients connect to one link, which is an L4 balancer: it leads to one proxy at a time.
 """
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Self
 
 from toxiproxy.api import APIConsumer
+from toxiproxy.proxy import Proxy
 
-from ledgermq.admin import mqadmin
-from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
-from tests.support import wait_until
+from ledgermq.local.chaos.toxiproxy import ToxiproxyServer, poisoned
 from tests.support.certificates import Authority
 from tests.support.cluster import CLUSTER_NAME, HOST, Cluster, Node
 from tests.support.ports import reserve_port
-from tests.support.users import SHOP, USER_KEYS
+from tests.support.users import USER_KEYS
 
-from .shop import toxiproxy
-
-LEASE_S = 8
-# Brokers register this address, at which toxiproxy listens on their ports.
-_ADVERTISED = "127.0.0.2"
-_PROXY_KEYS = {
-    **{key: value for key, value in USER_KEYS.items() if key != "initAuthenticationUser"},
+LEASE_S = 6
+LANGUAGES = ("go", "java", "python")
+_KEYS = {
     "rocketMQClusterName": CLUSTER_NAME,
     "defaultInvisibleTimeMills": str(LEASE_S * 1000),
+    "minInvisibleTimeMillsForRecv": str(LEASE_S * 1000),
     "renewAheadTimeMillis": str(LEASE_S * 500),
     "tls.enable": "false",  # not to brokers
 }
+_USER_KEYS = {key: value for key, value in USER_KEYS.items() if key != "initAuthenticationUser"}
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """Which official client a run has, and how it connects; `keys` are further keys of mqproxy."""
+
+    language: str = "go"
+    has_tls: bool = True
+    has_users: bool = True
+    keys: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    @classmethod
+    def of(cls, seed: int) -> Self:
+        """Six seeds in a row have each language with and without users and TLS."""
+        is_secure = seed // len(LANGUAGES) % 2 == 0
+        return cls(LANGUAGES[seed % len(LANGUAGES)], is_secure, is_secure)
 
 
 class GrpcField:
-    """The running processes; the environment must have the keys of the Super user.
+    """The proxies, which run within a `with` block.
 
     Attributes:
-        names: the name server and the proxies.
-        groups: the broker groups A and B, of one node each.
-        broker_links: toxiproxy's links to them.
-        client_link: its link from `endpoint` to the proxy `serving`.
+        broker_links: toxiproxy's links to the brokers; the caller may add further ones.
+        endpoint: the address of `client_link`, which leads to the proxy `serving`.
     """
 
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
-        links = stack.enter_context(ToxiproxyServer(toxiproxy(), folder))
-        self.names = Cluster(folder / "names", brokers=0)
-        stack.callback(self.names.stop, 0)
-        self.names.start()
-        self.groups: dict[str, Cluster] = {}
-        self.broker_links = []
-        for name in "AB":
-            conf = USER_KEYS | {"brokerName": name, "dLegerGroup": name, "brokerIP1": _ADVERTISED}
-            conf |= {"namesrvAddr": self.names.name_server}
-            group = Cluster(folder / name, brokers=1, name_servers=0, extra_conf=conf)
-            stack.callback(group.stop, 0)
-            self.groups[name], (node,) = group, group.nodes
-            self.broker_links.append(links.proxy(name, f"{_ADVERTISED}:{node.port}", node.address))
-            self.start_group(name)
-        self.authority = Authority(folder)
-        keys = self.authority.keys("enforcing", "proxy") | _PROXY_KEYS
-        self.serving, _ = (self.names.add_proxy(f"proxy{n}", **keys) for n in range(2))
+    def __init__(
+        self,
+        folder: Path,
+        setup: Setup,
+        links: ToxiproxyServer,
+        name_servers: str,
+        broker_links: Sequence[Proxy],
+    ) -> None:
+        self.folder, self.setup = folder, setup
+        self.name_servers, self.broker_links = name_servers, broker_links
+        folder.mkdir(exist_ok=True)
         self.endpoint = f"{HOST}:{reserve_port()}"
-        self.client_link = links.proxy("clients", self.endpoint, self.serving.address)
-        user, at = SHOP.access_key, f"-c {CLUSTER_NAME}"
-        self.mqadmin(f"createUser {at} -u {user} -p {SHOP.secret_key}")
-        self.mqadmin(f"createAcl {at} -s User:{user} -r Topic:*,Group:* -a Pub,Sub -d Allow")
+        self.authority = Authority(folder)
+        self._links = links
+        self._cluster = Cluster(folder, brokers=0, name_servers=0)
 
-    def mqadmin(self, line: str) -> None:
-        """Run a command, which must succeed."""
-        mqadmin.main([*line.split(), "-n", self.names.name_server], standalone_mode=False)
+    def __enter__(self) -> Self:
+        keys = self.authority.keys("enforcing", "proxy") if self.setup.has_tls else {}
+        keys |= _KEYS | {"namesrvAddr": self.name_servers} | dict(self.setup.keys)
+        keys |= _USER_KEYS if self.setup.has_users else {}
+        self.serving, _ = (self._cluster.add_proxy(f"proxy{n}", **keys) for n in range(2))
+        self.client_link = self._links.proxy("grpc", self.endpoint, self.serving.address)
+        return self
 
-    def start_group(self, name: str) -> None:
-        """Start a broker group, and wait for its leader."""
-        self.groups[name].spawn(self.groups[name].nodes[0])
-        wait_until(lambda: 0 in self.names.broker_ids(name), 60, f"the leader of {name}")
+    def __exit__(self, *_: object) -> None:
+        self._cluster.stop(grace_s=0)
 
     def fail_over(self) -> Node:
         """Lead the clients to the other proxy, which ends their connections; return the first."""
         first = self.serving
-        self.serving = next(proxy for proxy in self.names.proxies if proxy is not first)
-        APIConsumer.post("/proxies/clients", json={"upstream": self.serving.address})
+        self.serving = next(proxy for proxy in self._cluster.proxies if proxy is not first)
+        APIConsumer.post("/proxies/grpc", json={"upstream": self.serving.address})
         return first
 
+    # --- faults: each lasts while its block runs ------------------------------------------------
 
-@contextmanager
-def grpc_field(folder: Path) -> Iterator[GrpcField]:
-    """Run all processes while the block runs."""
-    with ExitStack() as stack:
-        yield GrpcField(folder, stack)
+    @contextmanager
+    def stop_proxy(self) -> Iterator[None]:
+        assert self._cluster.terminate(self.serving) == 0, self.serving.log_tail()
+        first = self.fail_over()
+        yield
+        self._cluster.restart(first)
+
+    @contextmanager
+    def kill_proxy(self) -> Iterator[None]:
+        assert self.serving.alive, self.serving.log_tail()
+        self._cluster.kill9(self.serving)
+        first = self.fail_over()
+        yield
+        self._cluster.restart(first)
+
+    def lose_responses_of_proxy(self) -> AbstractContextManager[object]:
+        return poisoned([self.client_link], "timeout", timeout=0)
+
+    def lose_responses_of_brokers(self) -> AbstractContextManager[object]:
+        return poisoned(self.broker_links, "timeout", timeout=0)
+
+
+FAULTS: dict[str, Callable[[GrpcField], AbstractContextManager[object]]] = {
+    "stop-proxy": GrpcField.stop_proxy,
+    "kill-proxy": GrpcField.kill_proxy,
+    "lose-proxy-responses": GrpcField.lose_responses_of_proxy,
+    "lose-broker-responses": GrpcField.lose_responses_of_brokers,
+}

@@ -151,6 +151,52 @@ class TopicMade:
     outcome: Outcome
 
 
+class Keyed(NamedTuple):
+    """A message of a gRPC producer; `number` rises with the sends, and the key "" has no order."""
+
+    key: str
+    number: int
+
+
+class Handling(NamedTuple):
+    """A consumer got a message, or (`is_end`) its handler returned."""
+
+    message: Keyed
+    is_end: bool
+    at_ns: int
+
+
+@dataclass(slots=True)
+class KeyedHistory:
+    """What gRPC clients have seen; they repeat a send until it succeeds, and know no offsets.
+
+    Attributes:
+        acked: the time of each message's acknowledgement.
+        failures: errors of sends that were given up, and of consumers that did not start.
+        due: the messages that every group must have by now.
+        handled: the events of each consumer group, in their order.
+        ordered: the groups that read in order.
+        dead_letters: the groups that have any.
+        outages: begin and end of each fault.
+        hidden_ns: the longest time that a message may wait without a fault.
+        observed_ns: the time up to which the events are recorded.
+    """
+
+    acked: dict[Keyed, int] = field(default_factory=dict)
+    failures: list[str] = field(default_factory=list)
+    due: set[Keyed] = field(default_factory=set)
+    handled: dict[str, list[Handling]] = field(default_factory=dict)
+    ordered: set[str] = field(default_factory=set)
+    dead_letters: list[str] = field(default_factory=list)
+    outages: list[tuple[int, int]] = field(default_factory=list)
+    hidden_ns: int = 0
+    observed_ns: int = 0
+
+    def first_deliveries(self, group: str) -> dict[Keyed, int]:
+        """Return when a group first got each message."""
+        return {event.message: event.at_ns for event in self.handled[group][::-1]}
+
+
 @dataclass(slots=True)
 class History:
     """The operations of one run, and the state of all nodes after the repair.
@@ -174,3 +220,4 @@ class History:
     delivered: dict[str, dict[Queue, set[int]]] = field(default_factory=dict)
     topics: dict[str, dict[str, int]] = field(default_factory=dict)
     replicas: dict[str, dict[Queue, list[tuple[int, str]]]] = field(default_factory=dict)
+    grpc: KeyedHistory = field(default_factory=KeyedHistory)

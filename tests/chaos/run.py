@@ -6,7 +6,7 @@ import pickle
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -21,6 +21,9 @@ from . import checker, faults_machine
 from .caller import Caller
 from .deferred import DECIDED, LATER
 from .field import Field, direct, running_field
+from .grpc_field import Setup
+from .grpc_load import GrpcLoad
+from .grpc_nemesis import GrpcNemesis, grpc_clients, users
 from .history import History, Outcome, Queue
 from .replicas import read_all, topics_of
 from .workload import QUEUES, READERS, TOPIC, Workload
@@ -50,6 +53,7 @@ class Plan:
         kinds: names of the faults; None: all that are possible.
         history_to: file for the pickled history if there are violations.
         pause_s: time between two sends of a producer.
+        grpc: the gRPC clients, if the run has any.
     """
 
     seed: int
@@ -60,6 +64,7 @@ class Plan:
     kinds: tuple[str, ...] | None = None
     history_to: Path | None = None
     pause_s: float = 0.01
+    grpc: Setup | None = None
 
 
 def run(
@@ -76,12 +81,18 @@ def run(
     # Hide the warnings of our consumer about lost connections, which are frequent here.
     logging.getLogger("ledgermq").setLevel(logging.ERROR)
     folder.mkdir(parents=True, exist_ok=True)
-    with running_field(folder, plan.brokers) as field:
+    with users(plan.grpc) as conf, running_field(folder, plan.brokers, conf) as field:
         again = f"make chaos SEED={plan.seed:#x}"
+        if plan.grpc:
+            again = f"python -m tests.chaos run --grpc --seed {plan.seed:#x} --faults {plan.faults}"
         record = RunRecord(plan.seed, tuple(field.names), time.monotonic_ns(), again=again)
         history = history or History()
         try:
-            asyncio.run(_run_clients_and_faults(plan, field, history, record, rng, tell))
+            with ExitStack() as stack:
+                load = None
+                if plan.grpc:
+                    load = stack.enter_context(grpc_clients(field, plan.grpc, history.grpc))
+                asyncio.run(_run_clients_and_faults(plan, field, history, record, rng, tell, load))
         except (AssertionError, TrialError) as e:
             # Without a recovery the replicas cannot be read, so the checker cannot run.
             record.violations.append(f"recovery: {e}")
@@ -103,12 +114,14 @@ async def _run_clients_and_faults(
     record: RunRecord,
     rng: Random,
     tell: Callable[[str], None],
+    load: GrpcLoad | None,
 ) -> None:
     clients = field.name_servers_for("clients")
     workload = Workload(
         history, record, field.addresses, clients, Random(rng.random()), plan.pause_s
     )
-    nemesis = Nemesis(field, rng, record, plan.kinds)
+    arguments = field, rng, record, plan.kinds
+    nemesis = GrpcNemesis(*arguments, load) if load else Nemesis(*arguments)
     async with asyncio.timeout(20):
         for topic in TOPICS:
             await until(lambda topic=topic: workload.make_topic(topic, QUEUES), 20, topic)
@@ -127,6 +140,9 @@ async def _run_clients_and_faults(
         history.clock_steps = [
             (f.begun_ns, f.healed_ns) for f in record.faults if f.kind == faults_machine.CLOCK_STEP
         ]
+        if load:
+            for step in (load.wait_for_sends, load.pause, load.drain):
+                await asyncio.to_thread(step)
         await _all_delivered(history)
     caller = Caller(clients)
     try:

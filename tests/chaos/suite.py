@@ -8,11 +8,14 @@ from ledgermq.local.chaos.faults import KINDS
 from ledgermq.local.chaos.record import RunRecord
 from tests.support.tracebacks import ServerLogs, unexpected
 
+from .grpc_field import Setup
 from .run import Plan, run
 
 # The odd seed has a group of five, which some partitions need.
 SEEDS = (0xC4A06, 0xC4A07)
 FAULTS = 32
+# Each official client with and without users and TLS.
+GRPC_SEEDS, GRPC_FAULTS = range(6), 16
 # Low enough for slow machines.
 LEAST_FAULTS, LEAST_ACKNOWLEDGED = 60, 10_000
 # The only traceback that a broker may log.
@@ -20,19 +23,27 @@ _DISK_FAULT = "this node stops: .*(Read-only file system|No space left)"
 
 
 def plan_of(
-    seed: int, faults: int = FAULTS, kinds: tuple[str, ...] | None = None, out: Path | None = None
+    seed: int,
+    faults: int = FAULTS,
+    kinds: tuple[str, ...] | None = None,
+    out: Path | None = None,
+    *,
+    grpc: bool = False,
 ) -> Plan:
     """Return the plan of a seed."""
     history_to = out and out / f"history-{seed:#x}.pickle"
     brokers = 5 if seed % 2 else 3
-    return Plan(seed, faults, brokers, LEAST_ACKNOWLEDGED // 2, kinds=kinds, history_to=history_to)
+    setup, least = Setup.of(seed) if grpc else None, LEAST_ACKNOWLEDGED // 2
+    return Plan(seed, faults, brokers, least, kinds=kinds, history_to=history_to, grpc=setup)
 
 
 def carry_out(plans: Iterable[Plan], tell: Callable[[str], None]) -> list[RunRecord]:
     """Execute plans one after the other."""
     records = []
     for plan in plans:
-        tell(f"seed {plan.seed:#x}, {plan.brokers} brokers")
+        tell(
+            f"seed {plan.seed:#x}, {plan.brokers} brokers" + (f", {plan.grpc}" if plan.grpc else "")
+        )
         with tempfile.TemporaryDirectory(prefix="chaos-") as folder:
             records.append(run(plan, Path(folder), tell))
             tracebacks = ServerLogs(Path(folder)).new_tracebacks()

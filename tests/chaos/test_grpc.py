@@ -1,139 +1,312 @@
-"""The official gRPC clients send and consume while proxies, links and a broker group fail.
+"""The official gRPC clients in situations that the seeded runs draw seldom or never.
 
-After each fault, a FIFO, a push and a simple consumer must have every message soon after its lease,
-the first with each key in order. The push consumers have no retries, and must have no dead letter.
+The checker of the chaos runs decides. `tests/mutants/40-proxy.toml` names the fix behind each test.
 """
 
+import asyncio
+import signal
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
-from itertools import count, islice
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from random import Random
 
 import pytest
 
-from ledgermq.local.chaos.toxiproxy import poisoned
-from tests.interop import jvm
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
 from tests.interop.conftest import unavailable
-from tests.interop.grpc_clients import grpc_client
-from tests.interop.java_client import Session
+from tests.interop.jvm import JavaMissingError
 from tests.interop.old_clients import ClientMissingError
-from tests.support.cluster import CLUSTER_NAME
-from tests.support.users import ROOT, SHOP
+from tests.support import go, wait_until
+from tests.support.cluster import Node
+from tests.support.releases import RELEASE_0_3_0, ReleaseLauncher, ReleaseMissingError
+from tests.support.requests import pull_request
+from tests.support.users import ROOT
 
-from .combined.load import KEYS, check_order
-from .grpc_field import GrpcField, grpc_field
+from .combined.site import Site
+from .grpc_field import LANGUAGES, LEASE_S, Setup
+from .grpc_load import AT, CREATE_GROUPS, HIDDEN_S, ROUTES_S, TOPIC, GrpcLoad
+from .history import Keyed, KeyedHistory
 
 pytestmark = pytest.mark.slow
 
-TOPIC = "Orders"
-# The step of each consumer group.
-CONSUMERS = {"fifo": "consume,pause=0.2", "push": "consume,pause=0.5", "simple": "receive"}
-KEY_COUNT, BATCH = 6, 36
-# A simple consumer's lease is 20 s, and a route that lacks a broker group lasts up to 30 s.
-ARRIVAL_S = 60
-LOSS_S = 1.5
+each_language = pytest.mark.parametrize("language", LANGUAGES)
+QUICK_CHECKS = {"transactionTimeOut": "3000", "transactionCheckInterval": "1000"}
 
 
-class Run:
-    """One client process with a producer and the three consumers."""
-
-    def __init__(self, field: GrpcField, client: Session) -> None:
-        self._field, self._client = field, client
-        self._numbers = count()
-        at = f"-c {CLUSTER_NAME}"
-        field.mqadmin(f"updateTopic {at} -t {TOPIC} -r 2 -w 2 -a +message.type=MIXED")
-        field.mqadmin(f"updateSubGroup {at} -g push -r 0")
-        field.mqadmin(f"updateSubGroup {at} -g simple")
-        # As if A had been added later.
-        field.mqadmin(f"updateSubGroup -b {field.names.broker_ids('B')[0]} -g fifo -o true -r 0")
-        for group, step in CONSUMERS.items():
-            client.run(f"{step},as={group},topic={TOPIC},group={group}")
-        with self._batch():
-            pass
-
-    def _finished(self, group: str, numbers: list[int]) -> list[int]:
-        events = self._client.report.of("received" if group == "simple" else "handled", group)
-        return [number for event in events if (number := int(event["body"])) in numbers]
-
-    @contextmanager
-    def _batch(self, kind: str = "fifo") -> Iterator[list[int]]:
-        """Run the block while messages are sent and handled; then check all of them."""
-        client, numbers = self._client, list(islice(self._numbers, BATCH))
-        label, bodies = f"send{numbers[0]}", " ".join(map(str, numbers))
-        options = f"kind={kind},groups={KEY_COUNT},pause=0.1,bodies={bodies}"
-        client.begin(f"send,as={label},topic={TOPIC},{options}")
-        client.until(lambda: self._finished("push", numbers), ARRIVAL_S, "a first message")
-        yield numbers
-        client.wait(label, 2 * ARRIVAL_S)
-        assert client.report.of("failed", label) == []
-
-        def have_all() -> bool:
-            return all(len(set(self._finished(group, numbers))) == BATCH for group in CONSUMERS)
-
-        client.until(have_all, ARRIVAL_S, f"the messages from {numbers[0]} on")
-        if kind == "fifo":
-            steps = [(KEYS[n % KEY_COUNT], n) for n in self._finished("fifo", numbers)]
-            check_order(set(steps), steps)
-        assert [g for g in CONSUMERS if self._field.names.route(f"%DLQ%{g}")] == [], "dead letters"
-
-    def stop_proxy(self) -> None:
-        field = self._field
-        with self._batch() as numbers:
-            assert field.names.terminate(field.serving) == 0
-            field.names.restart(field.fail_over())
-        for group in ("fifo", "push"):
-            assert sorted(self._finished(group, numbers)) == numbers, f"duplicates in {group}"
-
-    def kill_proxy(self) -> None:
-        field = self._field
-        with self._batch():
-            field.names.kill9(field.serving)
-            field.names.restart(field.fail_over())
-
-    def lose_responses_of_proxy(self) -> None:
-        with self._batch(), poisoned([self._field.client_link], "timeout", timeout=0):
-            time.sleep(LOSS_S)
-
-    def lose_responses_of_brokers(self) -> None:
-        with self._batch(), poisoned(self._field.broker_links, "timeout", timeout=0):
-            time.sleep(LOSS_S)
-
-    def kill_first_group(self) -> None:
-        group = self._field.groups["A"]
-        group.kill9(group.nodes[0])
-        with self._batch("normal"):
-            pass
-        self._field.start_group("A")
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    try:
+        go.go_tool()
+        ReleaseLauncher(RELEASE_0_3_0)
+    except (go.GoMissingError, ReleaseMissingError) as e:
+        unavailable(str(e))
+    site = Site(tmp_path, has_links=True)
+    try:
+        site.servers.start()
+        yield site
+    finally:
+        site.stop()
 
 
-FAULTS: list[Callable[[Run], None]] = [
-    Run.stop_proxy,
-    Run.kill_proxy,
-    Run.lose_responses_of_proxy,
-    Run.lose_responses_of_brokers,
-    Run.kill_first_group,
-]
+def set_up(
+    site: Site,
+    *nodes: int,
+    setup: Setup | None = None,
+    lines: Sequence[str] = CREATE_GROUPS,
+    keys: Mapping[str, str] | None = None,
+) -> GrpcLoad:
+    """Start broker groups with so many nodes and with `keys`, the proxies and an idle client."""
+    for count in nodes:
+        asyncio.run(site.add_group(count, keys))
+    try:
+        load = asyncio.run(site.add_grpc(setup or Setup()))
+    except (JavaMissingError, ClientMissingError) as e:
+        unavailable(str(e))
+    mqadmin(site, *lines)
+    return load
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize(("seed", "language"), list(enumerate(["go", "java", "python"])))
-def test_faults_cost_no_message_and_no_order(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, language: str
+def mqadmin(site: Site, *lines: str) -> None:
+    for line in lines:
+        asyncio.run(site.mqadmin(line))
+
+
+def send_some(load: GrpcLoad, batches: int = 1) -> None:
+    load.resume(batches)
+    load.wait_until_idle()
+
+
+def hold_messages(load: GrpcLoad, seconds: float, *groups: str) -> None:
+    """Let handlers get a batch of messages, which they keep for so long."""
+    load.consume(dict.fromkeys(groups, f"consume,pause={seconds}"))
+    send_some(load)
+    load.check()
+
+
+def sleep_until(load: GrpcLoad, seconds: float) -> None:
+    """Sleep until the first delivery is so old."""
+    time.sleep(max(load.history.handled["push"][0].at_ns / 1e9 + seconds - time.monotonic(), 0))
+
+
+def assert_handled_once(load: GrpcLoad) -> None:
+    time.sleep(2 * LEASE_S + 3)  # a message without an ack returns after its last renewal
+    for group in load.history.handled.keys() - {"simple"}:
+        deliveries = [event.message for event in load.history.handled[group] if not event.is_end]
+        assert sorted(deliveries) == sorted(load.history.acked), f"duplicates in {group}"
+    load.check()
+
+
+def test_a_stopped_proxy_causes_no_duplicate(site: Site) -> None:
+    load = set_up(site, 1)
+    hold_messages(load, 1.8 * LEASE_S, "push")
+    sleep_until(load, 0.9 * LEASE_S)  # after the first renewal
+    with load.field.stop_proxy():
+        assert_handled_once(load)
+
+
+@each_language
+def test_proxies_restart_under_load_without_a_duplicate(site: Site, language: str) -> None:
+    load = set_up(site, 1, 1, setup=Setup(language))
+    load.start()
+    load.suffer("stop-proxy")
+    load.suffer("stop-proxy")
+    load.pause()
+    assert_handled_once(load)
+
+
+@each_language
+def test_lost_responses_hide_no_message_and_make_no_dead_letter(site: Site, language: str) -> None:
+    load = set_up(site, 1, setup=Setup(language))
+    load.start()
+    load.pause()
+    time.sleep(1)  # every consumer has a long poll now
+    with load.outage(), load.field.lose_responses_of_proxy():
+        load.resume()
+        time.sleep(1.5)
+    load.wait_for_sends()
+    load.check()
+
+
+def test_a_killed_consumer_is_replaced(site: Site) -> None:
+    load = set_up(site, 1)
+    with GrpcLoad(load.field, KeyedHistory()) as killed:
+        killed.consume({"fifo": "consume,pause=600"})
+        send_some(load)
+        wait_until(lambda: killed.history.handled["fifo"], what="a delivery")
+    with load.outage(15):  # until its heartbeat is missed
+        load.consume()
+    load.check()
+
+
+def test_a_fifo_consumer_has_more_queues_than_calls(site: Site) -> None:
+    setup = Setup(keys={"grpcMaxConcurrentCallsPerConnection": "16"})
+    load = set_up(site, 1, setup=setup)
+    mqadmin(site, f"updateTopic {AT} -t {TOPIC} -r 40 -w 40")
+    send_some(load, 2)
+    with load.outage():
+        load.consume({"fifo": "consume"})
+    load.check()
+
+
+@pytest.mark.parametrize("at_first", ["missing", "created by a request"])
+def test_a_fifo_consumer_waits_for_the_broker_group_with_its_settings(
+    site: Site, at_first: str
 ) -> None:
-    monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", ROOT.access_key)
-    monkeypatch.setenv("LEDGERMQ_SECRET_KEY", ROOT.secret_key)
-    with grpc_field(tmp_path) as field, ExitStack() as stack:
-        trust = {"GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(field.authority.path)}
-        home = tmp_path / language
-        try:
-            client = stack.enter_context(
-                grpc_client(language, field.endpoint, home, tls=True, keys=SHOP, variables=trust)
-            )
-        except (jvm.JavaMissingError, ClientMissingError) as e:
-            unavailable(str(e))
-        run = Run(field, client)
-        for fault in Random(seed).sample(FAULTS, len(FAULTS)):
-            print(f"{time.strftime('%X')} {fault.__name__}")
-            fault(run)
+    load = set_up(site, 1, 1, lines=())
+    mqadmin(site, f"updateSubGroup -b {site.servers.broker_ids('G1')[0]} -g fifo -o true -r 0")
+    if at_first != "missing":
+        assert site.ask("G0", ROOT, pull_request(TOPIC, 0, consumer_group="fifo"))
+    send_some(load, 4)
+    (node,) = site.groups["G1"].nodes
+    with load.outage():
+        node.send(signal.SIGSTOP)
+        load.consume({"fifo": "consume,pause=0.2"})
+        time.sleep(6)
+        node.send(signal.SIGCONT)
+    load.check()
+
+
+@each_language
+def test_clients_continue_while_the_first_broker_group_is_down(site: Site, language: str) -> None:
+    load = set_up(site, 1, 1, setup=Setup(language))
+    load.start()
+    load.pause()
+    load.check()
+    with load.outage(ROUTES_S):
+        site.groups["G0"].stop(grace_s=0)
+    load.kind = "normal"
+    send_some(load, 6)
+    load.check()
+
+
+def test_new_proxies_serve_while_the_first_broker_group_is_silent(site: Site) -> None:
+    load = set_up(site, 1, 1)
+    (node,) = site.groups["G0"].nodes
+    with load.outage(ROUTES_S):
+        node.send(signal.SIGSTOP)
+        load.consume({"push": "consume"})
+        load.kind = "normal"
+        load.resume()
+        load.wait_for_sends(1)
+        wait_until(lambda: load.history.handled["push"], HIDDEN_S, "a delivery")
+        node.send(signal.SIGCONT)
+    load.check()
+
+
+def test_a_new_consumer_gets_new_settings(site: Site) -> None:
+    load = set_up(site, 1, lines=())
+    send_some(load, 4)
+    mqadmin(site, f"updateTopic {AT} -t Other")
+    load.client.run("consume,as=early,topic=Other,group=fifo")  # the proxy caches the settings
+    ordered = SubscriptionGroupConfig(group_name="fifo", consume_message_orderly=True).encode()
+    assert site.ask(
+        "G0", ROOT, request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, body=ordered)
+    )
+    load.consume({"fifo": "consume,pause=0.2"})
+    load.check()
+
+
+def test_the_first_proxy_does_not_postpone_a_retry(site: Site) -> None:
+    """The handler fails after its connection has moved; the first proxy still renews."""
+    policy = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[7000]}}'
+    load = set_up(site, 1, lines=[f"updateSubGroup {AT} -g retry -p {policy}"])
+    client = load.client
+    client.run(f"send,as=one,topic={TOPIC},kind=normal,bodies=refused")
+    client.run(f"consume,as=retry,topic={TOPIC},group=retry,pause=2.5")
+    client.until(lambda: client.report.of("received", "retry"), HIDDEN_S, "the delivery")
+    time.sleep(0.5)  # for its confirmation
+    load.field.fail_over()
+    client.until(lambda: len(client.report.of("received", "retry")) == 2, 2 + 7 + 5, "the retry")
+
+
+def test_a_simple_consumer_does_not_wait_at_an_empty_broker_group(site: Site) -> None:
+    """Its polls last 5 s, and all messages have one key."""
+    load = set_up(site, 1, 1)
+    load.key_count = 1
+    load.client.run(f"send,as=first,topic={TOPIC},kind=normal,bodies=_0")
+    load.consume({"simple": "receive"})
+    wait_until(lambda: load.history.handled["simple"], HIDDEN_S, "a delivery")
+    load.history.hidden_ns = 3 * 10**9
+    send_some(load, 40)
+    load.check()
+
+
+def lose_checks(load: GrpcLoad, fault: str) -> None:
+    """Let the checks of two open transactions reach no producer; a new one must commit both."""
+    load.client.run(f"send,as=open,topic={TOPIC},kind=open,bodies=_0 _1")
+    if fault == "reset":
+        load.field.fail_over()
+    with load.field.lose_responses_of_proxy():
+        time.sleep(10)
+    with GrpcLoad(load.field, KeyedHistory()) as other:
+        other.consume({"push": "consume"})
+        send_some(other)
+        both, delivered = {Keyed("", 0), Keyed("", 1)}, other.history.first_deliveries
+        wait_until(lambda: both <= delivered("push").keys(), HIDDEN_S, "the commits")
+
+
+@pytest.mark.parametrize("fault", ["reset", "silent"])
+def test_checks_that_reach_no_producer_cost_no_transaction(site: Site, fault: str) -> None:
+    lose_checks(set_up(site, 1, keys=QUICK_CHECKS | {"transactionCheckMax": "1"}), fault)
+
+
+@pytest.mark.parametrize("fault", ["reset", "silent"])
+def test_an_old_leader_spends_no_checks_on_a_lost_producer(site: Site, fault: str) -> None:
+    """It counts those that it sends until the proxy unregisters the producer."""
+    load = set_up(site, 1, keys=QUICK_CHECKS | {"transactionCheckMax": "4"})
+    downgrade(site, site.leader("G0"))
+    lose_checks(load, fault)
+
+
+def downgrade(site: Site, node: Node) -> None:
+    """Restart a node of G0 with release 0.3.0."""
+    group = site.groups["G0"]
+    group.terminate(node)
+    launcher, group.launcher = group.launcher, ReleaseLauncher(RELEASE_0_3_0)
+    asyncio.run(site.start("G0"))
+    group.launcher = launcher
+
+
+def with_old_member(site: Site) -> tuple[GrpcLoad, Node, Node]:
+    """Return a load, the leader, and a member of 0.3.0, which counts the end of a lease."""
+    load = set_up(site, 3, lines=[line.removesuffix(" -r 0") for line in CREATE_GROUPS])
+    new = site.leader("G0")
+    old = next(node for node in site.groups["G0"].nodes if node is not new)
+    downgrade(site, old)
+    return load, new, old
+
+
+def hand_over(site: Site, node: Node) -> None:
+    mqadmin(site, f"transferLeader -b G0 -i {node.name}")
+    asyncio.run(site.registered())
+    assert site.leader("G0") is node
+
+
+def test_any_proxy_settles_a_message_that_an_old_leader_has_renewed(site: Site) -> None:
+    load, new, old = with_old_member(site)
+    load.key_count = 1
+    hold_messages(load, 5 * LEASE_S, "push", "fifo")
+    hand_over(site, old)
+    sleep_until(load, 2.5 * LEASE_S)
+    hand_over(site, new)
+    sleep_until(load, 4.3 * LEASE_S)
+    with load.field.stop_proxy():
+        assert_handled_once(load)
+
+
+@pytest.mark.timeout(300)
+def test_old_and_new_leaders_alternate_under_load(site: Site) -> None:
+    load, new, old = with_old_member(site)
+    load.start()
+    for fault in ("lose-proxy-responses", "stop-proxy"):
+        with load.outage():
+            hand_over(site, old)
+        load.suffer(fault)
+        with load.outage():
+            if fault == "stop-proxy":
+                site.groups["G0"].kill9(old)
+            else:
+                hand_over(site, new)
+        load.wait_for_sends()
+        load.check()

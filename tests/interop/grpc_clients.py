@@ -9,6 +9,7 @@ A step is a line `NAME,as=LABEL,topic=T,key=value,…`:
 - `consume`: a push consumer of a `group`, with a `tag` or an `sql` filter, whose listener takes
   `pause` seconds.
 - `receive`: a simple consumer of a `group`; Python's asks for `batch` messages at a time.
+  Except in Node.js, `invisible` replaces the invisible time of 20 s.
 - Python only: `stream` sends FIFO messages in `groups` groups, with the event `acked` for each;
   `suspend` blocks the listeners of push consumers until `resume`.
 

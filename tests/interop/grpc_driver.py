@@ -9,7 +9,8 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from rocketmq import (
@@ -96,23 +97,34 @@ def consume(
     return consumer
 
 
-def receive(label: str, topic: str, group: str, batch: str = "16") -> SimpleConsumer:
+def receive(
+    label: str, topic: str, group: str, batch: str = "16", invisible: str = "20"
+) -> SimpleConsumer:
     """Consume until the process ends, with a simple consumer."""
     wanted = {topic: FilterExpression()}
     consumer = SimpleConsumer(CONFIGURATION, group, wanted, await_duration=5, **TLS)
     consumer.startup()
-    threading.Thread(target=receive_all, args=(consumer, label, int(batch)), daemon=True).start()
+    arguments = consumer, label, int(batch), int(invisible)
+    threading.Thread(target=receive_all, args=arguments, daemon=True).start()
     return consumer
 
 
-def receive_all(consumer: SimpleConsumer, label: str, batch: int) -> None:
+def receive_all(consumer: SimpleConsumer, label: str, batch: int, invisible_s: int) -> None:
     while True:
-        try:
-            for message in consumer.receive(batch, 20) or []:
-                take(consumer, label, message)
-        except Exception as e:  # noqa: BLE001 - the test names it
-            report("error", label, error=repr(e))
-            time.sleep(0.2)
+        with going_on(label):
+            for message in consumer.receive(batch, invisible_s) or []:
+                with going_on(label):
+                    take(consumer, label, message)
+
+
+@contextmanager
+def going_on(label: str) -> Iterator[None]:
+    """Report an error of the block, and pause."""
+    try:
+        yield
+    except Exception as e:  # noqa: BLE001 - the test names it
+        report("error", label, error=repr(e))
+        time.sleep(0.2)
 
 
 def take(consumer: SimpleConsumer, label: str, message: Message) -> None:

@@ -30,6 +30,7 @@ _ALONE = {"tests/interop/test_java_failover.py", "tests/chaos/test_silent_hosts.
 _SPLIT = {
     "tests/drill/kubernetes/test_pods.py": 3,
     "tests/chaos/test_payments.py": 3,
+    "tests/chaos/test_grpc.py": 3,
     "tests/chaos/test_orders.py": 2,
     "tests/drill/test_celery_control.py": 2,
     "tests/drill/test_released_programs.py": 2,
@@ -38,6 +39,7 @@ _SPLIT = {
 # Only the mutants need this file; the job sim/fixed has its seeds.
 _WITHOUT_JOB = "tests/sim/group/test_clients.py"
 
+_GRPC_TOOLS = ["go", "javac", "mvn"]
 _PURE = {"LEDGERMQ_PURE": "1"}
 _NO_PROCESSES = " and ".join(f"not {mark}" for mark in PROCESS_MARKS)
 
@@ -103,7 +105,13 @@ def _faults(sources: Sources) -> Iterator[Job]:
     yield Job(f"faults/{len(suite.SEEDS)}-runs", command, Load.WAITS, inputs, needs=["go"])
     outages = _python("tests.chaos", "long", "--faults", 0, "--trials", long_run.LEAST_TRIALS)
     yield Job("faults/outages", outages, Load.ALONE, inputs, needs=["go"])
+    for seed in suite.GRPC_SEEDS:
+        options = "--grpc", "--seed", str(seed), "--faults", str(suite.GRPC_FAULTS)
+        grpc = [*command, *options, "--out", f"build/chaos/grpc-{seed}"]
+        yield Job(f"faults/grpc-{seed}", grpc, Load.ALONE, inputs, needs=_GRPC_TOOLS)
     module = "tests.chaos.combined"
+    command = _python(module, "--grpc", "--seeds", len(suite.GRPC_SEEDS), "--jobs", 3)
+    yield Job("combined/grpc", command, Load.ALONE, sources.checkout(module), needs=_GRPC_TOOLS)
     for first in COMBINED_SEEDS[::COMBINED_SEEDS_PER_JOB]:
         command = _python(module, "--first", first, "--seeds", COMBINED_SEEDS_PER_JOB)
         yield Job(f"combined/{first:02}", command, Load.ALONE, sources.checkout(module))

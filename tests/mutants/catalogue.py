@@ -25,6 +25,7 @@ class Mutant:
         new: what the mutant has instead.
         tests: pytest arguments, the cheapest first.
         pure: it changes a function that has a compiled twin, so its tests run in pure Python.
+        is_run: its tests are runs with real processes, and no other test may stand in for them.
     """
 
     name: str
@@ -34,6 +35,7 @@ class Mutant:
     new: str
     tests: tuple[str, ...]
     pure: bool = False
+    is_run: bool = False
 
     def applied(self, text: str) -> str:
         """The source with the change; CatalogueError when it does not fit or is no program."""
@@ -54,15 +56,22 @@ class Mutant:
 
 
 def load(files: str = "*") -> list[Mutant]:
-    """Return the mutants of the TOML files whose names match, in their order."""
+    """Return the mutants of the TOML files whose names match, in their order.
+
+    An entry with `runs` gives a second mutant, which these must catch.
+    """
     mutants = [
         Mutant(
-            **{key: entry[key] for key in ("name", "why", "file", "old", "new")},
-            tests=tuple(entry["tests"]),
+            entry["name"] + suffix,
+            **{key: entry[key] for key in ("why", "file", "old", "new")},
+            tests=tuple(entry[tests]),
             pure=entry.get("pure", False),
+            is_run=bool(suffix),
         )
         for path in sorted(FOLDER.glob(f"{files}.toml"))
         for entry in tomllib.loads(path.read_text())["mutant"]
+        for tests, suffix in (("tests", ""), ("runs", " (run)"))
+        if not suffix or tests in entry
     ]
     twice = [name for name, count in Counter(m.name for m in mutants).items() if count > 1]
     if twice:

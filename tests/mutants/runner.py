@@ -10,13 +10,16 @@ from enum import Enum
 from pathlib import Path
 from queue import SimpleQueue
 
+from tests.support.releases import RELEASE_0_3_0, ReleaseLauncher
+
 from .catalogue import CatalogueError, Mutant
 from .tree import Failure, Tree
 
 WORKERS = 2
 NAMED_LIMIT_S = 90
 WIDE_LIMIT_S = 240
-BASELINE_LIMIT_S = 300
+RUN_LIMIT_S = 240
+BASELINE_LIMIT_S = 480
 
 # The tests to run when none of the named ones fails.
 WIDE = {
@@ -67,6 +70,8 @@ def run(mutants: list[Mutant], root: Path, tell: Callable[[Outcome], None]) -> l
     Raises:
         CatalogueError: a named test fails without any mutant.
     """
+    if any(mutant.is_run for mutant in mutants):
+        ReleaseLauncher(RELEASE_0_3_0)  # fills the cache, because the copies have no history
     with ExitStack() as opened:
         trees: SimpleQueue[Tree] = SimpleQueue()
         for _ in range(WORKERS):
@@ -115,14 +120,19 @@ def _judge(mutant: Mutant, tree: Tree) -> Outcome:
     start_s = time.monotonic()
     text = mutant.applied((tree.folder / mutant.file).read_text())
     with tree.changed(mutant.file, text):
-        found = tree.run(mutant.tests, NAMED_LIMIT_S, pure=mutant.pure)
+        limit_s = RUN_LIMIT_S if mutant.is_run else NAMED_LIMIT_S
+        found = tree.run(mutant.tests, limit_s, pure=mutant.pure)
         named = found is not None
-        if found is None:
+        if found is None and not mutant.is_run:
             found = tree.run(wide_tests(mutant.file, tree.folder), WIDE_LIMIT_S, pure=mutant.pure)
-    if found is None or (not named and not found.test):
-        # The wider set may take too long without any mutant.
+    if found is None or (not found.test and (mutant.is_run or not named)):
+        # A run or the wider set may take too long without any mutant.
         state, error = State.SURVIVED, ""
-        by = "no test noticed" if found is None else f"the wider set {found.error}"
+        by = (
+            "no test noticed"
+            if found is None
+            else f"{'the run' if named else 'the wider set'} {found.error}"
+        )
     else:
         state, by, error = State.CAUGHT, found.test or found.error, found.error
         if found.error.startswith(_NO_PROGRAM):

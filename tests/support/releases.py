@@ -14,6 +14,7 @@ from tests.support.cluster import ROOT, Node, PythonLauncher
 
 # The commits of all releases, oldest first; CONTRIBUTING.md, "A release".
 RELEASES = ("8ef67c92", "c2f87615", "b96b76e8", "8981730f", "ea18987e", "dcebe815")
+RELEASE_0_3_0 = RELEASES[5]
 
 
 class ReleaseMissingError(Exception):

@@ -18,7 +18,7 @@ from tests.support.tracebacks import ServerLogs
 from .run import OPERATIONS, Run
 
 
-def _passes(seed: int, steps: int, without: tuple[str, ...]) -> bool:
+def _passes(seed: int, steps: int, without: tuple[str, ...], grpc: bool) -> bool:
     """Run a seed; the folder of a failed one is kept, with all logs."""
     folder, began_s = Path(tempfile.mkdtemp(prefix=f"combined-{seed}-")), time.monotonic()
     line = "%(asctime)s %(levelname)s %(name)s %(message)s"
@@ -32,7 +32,7 @@ def _passes(seed: int, steps: int, without: tuple[str, ...]) -> bool:
         logging.getLogger(__name__).info("%s", text)
 
     try:
-        asyncio.run(Run(seed, folder, report).run(steps, without))
+        asyncio.run(Run(seed, folder, report, grpc=grpc).run(steps, without))
         tracebacks = ServerLogs(folder).new_tracebacks()
         assert not tracebacks, tracebacks[0]
     except Exception as e:  # noqa: BLE001 (the other seeds continue)
@@ -50,9 +50,12 @@ def _passes(seed: int, steps: int, without: tuple[str, ...]) -> bool:
 @click.option("--steps", default=6, show_default=True, help="Operations of each seed.")
 @click.option("--jobs", default=4, show_default=True, help="Seeds at a time; they mostly wait.")
 @click.option("--without", multiple=True, type=click.Choice(list(OPERATIONS)), help="Omit this.")
-def main(first: int, seeds: int, steps: int, jobs: int, without: tuple[str, ...]) -> None:
+@click.option("--grpc", is_flag=True, help="Add gRPC clients, two proxies, and their faults.")
+def main(
+    *, first: int, seeds: int, steps: int, jobs: int, without: tuple[str, ...], grpc: bool
+) -> None:
     with ProcessPoolExecutor(jobs) as pool:
-        run = partial(_passes, steps=steps, without=without)
+        run = partial(_passes, steps=steps, without=without, grpc=grpc)
         passed = sum(pool.map(run, range(first, first + seeds)))
     click.echo(f"{passed} of {seeds} seeds passed")
     sys.exit(passed < seeds)

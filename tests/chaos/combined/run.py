@@ -1,13 +1,17 @@
 """One run: a seed draws operations; after each, loss, order, access and progress are checked."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.remoting.codes import ResponseCode
-from tests.support.cluster import CLUSTER_NAME
+from tests.chaos import grpc_load
+from tests.chaos.grpc_field import FAULTS, Setup
+from tests.chaos.grpc_load import AT, CREATE_GROUPS, ROUTES_S, GrpcLoad
 from tests.support.requests import send_request
 from tests.support.users import ROOT
 
@@ -15,17 +19,23 @@ from .load import TOPIC, Load
 from .site import Site, ViolationError, eventually
 from .users import Users
 
-AT = f"-c {CLUSTER_NAME}"
 _MAX_GROUPS = 3
 
 
 class Run:
-    """The operations of one seed; each leaves all groups running."""
+    """The operations of one seed; each leaves all groups running.
 
-    def __init__(self, seed: int, folder: Path, report: Callable[[str], None]) -> None:
+    With `grpc` the run also has gRPC clients, and a fault of theirs follows each operation.
+    """
+
+    def __init__(
+        self, seed: int, folder: Path, report: Callable[[str], None], *, grpc: bool = False
+    ) -> None:
         self._rng = Random(seed)
         self._report = report
-        self._site = Site(folder)
+        self._site = Site(folder, has_links=grpc)
+        self._setup = replace(Setup.of(seed), has_users=True) if grpc else None
+        self._grpc: GrpcLoad | None = None
         self._users = Users(self._site, self._rng)
         self._load = Load(self._site.servers.name_server, "app", "app-password")
         self._restored: set[str] = set()
@@ -39,11 +49,15 @@ class Run:
             async with self._load.running():
                 await self._load.wait_for_sends()
                 for name in plan:
-                    await self._step(name)
+                    with self._grpc.outage(ROUTES_S) if self._grpc else nullcontext():
+                        await self._step(name)
+                    if self._grpc:
+                        await asyncio.to_thread(self._disturb, self._grpc)
                 await self._load.drain()
         finally:
             self._site.stop()
-        self._report(f"{len(self._load.acked)} messages arrived in order")
+        more = f", and {len(self._grpc.history.due)} of {self._setup}" if self._grpc else ""
+        self._report(f"{len(self._load.acked)} messages arrived in order{more}")
 
     async def _set_up(self) -> None:
         site = self._site
@@ -54,6 +68,28 @@ class Run:
         await site.mqadmin(f"createAcl {AT} -s User:app -r Topic:*,Group:* -a Pub,Sub -d Allow")
         await self._users.create()
         await self._create_topic()
+        if self._setup:
+            self._grpc = await site.add_grpc(self._setup)
+            for line in CREATE_GROUPS:
+                await site.mqadmin(line)
+            await asyncio.to_thread(self._grpc.start)
+
+    def _disturb(self, load: GrpcLoad) -> None:
+        self._report(name := self._rng.choice(list(FAULTS)))
+        load.wait_for_sends()
+        load.suffer(name, self._rng.uniform(0.5, 2.5))
+
+    @asynccontextmanager
+    async def _drained(self) -> AsyncIterator[None]:
+        """Let all consumers have all messages, and send none, while the block runs."""
+        async with self._load.without_sends():
+            await self._load.drain()
+            if self._grpc:
+                await asyncio.to_thread(self._grpc.pause)
+                await asyncio.to_thread(self._grpc.check)
+            yield
+            if self._grpc:
+                self._grpc.resume()
 
     async def _create_topic(self) -> None:
         where = self._rng.choice([AT, AT, f"-b {self._group()}"])
@@ -89,7 +125,9 @@ class Run:
             list(self._site.groups), self._rng.randint(1, len(self._site.groups))
         )
         queues = self._rng.randint(1, 5)
-        await self._site.mqadmin(f"spreadTopic -t {TOPIC} -b {','.join(groups)} -w {queues} --yes")
+        where = f"-b {','.join(groups)} -w {queues}"
+        for topic in (TOPIC, grpc_load.TOPIC) if self._grpc else (TOPIC,):
+            await self._site.mqadmin(f"spreadTopic -t {topic} {where} --yes")
 
     async def retire(self) -> None:
         site, name = self._site, self._group()
@@ -112,8 +150,7 @@ class Run:
         until_ms = wall_ms()
         await self._users.change()
         await load.wait_for_sends()
-        async with load.without_sends():
-            await load.drain()
+        async with self._drained():
             await site.restore(name, until_ms)
 
     async def replace_member(self) -> None:
@@ -123,7 +160,8 @@ class Run:
         old = self._rng.choice(group.nodes)
         if len(group.nodes) > 1 and self._rng.random() < 0.5:
             group.kill9(old)
-        _, peer = group.add(f"n{max(int(node.name[1:]) for node in group.nodes) + 1}")
+        new, peer = group.add(f"n{max(int(node.name[1:]) for node in group.nodes) + 1}")
+        site.link(new)
         line = f"replacePeer -b {name} -i {old.name} -p {peer} --yes"
         # A group of one has two voters for a moment, so its node needs the longer dLegerPeers.
         advice = "restart one node at a time" if len(group.nodes) == 2 else None
@@ -139,10 +177,12 @@ class Run:
         await self._users.change()
 
     async def recreate_topic(self) -> None:
-        async with self._load.without_sends():
-            await self._load.drain()
+        async with self._drained():
             await self._site.mqadmin(f"deleteTopic {AT} -t {TOPIC} --yes")
             await self._create_topic()
+            if self._grpc:
+                await self._site.mqadmin(f"deleteTopic {AT} -t {grpc_load.TOPIC} --yes")
+                await self._site.mqadmin(grpc_load.CREATE_TOPIC)
 
     async def restore_topic(self) -> None:
         """Delete the topic with its backlog, and restore it while delays and commits arrive."""

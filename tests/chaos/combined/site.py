@@ -4,19 +4,28 @@ import asyncio
 import os
 import shutil
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from toxiproxy.proxy import Proxy
+
+from ledgermq.local.chaos.toxiproxy import ToxiproxyServer
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
+from tests.chaos.grpc_field import GrpcField, Setup
+from tests.chaos.grpc_load import CREATE_TOPIC, CREATE_USER, GrpcLoad
+from tests.chaos.history import KeyedHistory
+from tests.chaos.shop import toxiproxy
 from tests.support.cluster import ROOT as CHECKOUT
 from tests.support.cluster import Cluster, Node, ask
 from tests.support.users import ROOT, USER_KEYS
 
 # Nothing in a correct run takes half as long, even on a busy machine.
 PATIENCE_S = 120
+# With links, brokers register this host, at which toxiproxy listens on their ports.
+_LINKED_HOST = "127.0.0.2"
 
 
 class ViolationError(AssertionError):
@@ -40,24 +49,53 @@ async def eventually(
 class Site:
     """Starts and stops processes, and types the operator's commands.
 
+    Args:
+        has_links: toxiproxy carries the connections to the brokers, as `add_grpc` needs it.
+
     Attributes:
         groups: the broker groups that are not retired, by name.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, has_links: bool = False) -> None:
         self.folder = folder
         self.servers = Cluster(folder / "names", brokers=0, name_servers=2)
         self.groups: dict[str, Cluster] = {}
         self._added = 0
         (folder / "archive").mkdir()
+        self._stack = ExitStack()
+        self._broker_links: list[Proxy] = []
+        self._links = None
+        if has_links:
+            self._links = self._stack.enter_context(ToxiproxyServer(toxiproxy(), folder))
 
     def stop(self) -> None:
         """Kill all processes."""
-        for cluster in (*self.groups.values(), self.servers):
-            cluster.stop(grace_s=0)
+        with self._stack:
+            for cluster in (*self.groups.values(), self.servers):
+                cluster.stop(grace_s=0)
 
-    async def add_group(self, nodes: int) -> str:
-        """Start a new broker group; return its name."""
+    async def add_grpc(self, setup: Setup) -> GrpcLoad:
+        """Create the user and the topic of gRPC clients, and start the proxies and the client."""
+        assert self._links
+        for line in (*CREATE_USER, CREATE_TOPIC):
+            await self.mqadmin(line)
+        names = self.servers.name_server
+        field = GrpcField(self.folder / "grpc", setup, self._links, names, self._broker_links)
+        await asyncio.to_thread(self._stack.enter_context, field)
+        load = GrpcLoad(field, KeyedHistory())
+        return await asyncio.to_thread(self._stack.enter_context, load)
+
+    def link(self, node: Node) -> None:
+        """Give a new node its link, if the site has links."""
+        if self._links:
+            link = self._links.proxy(str(node.port), self._listed(node), node.address)
+            self._broker_links.append(link)
+
+    def _listed(self, node: Node) -> str:
+        return f"{_LINKED_HOST}:{node.port}" if self._links else node.address
+
+    async def add_group(self, nodes: int, keys: Mapping[str, str] | None = None) -> str:
+        """Start a new broker group, with further `keys` in its configuration; return its name."""
         name, self._added = f"G{self._added}", self._added + 1
         conf = USER_KEYS | {
             "brokerName": name,
@@ -66,10 +104,14 @@ class Site:
             "mappedFileSizeCommitLog": str(8 << 20),
             "tieredStoreFilePath": str(self.folder / "archive"),
             "tieredStoreGroupCommitTimeout": "1000",
+            **({"brokerIP1": _LINKED_HOST} if self._links else {}),
+            **(keys or {}),
         }
         self.groups[name] = Cluster(
             self.folder / name, brokers=nodes, name_servers=0, extra_conf=conf
         )
+        for node in self.groups[name].nodes:
+            self.link(node)
         await self.start(name)
         return name
 
@@ -90,7 +132,7 @@ class Site:
             for server in (s for s in self.servers.name_servers if s.alive):
                 for name, group in self.groups.items():
                     ids = self.servers.broker_ids(name, server)
-                    running = {node.address for node in group.nodes if node.alive}
+                    running = {self._listed(node) for node in group.nodes if node.alive}
                     if set(ids.values()) != running or (running and 0 not in ids):
                         return f"{server.name} lists {ids} for {name}, whose nodes are {running}"
             return ""
@@ -100,7 +142,7 @@ class Site:
     def leader(self, name: str) -> Node:
         """Return the leader of a group that is `registered`."""
         address = self.servers.broker_ids(name)[0]
-        return next(node for node in self.groups[name].nodes if node.address == address)
+        return next(node for node in self.groups[name].nodes if self._listed(node) == address)
 
     def ask(self, name: str, keys: Credentials, command: RemotingCommand) -> RemotingCommand | None:
         """Send a signed request to a group's leader; None if there is none, or no response."""

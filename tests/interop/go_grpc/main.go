@@ -101,9 +101,13 @@ func receive(s step) error {
 	if err != nil {
 		return err
 	}
+	invisible, err := time.ParseDuration(s["invisible"] + "s")
+	if err != nil {
+		return err
+	}
 	go func() {
 		for {
-			messages, err := consumer.Receive(ctx, 16, 20*time.Second)
+			messages, err := consumer.Receive(ctx, 16, invisible)
 			if status, ok := rmq.AsErrRpcStatus(err); err != nil && !(ok && status.GetCode() == 40401) {
 				s.retryAfter(err)
 			}
@@ -205,7 +209,7 @@ func main() {
 	steps := map[string]func(step) error{"consume": consume, "receive": receive, "send": send}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Split(lines.Text(), ",")
-		s := step{"as": words[0], "groups": "3"}
+		s := step{"as": words[0], "groups": "3", "invisible": "20"}
 		for _, option := range words[1:] {
 			key, value, _ := strings.Cut(option, "=")
 			s[key] = value

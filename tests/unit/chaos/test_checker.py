@@ -13,7 +13,10 @@ from tests.chaos.history import (
     Commit,
     Decision,
     Delayed,
+    Handling,
     History,
+    Keyed,
+    KeyedHistory,
     MaxSeen,
     Outcome,
     ProgressSeen,
@@ -281,18 +284,54 @@ def test_violation_is_found(violate: Callable[[History], None], rules: set[str])
     assert violated_rules(history) == rules
 
 
+A, B = Keyed("k", 0), Keyed("k", 1)
+
+
+def handled(*events: tuple[Keyed, bool, int]) -> dict[str, list[Handling]]:
+    return {GROUP: [Handling(*event) for event in events]}
+
+
+KEYED_VIOLATIONS = [
+    ({}, set()),
+    ({"handled": handled((A, False, 25), (A, True, 26))}, {"keyed_delivered"}),
+    ({"handled": handled((A, False, 25), (B, False, 26), (A, True, 27))}, {"keys_in_order"}),
+    ({"handled": handled((B, False, 25), (B, True, 26), (A, False, 27))}, {"keys_in_order"}),
+    ({"outages": [(5, 14)]}, {"hidden_within_lease"}),
+    ({"outages": [(11, 20)]}, {"hidden_within_lease"}),
+    ({"ordered": set()}, {"hidden_within_lease"}),
+    ({"handled": handled(), "due": set(), "observed_ns": 31}, {"hidden_within_lease"}),
+    ({"dead_letters": [GROUP]}, {"no_failure"}),
+    ({"failures": ["send: timeout"]}, {"no_failure"}),
+]
+
+
+@pytest.mark.parametrize(("changes", "rules"), KEYED_VIOLATIONS)
+def test_violation_of_a_grpc_client_is_found(changes: dict, rules: set[str]) -> None:
+    """In the correct history A waits for a fault, B waits for A, and A is delivered again."""
+    correct = KeyedHistory(
+        acked={A: 0, B: 1},
+        due={A, B},
+        handled=handled((A, False, 25), (A, True, 26), (B, False, 33), (A, False, 34)),
+        ordered={GROUP},
+        outages=[(5, 20)],
+        hidden_ns=10,
+        observed_ns=35,
+    )
+    assert violated_rules(History(grpc=replace(correct, **changes))) == rules
+
+
 def test_every_rule_has_a_violation() -> None:
     from tests.chaos import checker
 
     history = correct_history()
-    rules = {name for _, names in VIOLATIONS for name in names}
+    rules = {name for _, names in (*VIOLATIONS, *KEYED_VIOLATIONS) for name in names}
     told = {v.rule for v in check(history, lost_progress_ms=0)}
     assert not told
     assert rules == {
         name
         for name, rule in vars(checker).items()
         if callable(rule) and getattr(rule, "__module__", "") == checker.__name__
-        and name.islower() and not name.startswith("_") and name != "check"
+        and name.islower() and not name.startswith("_") and not name.startswith("check")
     }  # fmt: skip
 
 

@@ -140,10 +140,15 @@ public final class GrpcDriver {
     }
 
     private static void receiveAll(Step step, SimpleConsumer consumer) {
+        Duration invisible = Duration.ofSeconds(step.number("invisible", 20));
         while (true) {
             try {
-                for (MessageView message : consumer.receive(16, Duration.ofSeconds(20))) {
-                    take(step, consumer, message);
+                for (MessageView message : consumer.receive(16, invisible)) {
+                    try {
+                        take(step, consumer, message);
+                    } catch (ClientException e) {
+                        Report.event("error", step.label, "error", e.toString());
+                    }
                 }
             } catch (Exception e) {
                 Report.event("error", step.label, "error", e.toString());
