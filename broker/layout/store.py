@@ -51,7 +51,9 @@ class LayoutStore:
     async def edit_topic(self, topic: str, edit: _Edit) -> TopicLayout:
         """Replace a topic's settings by the result of `edit`; return the layout."""
         # If the caller is cancelled, the next edit must still wait for this one's commit.
-        return await asyncio.shield(self._edit(topic, edit, self._node.put_topic))
+        task = asyncio.create_task(self._edit(topic, edit, self._node.put_topic))
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return await asyncio.shield(task)
 
     async def _edit(self, topic: str, edit: _Edit, put: _Put) -> TopicLayout:
         node = self._node
