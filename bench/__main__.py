@@ -5,6 +5,7 @@
     python -m bench run --rows path --starts 1
     python -m bench run --rows 'nats-*' --baseline ../older-checkout
     python -m bench costs --rows nats-1k-64x1-cpu --only ours
+    python -m bench costs --rows fleet-few-grpc-cpu --baseline ../older-checkout
     python -m bench table build/bench/result.json
 
 Exit status of run: 0: all bars hold; 1: one was missed; 3: none was missed, but a row could not be
@@ -32,6 +33,10 @@ from .shapes import Group
 from .sides import SIDES, baseline_sides, our_sides
 
 QUICK_PAIRS, QUICK_SECONDS = 2, 2.0
+_baseline_option = click.option(
+    "--baseline", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Another compiled checkout of ledgermq, whose servers take turns with those of this one.",
+)  # fmt: skip
 
 
 @click.group(help=__doc__, context_settings={"help_option_names": ["-h", "--help"]})
@@ -54,10 +59,7 @@ def main() -> None:
     "--max-warm-up", type=click.FloatRange(0.1), metavar="SECONDS",
     help="Shorten the warm-up of JVMs; the value jit_cpu shows whether they still compile.",
 )  # fmt: skip
-@click.option(
-    "--baseline", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    help="Another compiled checkout of ledgermq, whose servers take turns with those of this one.",
-)  # fmt: skip
+@_baseline_option
 @click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path),
     help="Folder of the results.  [default: build/bench/DATE]",
@@ -96,16 +98,24 @@ def run_command(
 @click.option("--only", type=click.Choice(["ours", "nats"]), help="Measure only this program.")
 @click.option("--pairs", default=1, show_default=True, type=click.IntRange(1))
 @click.option("--seconds", default=2.0, show_default=True, help="of each load")
-def costs_command(patterns: tuple[str, ...], only: str | None, pairs: int, seconds: float) -> None:
+@_baseline_option
+def costs_command(
+    patterns: tuple[str, ...], only: str | None, pairs: int, seconds: float, baseline: Path | None
+) -> None:
     """Measure the CPU time per message, by process; for work on the speed.
 
-    The brokers run the sources as they are, with the C extensions.
+    The brokers run the sources as they are, with the C extensions. The ratio is that of the CPU
+    time to the one of the load with which the row compares.
     """
-    groups = [
-        replace(group, sides=tuple(s for s in group.sides if s.startswith(only or "")))
-        for group in _chosen(patterns)
-    ]
-    run = _measure(groups, runner.Options(pairs, seconds), None)
+    groups, own = _chosen(patterns), our_sides(ROOT)
+    if only:
+        groups = [
+            replace(group, sides=tuple(s for s in group.sides if (s in own) == (only == "ours")))
+            for group in groups
+        ]
+    if baseline:
+        groups = [rows.with_baseline(group, own) for group in groups]
+    run = _measure(groups, runner.Options(pairs, seconds), None, baseline)
     if only != "nats":
         from .peers import ours  # noqa: PLC0415 - it needs the tests' cluster
 

@@ -11,6 +11,7 @@ from .sides import Side
 # Unmeasured time before each load. A JVM client is a new process, which first compiles its code.
 WARM_UP_S: dict[Client, float] = {"lean": 1.0, "java": 5.0, "python": 1.0, "blocking": 1.0}
 _QUICK_SHARE = 0.4
+_MANY_TOPICS_WARM_UPS = 4
 # The Python client by protocol and kind of client.
 _LIBRARIES = {
     ("remoting", "python"): "ledgermq",
@@ -78,6 +79,16 @@ class Commands:
         timing = flags(seconds=float(seconds), warm_up=float(self.warm_up_s(load)))
         entry = flags(address=peer.follower_address()) if load.at_follower else []
         return [str(self.lean), "flow", *_system(side, peer, topic), *shape, *how, *timing, *entry]
+
+    def fleet(self, peer: Any, load: Load, topic: str, seconds: float) -> list[str]:
+        """Send for `seconds` to `load.topics` topics with `load.connections` consumers in all."""
+        where = flags(system="fleet", name_server=peer.name_server, address=peer.proxy_address)
+        size = flags(topic=topic, topics=load.topics, connections=load.connections, size=load.size)
+        how = flags(variant=load.variant, fifo=load.fifo, idle=load.idle, in_flight=load.in_flight)
+        # Each of many topics gets its first messages during the warm-up.
+        warm_up_s = self.warm_up_s(load) * (_MANY_TOPICS_WARM_UPS if load.topics > 1 else 1)
+        timing = flags(rate=load.rate, seconds=float(seconds), warm_up=float(warm_up_s))
+        return [str(self.lean), "flow", *where, *size, *how, *timing]
 
     def backlog(
         self, side: Side, peer: Any, topic: str, count: int, variant: str = ""

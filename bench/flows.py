@@ -4,8 +4,11 @@ Each of these loads fails unless every message has arrived. `p50_us` and `p99_us
 send to consumer, or to the acknowledgement if the load only sends.
 """
 
+import math
 from dataclasses import replace
 from typing import Any
+
+from ledgermq.base.net.open_files import raise_file_limit
 
 from . import proc
 from .programs import Program, flags
@@ -16,12 +19,21 @@ from .started import Bench, Found, numbers
 # Longest time for filling or reading a backlog, or for the consumers to catch up.
 _TIMEOUT_S = 120.0
 _FILL_IN_FLIGHT = 512
+# Waiting consumers are measured so much longer, because their calls repeat only every 5 to 30 s.
+_IDLE_TIMES = 4
 
 
 def flow(bench: Bench, load: Load) -> Found:
     """Send and consume at once with the load generator."""
     topic = bench.new_topic(load)
     return _servers(bench, bench.commands.flow(bench.side, bench.peer, load, topic, bench.seconds))
+
+
+def fleet(bench: Bench, load: Load) -> Found:
+    """Send, consume and acknowledge with many clients; see `load/fleet.go`."""
+    raise_file_limit()
+    seconds = math.ceil(bench.seconds * _IDLE_TIMES) if load.idle else bench.seconds
+    return _servers(bench, bench.commands.fleet(bench.peer, load, bench.new_topic(load), seconds))
 
 
 def backlog(bench: Bench, load: Load) -> Found:
@@ -77,7 +89,7 @@ def _servers(bench: Bench, argv: list[str]) -> Found:
     found = _client(raw)
     load_cpu_s = raw["cpu_us_per_message"] * raw["messages"] / 1e6
     # NATS and Kafka have a leader per topic or partition.
-    leaders = bench.peer.leaders() if bench.side.protocol == "remoting" else []
+    leaders = bench.peer.leaders() if bench.side.protocol in {"remoting", "grpc"} else []
     found.add_usage(used, leaders, raw["messages"], load_cpu_s)
     return found
 

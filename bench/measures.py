@@ -280,6 +280,7 @@ _KINDS: dict[str, Callable[[Bench, Load], Found]] = {
     "archive": _archive,
     "consume": _consume,
     "flow": flows.flow,
+    "fleet": flows.fleet,
     "backlog": flows.backlog,
     "live": flows.live,
     "single-sends": flows.single_sends,

@@ -38,32 +38,39 @@ _OUTAGES_HEAD = (
     "| --- |" + " ---: |" * 7,
 )
 
-_COSTS = ("all_cpu_us", "leader_cpu_us", "follower_cpu_us", "per_s")
-_COSTS_HEAD = ("leader", "follower", "per s")
+# Columns of `costs`: title, metric, and the divisor for the title's unit.
+_COSTS = (
+    ("all, us", "all_cpu_us", 1), ("proxy", "proxy_cpu_us", 1), ("leader", "leader_cpu_us", 1),
+    ("follower", "follower_cpu_us", 1), ("load", "load_cpu_us", 1), *_DETAILS,
+    ("others", "others_cpu", 1),
+)  # fmt: skip
 
 
 def costs(rows: Iterable[Row], samples: list[bars.Sample]) -> str:
-    """Return a table of both sides' CPU time for a message, in microseconds.
+    """Return a table with a line for each load on each side: CPU time for a message by process.
 
-    A side's first column is the sum of its processes, with the name server; "follower" is the
-    average of the followers. "Others" are the cores that other programs used at the same time:
-    servers on a busy machine need several times more for a message.
+    "All" is the sum of the servers, with the name server; "follower" is the average of the
+    followers. "Others" are the cores that other programs used at the same time: servers on a busy
+    machine need several times more for a message.
     """
-    table = [
-        ("us for a message", "ours", *_COSTS_HEAD, "theirs", *_COSTS_HEAD, "ratio", "others"),
-        ("---", *["---:"] * (2 * len(_COSTS) + 2)),
-    ]
+    table = [("load, side", *(title for title, _, _ in _COSTS), "ratio")]
+    table.append(("---", *["---:"] * (len(_COSTS) + 1)))
+    measured: dict[tuple[str, str, str], Row] = {}
     for row in rows:
-        found = [bars.line(replace(row, metric=metric), samples) for metric in _COSTS]
-        numbers = [line.value for line in found] + [line.theirs for line in found]
-        shown = [value(n.median, "") if n else "" for n in numbers]
-        both = found[0].ratio
-        busy = bars.line(replace(row, metric="others_cpu"), samples)
-        others = max((n.median for n in (busy.value, busy.theirs) if n), default=0.0)
-        shown += [f"{both.median:.2f}" if both else "", f"{others:.1f}"]
-        table.append((row.name, *shown))
+        if row.theirs:
+            theirs = replace(row, ours=row.theirs, load=row.compared_load, theirs=None)
+            measured.setdefault((row.group, theirs.load, theirs.ours), theirs)
+        measured.setdefault((row.group, row.load, row.ours), row)
+    for (group, load, side), row in measured.items():
+        found = [(bars.line(replace(row, metric=metric), samples), by) for _, metric, by in _COSTS]
+        shown = [value(line.value.median / by, "") if line.value else "" for line, by in found]
+        both = found[0][0].ratio if row.theirs else None
+        if any(shown):
+            table.append((f"{group}-{load}, {side}", *shown, f"{both.median:.2f}" if both else ""))
+    width = max(len(name) for name, *_ in table)
     return "\n".join(
-        f"| {name:20} | {' | '.join(f'{cell:>8}' for cell in cells)} |" for name, *cells in table
+        f"| {name:{width}} | {' | '.join(f'{cell:>10}' for cell in cells)} |"
+        for name, *cells in table
     )
 
 

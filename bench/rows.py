@@ -32,6 +32,8 @@ JAVA_5_ALONE = "java5-alone"
 KAFKA = "kafka"
 # Endpoints for gRPC clients, in front of the same brokers.
 PROXY, JAVA_PROXY, PROXY_FLOOR = "mqproxy", "java-proxy", "proxy-floor"
+# With users, and TLS from the clients to the proxy and from there on.
+PROXY_SECURED = "mqproxy-secured"
 NATS, NATS_SYNC, NATS_SECURED = "nats", "nats-sync", "nats-secured"
 ECHO = "echo"
 RAFT_OURS, RAFT_PYSYNCOBJ = "raft-ours", "raft-pysyncobj"
@@ -43,6 +45,10 @@ _JAVA_CLIENT_BARS = {
     "sync64": (1.8, 2.5), "sync1": (2.0, None), "async256": (2.0, None), "batch32": (2.5, None),
 }  # fmt: skip
 _NATS_BARS = {"1x64": (1.0, None), "8x64": (1.0, None), "64x1": (0.8, 1.1), "1x1": (0.8, 1.1)}
+_FLEET_BARS = {
+    "fleet-few-grpc-cpu": 4.0, "fleet-medium-grpc-cpu": 3.5, "fleet-medium-grpc-rate": 0.33,
+    "fleet-medium-grpc-1k-p50": 4.0, "fleet-medium-grpc-1k-p99": 2.0,
+}  # fmt: skip
 _MODES = {OURS_SYNC: "-sync", PURE: "-pure", PURE_ALONE: "-pure"}
 _NOTHING: dict[str, tuple[float, float | None]] = {}
 # Messages/s sent for comparing latencies: half of Java's maximum with 64 connections.
@@ -194,6 +200,40 @@ def _secured_group() -> Group:
                                 theirs=NATS_SECURED, their_load=theirs.name))  # fmt: skip
     sides = (OURS, OURS_USERS, OURS_SECURED, NATS_SECURED)
     return Group(name, sides, (*loads, *of_nats.values()), tuple(rows))
+
+
+def _fleet_group(size: str, topics: int, consumers: int) -> Group:
+    """Send, receive and ack through gRPC and with classic pops, beside classic pulls."""
+    name = f"fleet-{size}"
+    flat = Load(
+        "", "fleet", connections=consumers, topics=topics, in_flight=FLOW_IN_FLIGHT, size=1024
+    )
+    shapes = {"": flat, "-1k": replace(flat, rate=1000, in_flight=2000)}
+    shapes |= {"-fifo": replace(flat, fifo=True)} if topics == 1 else {}
+    shapes |= {"-waiting": replace(flat, idle=True)} if topics > 1 else {}
+    figures = {
+        "": {"cpu": "all_cpu_us", "rate": "per_s"},
+        "-1k": {"cpu": "all_cpu_us", "p50": "p50_us", "p99": "p99_us"},
+        "-fifo": {"rate": "per_s"},
+        "-waiting": {"cpu": "all_cpu_us"},
+    }
+    loads = [
+        replace(load, name=f"{variant or 'pull'}{shape}", variant=variant)
+        for variant in ("", "pop", "grpc")
+        for shape, load in shapes.items()
+        if variant or not load.fifo
+    ]
+    rows = [
+        Row(row := f"{name}-{variant}{shape}-{figure}", name, f"{variant}{shape}", metric, side,
+            OURS, "pull" if load.fifo else f"pull{shape}", _FLEET_BARS.get(row),
+            at_most=metric != "per_s", detailed=metric == "all_cpu_us" and not load.idle)
+        for variant, side in (("pop", OURS), ("grpc", PROXY))
+        for shape, load in shapes.items()
+        for figure, metric in figures[shape].items()
+    ]  # fmt: skip
+    secured = Row(f"{name}-grpc-secured-cpu", name, "grpc", "all_cpu_us", PROXY_SECURED, PROXY,
+                  bar=1.5, at_most=True, detailed=True)  # fmt: skip
+    return Group(name, (OURS, PROXY, PROXY_SECURED), tuple(loads), (*rows, secured))
 
 
 def _lean_group(size: int) -> Group:
@@ -520,6 +560,8 @@ def _raft_group() -> Group:
 GROUPS: tuple[Group, ...] = (
     _secured_group(),
     _path_group(),
+    _fleet_group("few", 1, 4),
+    _fleet_group("medium", 500, 1000),
     *map(_lean_group, SIZES),
     _latency_group(),
     _cpu_group(),

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 Kind = Literal[
-    "send", "consume", "lagging", "flow", "backlog", "live", "single-sends",
+    "send", "consume", "lagging", "flow", "fleet", "backlog", "live", "single-sends",
     "failover", "outages", "start", "memory", "raft", "grow", "recover", "archive",
 ]  # fmt: skip
 # "python" uses asyncio, "blocking" is a blocking Python client.
@@ -35,8 +35,10 @@ class Load:
         tls: encrypt the connections to brokers (only the Python client).
         graceful: end the leader with SIGTERM instead of SIGKILL.
         groups: consumer groups of a flow.
-        variant: how a flow sends or consumes; see `load/flow_*.go`.
+        variant: how a flow sends or consumes; see `load/flow_*.go` and `load/fleet.go`.
         at_follower: the sends of a flow enter at a follower.
+        fifo: the topics and groups of a fleet are ordered.
+        idle: the consumers of a fleet only wait; each second counts as a message.
     """
 
     name: str
@@ -56,6 +58,8 @@ class Load:
     groups: int = 1
     variant: str = ""
     at_follower: bool = False
+    fifo: bool = False
+    idle: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ _KAFKA_FLOWS = (
 )
 # Only flows sign their requests and use TLS.
 _FLOWS = (replace(_SMALL_FLOW, in_flight=rows.FLOW_IN_FLIGHT),)
+_FLEETS = (replace(_FLOWS[0], kind="fleet", variant="grpc"),)
 # Pops are first, because the broker checks their acknowledgements 30 s later.
 _FEATURE_FLOWS = tuple(
     replace(_SMALL_FLOW, variant=variant) for variant in ("pop", "timer", "delay", "transaction")
@@ -121,6 +122,13 @@ def _mqproxy(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
     from .peers import proxies  # noqa: PLC0415 - as above
 
     return proxies.mqproxy(folder, checkout)
+
+
+def _mqproxy_secured(checkout: Path, folder: Path) -> AbstractContextManager[Any]:
+    from .peers import ours, secured  # noqa: PLC0415 - as above
+
+    launcher = ours.InstalledLauncher(checkout, pure=False)
+    return secured.group(folder, launcher, tls=True, with_proxy=True)
 
 
 def _proxy_floor(folder: Path) -> AbstractContextManager[Any]:
@@ -231,6 +239,9 @@ def our_sides(checkout: Path) -> dict[str, Side]:
         rows.PURE: side("pure, ASYNC_FLUSH", _ours, pure=True),
         rows.PURE_ALONE: side("pure, single master", _ours_alone, pure=True),
         rows.PROXY: Side("mqproxy before ledgermq", "grpc", partial(_mqproxy, checkout)),
+        rows.PROXY_SECURED: Side(
+            "mqproxy, users and TLS", "grpc", partial(_mqproxy_secured, checkout), warm_up=_FLEETS
+        ),
     }
 
 

@@ -40,7 +40,7 @@ func (r *rocketCrowd) paced(atOnce int, work func(int) error) (int64, error) {
 func (r *rocketCrowd) fill() (int64, error) {
 	l, err := r.producer(0)
 	if err == nil {
-		err = r.createTopic(l, r.o.topic)
+		err = createTopicOn(l, r.o.topic, r.o.queues, "")
 	}
 	if err != nil {
 		return 0, err

@@ -85,10 +85,7 @@ func (c *grpcConsumer) call(method string, message []byte) (responses [][]byte, 
 	}
 	defer response.Body.Close()
 	data, err := io.ReadAll(response.Body)
-	for err == nil && len(data) >= grpcPrefixBytes {
-		end := grpcPrefixBytes + int(binary.BigEndian.Uint32(data[1:]))
-		responses, data = append(responses, data[grpcPrefixBytes:end]), data[end:]
-	}
+	responses = grpcMessages(data)
 	if err == nil && len(responses) == 0 {
 		err = fmt.Errorf("%s: %v %v", method, response.Header, response.Trailer)
 	}
@@ -97,16 +94,22 @@ func (c *grpcConsumer) call(method string, message []byte) (responses [][]byte, 
 
 // protoField returns the first field with this number that `protoBytes` could have made; nil if there is none.
 func protoField(message []byte, number uint64) []byte {
+	data, _ := protoFind(message, number)
+	return data
+}
+
+// protoFind returns the first field with this number: its bytes, or its value if it is a number.
+func protoFind(message []byte, number uint64) ([]byte, uint64) {
 	for len(message) > 0 {
 		tag, tagBytes := binary.Uvarint(message)
-		size, sizeBytes := binary.Uvarint(message[tagBytes:])
-		message = message[tagBytes+sizeBytes:]
-		if tag == number<<3|2 {
-			return message[:size]
+		value, valueBytes := binary.Uvarint(message[tagBytes:])
+		var data []byte
+		if message = message[tagBytes+valueBytes:]; tag&7 == 2 {
+			data, message = message[:value], message[value:]
 		}
-		if tag&7 == 2 {
-			message = message[size:]
+		if tag>>3 == number {
+			return data, value
 		}
 	}
-	return nil
+	return nil, 0
 }

@@ -80,7 +80,7 @@ func (r *rocketCrowd) create() error {
 	if err != nil {
 		return err
 	}
-	err = each(r.o.topics, 32, func(n int) error { return r.createTopic(l, crowdTopic(n)) })
+	err = each(r.o.topics, 32, func(n int) error { return createTopicOn(l, crowdTopic(n), r.o.queues, "") })
 	if err != nil {
 		return err
 	}
@@ -92,11 +92,12 @@ func (r *rocketCrowd) create() error {
 	})
 }
 
-func (r *rocketCrowd) createTopic(l *link, topic string) error {
+// createTopicOn creates a topic; `more` has further fields of the request.
+func createTopicOn(l *link, topic string, queues int, more string) error {
 	return waitFor("topic "+topic, func() error {
 		return l.ask(codeCreateTopic, nil, `"topic":"%s","defaultTopic":"TBW102","readQueueNums":"%d",`+
-			`"writeQueueNums":"%[2]d","perm":"6","topicFilterType":"SINGLE_TAG","topicSysFlag":"0","order":"false"`,
-			topic, r.o.queues).unless("create topic", answerOK)
+			`"writeQueueNums":"%[2]d","perm":"6","topicFilterType":"SINGLE_TAG","topicSysFlag":"0","order":"false"%[3]s`,
+			topic, queues, more).unless("create topic", answerOK)
 	})
 }
 

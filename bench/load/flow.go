@@ -39,6 +39,7 @@ var systems = map[string]struct {
 	variants []string
 }{
 	"rocketmq": {newRocketMQ, []string{"", "transaction", "timer", "delay", "pop"}},
+	"fleet":    {newFleet, []string{"", "pop", "grpc"}},
 	"nats":     {newJetStream, []string{"", "ack-all"}},
 	"kafka":    {newKafka, []string{"", "no-linger"}},
 }
@@ -82,7 +83,11 @@ func flow(o *options) (*result, error) {
 	if err := r.produce(o.warmUp); err != nil {
 		return nil, err
 	}
-	found, err := r.measure(func() error { return r.produce(o.duration) })
+	work := r.produce
+	if o.idle {
+		work = r.wait
+	}
+	found, err := r.measure(func() error { return work(o.duration) })
 	if err != nil || o.groups == 0 {
 		return found, err
 	}
@@ -173,6 +178,14 @@ func (r *flowRun) produce(span time.Duration) error {
 		r.sent++
 	}
 	return r.tally.await(r.sent)
+}
+
+// wait lets the consumers wait. Each second counts as a message, so that costs are those of a second.
+func (r *flowRun) wait(span time.Duration) error {
+	time.Sleep(span)
+	err := r.tally.await(r.sent)
+	r.sent += int(span.Seconds())
+	return err
 }
 
 // enter takes a place in the window of unacknowledged sends.

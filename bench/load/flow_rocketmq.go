@@ -59,6 +59,10 @@ func newRocketMQ(o *options, t *tally) (system, error) {
 func (r *rocketMQ) removeTopic() error { return nil }
 
 func (r *rocketMQ) send(body []byte, sequence int, acknowledged func()) {
+	r.sendTo(r.o.topic, sequence%r.o.queues, sequence, body, acknowledged)
+}
+
+func (r *rocketMQ) sendTo(topic string, queue, sequence int, body []byte, acknowledged func()) {
 	sysFlag, properties, born := 0, "", time.Now()
 	switch r.o.variant {
 	case "delay":
@@ -81,7 +85,7 @@ func (r *rocketMQ) send(body []byte, sequence int, acknowledged func()) {
 	}
 	r.sends.call(codeSend, body, handle, `"a":"%s","b":"%s","c":"TBW102","d":"4","e":"%d","f":"%d","g":"%d",`+
 		`"h":"0","i":"UNIQ_KEY\u0001%s\u0002WAIT\u0001true%s","j":"0","k":"false","m":"false"`,
-		r.o.group, r.o.topic, sequence%r.o.queues, sysFlag, born.UnixMilli(), key, properties)
+		r.o.group, topic, queue, sysFlag, born.UnixMilli(), key, properties)
 }
 
 // commit ends the transaction of a half message.
@@ -99,22 +103,27 @@ func (r *rocketMQ) commit(key string, sent *answer) error {
 
 func (r *rocketMQ) join(group string, arrived func([]byte)) (func(), error) {
 	l, err := dialLink(r.leader.address, 4*readBytes, r.tally.fail)
-	c := &rocketConsumer{r, l, group, arrived}
+	c := &rocketConsumer{r, l, group, r.o.topic, func(messages []delivery) {
+		for _, m := range messages {
+			m.ack(func() {})
+			arrived(m.body)
+		}
+	}}
 	return c.start, err
 }
 
-// rocketConsumer is the only member of a consumer group.
+// rocketConsumer is a member of a consumer group.
 type rocketConsumer struct {
 	*rocketMQ
-	link    *link
-	group   string
-	arrived func([]byte)
+	link         *link
+	group, topic string
+	deliver      func([]delivery)
 }
 
 func (c *rocketConsumer) start() {
 	if c.o.variant == "pop" {
 		for range concurrentPops {
-			c.pop()
+			c.pop(-1)
 		}
 		return
 	}
@@ -130,44 +139,58 @@ func (c *rocketConsumer) pull(queue int, offset string) {
 			return err
 		}
 		c.pull(queue, a.field("nextBeginOffset"))
-		return eachRecord(a.body, func(_, _ int, body []byte) { c.arrived(body) })
+		return c.deliverAll(a.body, func(_, _ int) func(func()) { return func(then func()) { then() } })
 	}
 	c.link.call(codePull, nil, handle, `"consumerGroup":"%s","topic":"%s","queueId":"%d","queueOffset":"%s",`+
 		`"commitOffset":"%[4]s","maxMsgNums":"%d","sysFlag":"%d","suspendTimeoutMillis":"%d",`+
 		`"subscription":"*","expressionType":"TAG","subVersion":"0"`,
-		c.group, c.o.topic, queue, offset, c.o.pullBatch, pullFlags, waitMs)
+		c.group, c.topic, queue, offset, c.o.pullBatch, pullFlags, waitMs)
 }
 
-// pop waits for messages of any queue, acknowledges each, and pops again.
-func (c *rocketConsumer) pop() {
+// deliverAll passes on the records of a response, each with the ack that `ackOf` returns for it.
+func (c *rocketConsumer) deliverAll(records []byte, ackOf func(queue, offset int) func(then func())) error {
+	var messages []delivery
+	err := eachRecord(records, func(queue, offset int, body []byte) {
+		messages = append(messages, delivery{queue, offset, body, ackOf(queue, offset)})
+	})
+	c.deliver(messages)
+	return err
+}
+
+// pop waits for messages of a queue (-1: of any), acknowledges each, and pops again.
+func (c *rocketConsumer) pop(queueID int) {
 	handle := func(a *answer) error {
 		if err := a.unless("pop", answerOK, answerNotFound, answerPollingTimeout); err != nil {
 			return err
 		}
-		defer c.pop()
+		defer c.pop(queueID)
 		firstOffsets, popTime, reviveQueue := map[int]int{}, a.field("popTime"), a.field("reviveQid")
-		return eachRecord(a.body, func(queue, offset int, body []byte) {
+		return c.deliverAll(a.body, func(queue, offset int) func(func()) {
 			if _, known := firstOffsets[queue]; !known {
 				firstOffsets[queue] = offset
 			}
-			c.tally.expect(1)
-			c.link.call(codeAck, nil, c.acknowledged, `"consumerGroup":"%s","topic":"%s","queueId":"%d",`+
-				`"offset":"%d","extraInfo":"%d %s %d %s 0 %s %[3]d %[4]d"`, c.group, c.o.topic, queue,
-				offset, firstOffsets[queue], popTime, invisibleMs, reviveQueue, c.leader.name)
-			c.arrived(body)
+			return func(then func()) {
+				c.tally.expect(1)
+				c.link.call(codeAck, nil, c.acknowledged(then), `"consumerGroup":"%s","topic":"%s","queueId":"%d",`+
+					`"offset":"%d","extraInfo":"%d %s %d %s 0 %s %[3]d %[4]d"`, c.group, c.topic, queue,
+					offset, firstOffsets[queue], popTime, invisibleMs, reviveQueue, c.leader.name)
+			}
 		})
 	}
-	c.link.call(codePop, nil, handle, `"consumerGroup":"%s","topic":"%s","queueId":"-1","maxMsgNums":"%d",`+
+	c.link.call(codePop, nil, handle, `"consumerGroup":"%s","topic":"%s","queueId":"%d","maxMsgNums":"%d",`+
 		`"invisibleTime":"%d","pollTime":"%d","bornTime":"%d","initMode":"0","expType":"TAG","exp":"*",`+
-		`"order":"false"`, c.group, c.o.topic, c.o.pullBatch, invisibleMs, waitMs, time.Now().UnixMilli())
+		`"order":"%t"`, c.group, c.topic, queueID, c.o.pullBatch, invisibleMs, waitMs, time.Now().UnixMilli(), c.o.fifo)
 }
 
-func (c *rocketConsumer) acknowledged(a *answer) error {
-	if err := a.unless("acknowledgement", answerOK); err != nil {
-		return err
+func (c *rocketConsumer) acknowledged(then func()) func(*answer) error {
+	return func(a *answer) error {
+		if err := a.unless("acknowledgement", answerOK); err != nil {
+			return err
+		}
+		then()
+		c.tally.expect(-1)
+		return nil
 	}
-	c.tally.expect(-1)
-	return nil
 }
 
 // unless returns an error that names the request, unless the response has one of the codes.

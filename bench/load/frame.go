@@ -17,6 +17,7 @@ const (
 	codeEndTransaction = 37
 	codeMembers        = 38
 	codeRoute          = 105
+	codeCreateGroup    = 200
 	codeSend           = 310
 	codeSendBatch      = 320
 	codePop            = 200050

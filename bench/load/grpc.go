@@ -138,7 +138,8 @@ func (s *grpcSender) makeMessage(o *options) {
 
 // protoBytes is a field with text, bytes or a message.
 func protoBytes(number int, value []byte) []byte {
-	return append(binary.AppendUvarint([]byte{byte(number<<3 | 2)}, uint64(len(value))), value...)
+	tag := binary.AppendUvarint(make([]byte, 0, len(value)+6), uint64(number<<3|2))
+	return append(binary.AppendUvarint(tag, uint64(len(value))), value...)
 }
 
 // protoNumber is a field with a whole number.

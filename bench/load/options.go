@@ -39,6 +39,7 @@ type options struct {
 	variant     string
 	groups      int
 	pause       bool
+	fifo, idle  bool
 	chore       string
 	filter      string
 	due, spread float64
@@ -80,10 +81,12 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 	flags.Float64Var(&o.rate, "rate", 0, "messages/s offered, latency counts from when a send was due; 0: as fast as answers come")
 	flags.Int64Var(&o.count, "count", 0, "pull, flow, backlog: end after so many messages")
 	flags.IntVar(&o.pullBatch, "pull-batch", 32, "messages per pull or pop, at most")
-	flags.StringVar(&o.system, "system", "rocketmq", "flow, backlog: rocketmq, nats or kafka")
+	flags.StringVar(&o.system, "system", "rocketmq", "flow, backlog: rocketmq, nats or kafka; flow also: fleet")
 	flags.StringVar(&o.variant, "variant", "", "flow, backlog: how the system sends or consumes; see flow_SYSTEM.go")
 	flags.IntVar(&o.groups, "groups", 1, "flow, backlog: consumer groups")
 	flags.BoolVar(&o.pause, "pause", false, "flow, backlog: before and after the measurement, print a word and wait for a line; crowd: instead of its consumers")
+	flags.BoolVar(&o.fifo, "fifo", false, "flow of a fleet: FIFO topics and groups")
+	flags.BoolVar(&o.idle, "idle", false, "flow: send only during the warm-up")
 	flags.StringVar(&o.chore, "chore", "fill", "chore: fill, replay, connect or visit; see chores.go")
 	flags.StringVar(&o.filter, "filter", "TAG:*", "chore replay: TAG:... or SQL92:...")
 	flags.Float64Var(&o.due, "due", 0, "chore fill: timers that are due in so many seconds")
@@ -102,7 +105,7 @@ func (o *options) bind(flags *flag.FlagSet) (seconds, warmUp, patience *float64)
 func (o *options) bindPeers(flags *flag.FlagSet) {
 	flags.StringVar(&o.nameServer, "name-server", "", "host:port of name servers, separated by ;")
 	flags.StringVar(&o.broker, "broker", "", "host:port of one broker, instead of a name server")
-	flags.StringVar(&o.address, "address", "", "echo, grpc-send: host:port of the server; flow: of the broker for sends; crowd: of a proxy for its consumers")
+	flags.StringVar(&o.address, "address", "", "echo, grpc-send: host:port of the server; flow: of the broker for sends, or of a fleet's proxy; crowd: of a proxy for its consumers")
 	flags.StringVar(&o.servers, "servers", "", "host:port of the servers of NATS or Kafka, separated by commas")
 	flags.StringVar(&o.link, "link", "leader", "nats-send: connect to the stream's leader, or to all servers in turn")
 	flags.IntVar(&o.replicas, "replicas", 3, "replicas of a new stream of NATS or topic of Kafka")
@@ -127,9 +130,11 @@ func (o *options) check() error {
 	case o.groups < 0:
 		return fmt.Errorf("--groups must be at least 0, not %d", o.groups)
 	case systems[o.system].connect == nil:
-		return fmt.Errorf("--system must be rocketmq, nats or kafka, not %q", o.system)
+		return fmt.Errorf("--system must be rocketmq, fleet, nats or kafka, not %q", o.system)
 	case !slices.Contains(systems[o.system].variants, o.variant):
 		return fmt.Errorf("--variant must be one of %q for %s, not %q", systems[o.system].variants, o.system, o.variant)
+	case o.system == "fleet" && (o.command != "flow" || o.groups != 1 || o.connections < o.topics):
+		return fmt.Errorf("--system fleet needs the command flow, --groups 1, and as many --connections as --topics")
 	case chores[o.chore] == nil:
 		return fmt.Errorf("--chore must be fill, replay, connect or visit, not %q", o.chore)
 	case o.link != "leader" && o.link != "all":
@@ -140,12 +145,13 @@ func (o *options) check() error {
 
 // checkPeer returns an error if the command's server addresses are missing.
 func (o *options) checkPeer() error {
-	flows, rocket := slices.Contains([]string{"flow", "backlog", "crowd", "chore"}, o.command), o.system == "rocketmq"
+	flows, rocket := slices.Contains([]string{"flow", "backlog", "crowd", "chore"}, o.command), o.system == "rocketmq" || o.system == "fleet"
 	given := map[string]bool{
 		"--system rocketmq --name-server": !flows || !rocket || o.nameServer != "",
 		"--system nats|kafka --servers":   !flows || rocket || o.servers != "",
 		"crowd --rate and --groups":       o.command != "crowd" || (o.rate > 0 && o.groups > 0),
 		"crowd --system rocketmq|kafka":   o.command != "crowd" || o.system != "nats",
+		"--variant grpc --address":        o.variant != "grpc" || o.address != "",
 		"backlog --count":                 o.command != "backlog" || o.count > 0,
 		"echo --address":                  o.command != "echo" || o.address != "",
 		"grpc-send --address":             o.command != "grpc-send" || o.address != "",

@@ -26,6 +26,8 @@ func TestBadOptions(t *testing.T) {
 		{"flow"},
 		{"flow", "--system", "kafka", "--name-server", "h:1"},
 		{"flow", "--name-server", "h:1", "--variant", "ack-all"},
+		{"flow", "--system", "fleet", "--name-server", "h:1", "--variant", "grpc"},
+		{"flow", "--system", "fleet", "--name-server", "h:1", "--topics", "2"},
 		{"backlog", "--name-server", "h:1"},
 		{"crowd", "--name-server", "h:1"},
 		{"chore", "--name-server", "h:1", "--chore", "sweep"},

@@ -22,7 +22,7 @@ var (
 )
 
 // dialProtected connects, by TLS if there is an authority.
-func dialProtected(address string) (net.Conn, error) {
+func dialProtected(address string, protocols ...string) (net.Conn, error) {
 	dialer := &net.Dialer{Timeout: dialTimeout}
 	if authorityFile == "" {
 		return dialer.Dial("tcp", address)
@@ -33,7 +33,7 @@ func dialProtected(address string) (net.Conn, error) {
 	}
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(pem)
-	return tls.DialWithDialer(dialer, "tcp", address, &tls.Config{RootCAs: roots})
+	return tls.DialWithDialer(dialer, "tcp", address, &tls.Config{RootCAs: roots, NextProtos: protocols})
 }
 
 // signer signs the requests of one connection: HmacSHA1 over the fields' values, sorted by name, and the body.

@@ -5,6 +5,7 @@ package main
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 )
@@ -21,12 +22,12 @@ type tally struct {
 	open      int      // requests without a response
 	seen      [][]bool // by group and sequence number
 	distinct  int
-	repeated  int64
+	problems  map[string]int64
 	latencies histogram
 }
 
 func newTally(groups int) *tally {
-	return &tally{failure: make(chan error, 1), seen: make([][]bool, groups)}
+	return &tally{failure: make(chan error, 1), seen: make([][]bool, groups), problems: map[string]int64{}}
 }
 
 // fail ends the flow with an error; nil has no effect.
@@ -37,6 +38,13 @@ func (t *tally) fail(err error) {
 		default:
 		}
 	}
+}
+
+// problem counts an error that does not end the flow.
+func (t *tally) problem(text string) {
+	t.lock.Lock()
+	defer t.lock.Unlock()
+	t.problems[text]++
 }
 
 // expect changes the number of responses that the flow still waits for.
@@ -59,7 +67,7 @@ func (t *tally) arrive(group int, body []byte) {
 		t.seen[group] = append(t.seen[group], make([]bool, short)...)
 	}
 	if t.seen[group][sequence] {
-		t.repeated++
+		t.problems["delivered twice"]++
 		return
 	}
 	t.seen[group][sequence] = true
@@ -102,13 +110,9 @@ func (t *tally) resetLatencies() {
 	t.latencies = histogram{}
 }
 
-// result reports the latencies from send to consumer, and repeated deliveries as errors.
+// result reports the latencies from send to consumer, and the problems as errors.
 func (t *tally) result(messages int, took, cpu time.Duration) *result {
 	t.lock.Lock()
 	defer t.lock.Unlock()
-	errors := map[string]int64{}
-	if t.repeated > 0 {
-		errors["delivered twice"] = t.repeated
-	}
-	return newResult(int64(messages), took, cpu, &t.latencies, errors)
+	return newResult(int64(messages), took, cpu, &t.latencies, maps.Clone(t.problems))
 }

@@ -13,7 +13,7 @@ from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.command import RemotingCommand
 from tests.support import wait_until
 from tests.support.certificates import Authority
-from tests.support.cluster import Launcher, ask
+from tests.support.cluster import CLUSTER_NAME, Launcher, ask
 from tests.support.users import ROOT, SHOP, USER_KEYS, create_user, put_rules
 
 from . import nats, ours
@@ -21,11 +21,13 @@ from . import nats, ours
 # See load/protection.go.
 AUTHORITY_VARIABLE = "LOAD_TLS_AUTHORITY"
 # The load's user is no Super user, so rules decide.
-_RULES = Rule("Topic:*", ["Create", "Update", "Pub", "Sub"]), Rule("Group:*", ["Sub"])
+_RULES = Rule("Topic:*", ["Create", "Update", "Pub", "Sub"]), Rule("Group:*", ["Create", "Sub"])
 
 
 @contextmanager
-def group(folder: Path, launcher: Launcher, *, tls: bool) -> Iterator[ours.RemotingPeer]:
+def group(
+    folder: Path, launcher: Launcher, *, tls: bool, with_proxy: bool = False
+) -> Iterator[ours.RemotingPeer]:
     """A broker group with users; until it ends, the load generator signs its requests."""
     conf, variables = USER_KEYS, ours.variables_of(SHOP)
     if tls:
@@ -39,6 +41,10 @@ def group(folder: Path, launcher: Launcher, *, tls: bool) -> Iterator[ours.Remot
         for command in (create_user(SHOP), put_rules(SHOP.access_key, *_RULES)):
             # The leader creates the Super user a moment after its election.
             wait_until(partial(_succeeds, peer, command), ours.TOPIC_TIMEOUT_S, "the load's user")
+        if with_proxy:
+            keys = {key: value for key, value in conf.items() if key != "initAuthenticationUser"}
+            proxy = peer.cluster.add_proxy(rocketMQClusterName=CLUSTER_NAME, **keys)
+            peer.proxy_address, peer.proxy_pid = proxy.address, proxy.pid
         with environment(variables):
             yield peer
 

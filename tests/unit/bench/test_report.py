@@ -5,8 +5,8 @@ from tests.unit.bench.builders import result, row, sample
 
 
 def cells(samples):
-    *_, last = report.costs([row()], samples).splitlines()
-    return [cell.strip() for cell in last.strip("|").split("|")]
+    lines = report.costs([row()], samples).splitlines()[2:]
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
 
 
 def test_costs_of_both_sides_are_medians_of_the_rounds():
@@ -18,12 +18,13 @@ def test_costs_of_both_sides_are_medians_of_the_rounds():
     samples = [one("ours", n, us) for n, us in enumerate((10, 30, 11))]
     samples += [one("java", n, 20) for n in range(3)]
     assert cells(samples) == [
-        "g-l", "11.0", "5.00", "2.00", "4,000", "20.0", "5.00", "2.00", "4,000", "0.55", "0.5",
-    ]  # fmt: skip
+        ["g-l, java", "20.0", "", "5.00", "2.00", "", "4,000", "", "", "0.50", ""],
+        ["g-l, ours", "11.0", "", "5.00", "2.00", "", "4,000", "", "", "0.30", "0.55"],
+    ]
 
 
-def test_costs_of_a_side_that_did_not_run_are_empty():
-    assert cells([sample("ours", 10, metric="all_cpu_us")]) == ["g-l", "10.0", *[""] * 8, "0.0"]
+def test_costs_have_no_line_for_a_side_that_did_not_run():
+    assert cells([sample("ours", 10, metric="all_cpu_us")]) == [["g-l, ours", "10.0", *[""] * 9]]
 
 
 def test_a_detailed_row_shows_throughput_and_latencies_of_both_sides():
