@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from typing import Final
 
-from ledgermq.base.errors import LedgerMQError
-from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.key_index.index_view import Feed
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import awaited
@@ -160,16 +160,47 @@ class InternalQueues:
             PeerError: some may be in the log.
         """
         done, settle = awaited()
-        with self.gauge.reserve() if reserve else nullcontext():
-            placed = self._node.append_all([*map(self._defer, batch)], settle, is_send=False)
-        if not placed:
-            raise NotStoredError(str(done.exception()))
-        start = placed[0].physical_offset
-        self._running[start] = done
+        start = self._place(batch, done, settle, reserve=reserve)[0].physical_offset
         try:
             await done
         finally:
             del self._running[start]
+
+    def start_append(self, batch: list[OutgoingRecord], on_done: OnDone) -> AppendResult:
+        """`append` with `reserve`, without a task; return the place of the last message.
+
+        `on_done` gets the outcome, unless this raises `NotStoredError`.
+        """
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        placed: list[AppendResult] = []
+
+        def ended(outcome: AppendResult | PeerError) -> None:
+            if not placed:
+                assert isinstance(outcome, PeerError)
+                done.set_exception(outcome)
+                return
+            del self._running[placed[0].physical_offset]
+            done.set_result(None)
+            on_done(outcome)
+
+        placed += self._place(batch, done, ended, reserve=True)
+        return placed[-1]
+
+    def _place(
+        self,
+        batch: list[OutgoingRecord],
+        done: "asyncio.Future[None]",
+        on_done: OnDone,
+        *,
+        reserve: bool,
+    ) -> list[AppendResult]:
+        """Append messages, and list them as running; `on_done` must end the future `done`."""
+        with self.gauge.reserve() if reserve else nullcontext():
+            placed = self._node.append_all([*map(self._defer, batch)], on_done, is_send=False)
+        if not placed:
+            raise NotStoredError(str(done.exception()))
+        self._running[placed[0].physical_offset] = done
+        return placed
 
     def store_position(self) -> None:
         """Store the position up to which the offsets include all copies."""

@@ -51,7 +51,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
     Attributes:
         invisible_ms: how long the messages are invisible.
         offsets: queue offsets of the messages that are not acknowledged, ascending.
-        pos: position in the log of the first message.
+        pos: position in the log of the first message, or an earlier one in the same file.
         following: queue offset of the group's next pop; None: unchanged.
         lease: the lease of an ordered pop; set only by `lease_note`.
         failed: whether the redelivery counts as a retry after a failure. Older nodes skip this
@@ -137,6 +137,11 @@ class InvisibleTable:
     def get(self, handle: Handle) -> Invisible | None:
         """Return the messages of a pop; None: all are acknowledged or expired."""
         return self._pops.get(handle)
+
+    @property
+    def has_successors(self) -> bool:
+        """Whether `successor` may find a handle."""
+        return bool(self._successors)
 
     def successor(self, handle: Handle, offset: int) -> Handle | None:
         """Return the handle that a change has given a message; its consumer may not know it."""

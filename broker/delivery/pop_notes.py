@@ -1,17 +1,21 @@
 """Writes and reads pop notes: the log's records of pops and acks (Java: checkpoints and acks).
 
-One message of `POP_TOPIC` holds many notes.
+One message of `POP_TOPIC` holds the notes of a loop iteration, and joins the log's write at its
+end. Several appends may wait for their commit; they are committed in their order.
 """
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.interfaces import OnWritten, OutgoingRecord, not_leader
-from ledgermq.broker.log.pending_appends import awaited
+from ledgermq.broker.interfaces import AppendResult, OnWritten, OutgoingRecord, not_leader
+from ledgermq.broker.log.pending_appends import awaited, settle
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.names import POP_TOPIC
@@ -46,6 +50,20 @@ class _Write(NamedTuple):
     on_done: OnWritten
 
 
+class _Append(NamedTuple):
+    """Writes that wait for their commit.
+
+    Attributes:
+        offset: queue offset of the message with their notes.
+        needed: queue offset of the oldest note that a new leader needs after that commit; None if
+            other writes were left waiting.
+    """
+
+    writes: list[_Write]
+    offset: int
+    needed: int | None
+
+
 def read_notes(message: OutgoingRecord) -> list[Note]:
     """Decode the notes in a message of `POP_TOPIC`."""
     return _decoder.decode(message.body)
@@ -56,7 +74,7 @@ class PopNotes:
 
     Attributes:
         waiting: the writes that no append has taken yet.
-        appending: held while notes are appended.
+        uncommitted: the number of these writes and of those that wait for their commit.
     """
 
     def __init__(
@@ -66,6 +84,9 @@ class PopNotes:
         invisible: InvisibleTable,
         now_ms: Callable[[], int],
         on_commit: Callable[[list[Popped], int, int], None],
+        *,
+        on_failure: Callable[[PeerError], None],
+        flush_soon: Callable[[], None],
     ) -> None:
         """Create the queue, closed.
 
@@ -74,34 +95,52 @@ class PopNotes:
             reader: has the bounds of the queue.
             invisible: the messages whose notes a new leader needs.
             now_ms: returns the time, ms since 1970.
-            on_commit: called with the new notes of pops, the queue offset of their message, and
-                a log position before that message.
+            on_commit: called with the new notes of pops, and the queue offset and the log position
+                of their message.
+            on_failure: some of the notes may be in the log. It must call `close`; then `read` them.
+            flush_soon: must have `append_waiting` called at the end of this loop iteration.
         """
         self._queues = queues
         self._reader = reader
         self._invisible = invisible
         self._now_ms = now_ms
         self._on_commit = on_commit
+        self._on_failure = on_failure
+        self._flush_soon = flush_soon
         self._is_open = False
-        self._has_writes = asyncio.Event()
         self.waiting: list[_Write] = []
-        self.appending = asyncio.Lock()
-
-    @property
-    def is_writing(self) -> bool:
-        """Whether some notes are not committed yet."""
-        return bool(self.waiting) or self.appending.locked()
+        self.uncommitted = 0
+        # The appends since `open` that wait for their commit, the oldest first.
+        self._running: deque[_Append] = deque()
+        self._pause = asyncio.Lock()
+        # How often in a row the node has refused an append, and the timer of the next attempt.
+        self._refusals = 0
+        self._retry: asyncio.TimerHandle | None = None
 
     def open(self) -> None:
         """Accept notes."""
         self._is_open = True
 
     def close(self, reason: PeerError) -> None:
-        """Reject further notes, and fail those that wait."""
+        """Reject further notes, and fail those that wait. Appended ones still get their outcome."""
         self._is_open = False
+        if self._retry is not None:
+            self._retry.cancel()
+        self._running.clear()
+        self._retry, self._refusals, self.uncommitted = None, 0, 0
         writes, self.waiting = self.waiting, []
         for write in writes:
-            write.on_done(reason)
+            settle(write.on_done, reason)
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """A context in which no append is running."""
+        try:
+            async with self._pause:
+                await self._queues.settled()
+                yield
+        finally:
+            self._flush_soon()
 
     def write(
         self,
@@ -113,7 +152,8 @@ class PopNotes:
         """Queue notes for the next append; the arguments are the attributes of `_Write`."""
         if self._is_open:
             self.waiting.append(_Write(notes, copies, again, on_done))
-            self._has_writes.set()
+            self.uncommitted += 1
+            self._flush_soon()
         else:
             on_done(not_leader())
 
@@ -124,82 +164,83 @@ class PopNotes:
         again: Sequence[Invisible] = (),
     ) -> "asyncio.Future[None]":
         """Like `write`; the future is done when the notes are committed."""
-        done, settle = awaited()
-        self.write(notes, settle, copies, again)
+        done, on_done = awaited()
+        self.write(notes, on_done, copies, again)
         return done
 
-    async def append_all(self) -> None:
-        """Append the waiting notes, one batch at a time, until an append fails.
-
-        Raises:
-            PeerError: some of the notes may be in the log. Call `close`, and `read` them.
-        """
-        while True:
-            if not self.waiting:
-                self._has_writes.clear()
-                await self._has_writes.wait()
-            async with self.appending:
-                if self.waiting:
-                    await self._append_next()
-
-    async def _append_next(self) -> None:
+    def append_waiting(self) -> None:
+        """Append the next batch of the waiting notes, unless they must wait longer."""
+        if not self.waiting or self._retry is not None or self._pause.locked():
+            return
         writes = self._next_writes()
-        is_last, oldest = not self.waiting, self._invisible.oldest_note
-        pos = self._queues.end_pos()
-        error: PeerError | None = not_leader()  # if this task is cancelled
+        copies = [copy for write in writes for copy in write.copies]
+        notes = _encoder.encode([note for write in writes for note in write.notes])
+        record = OutgoingRecord(*_QUEUE, notes, b"", 0, 0, self._now_ms(), _NO_HOST)
         try:
-            await self._append(writes)
-            error = None
-            # Only this task appends to the queue, so its last message has these notes.
-            offset = self._reader.max_offset(*_QUEUE) - 1
-            for invisible in (i for write in writes for i in write.again):
-                self._invisible.move_note(invisible, offset, pos)
-            new = [note for write in writes if not write.again for note in write.notes]
-            self._on_commit([note for note in new if isinstance(note, Popped)], offset, pos)
-            if is_last:
-                self.store_progress(oldest)
-        except PeerError as e:
-            error = e
-            raise
-        finally:
-            for write in writes:
-                write.on_done(error)
+            # Consumers must be able to pop and acknowledge on a full disk: that frees it.
+            place = self._queues.start_append([*copies, record], partial(self._appended, writes))
+        except NotStoredError as e:
+            self._refusals += 1
+            if self._refusals < _TRIES:
+                self._append_after(_PAUSE_S)
+            else:
+                self._on_failure(PeerError(ResponseCode.SYSTEM_BUSY, str(e)))
+            return
+        self._refusals = 0
+        del self.waiting[: len(writes)]
+        needed = self._invisible.oldest_note
+        if self.waiting:
+            needed = None  # the table already lacks the messages that these writes end
+            self._append_after(0)
+        elif needed is None:
+            needed = self._running[0].offset if self._running else place.queue_offset
+        self._running.append(_Append(writes, place.queue_offset, needed))
+
+    def _append_after(self, pause_s: float) -> None:
+        def again() -> None:
+            self._retry = None
+            self._flush_soon()
+
+        self._retry = asyncio.get_running_loop().call_later(pause_s, again)
 
     def _next_writes(self) -> list[_Write]:
         size = notes = count = 0
         for write in self.waiting[:_MAX_NOTES]:
-            size += sum(len(copy.body) for copy in write.copies)
+            if write.copies:
+                size += sum(len(copy.body) for copy in write.copies)
             notes += len(write.notes)
             if count and (size > _MAX_COPY_BYTES or notes > _MAX_NOTES):
                 break
             count += 1
-        writes, self.waiting = self.waiting[:count], self.waiting[count:]
-        return writes
+        return self.waiting[:count]
 
-    async def _append(self, writes: list[_Write]) -> None:
-        copies = [copy for write in writes for copy in write.copies]
-        notes = _encoder.encode([note for write in writes for note in write.notes])
-        record = OutgoingRecord(*_QUEUE, notes, b"", 0, 0, self._now_ms(), _NO_HOST)
-        for _ in range(_TRIES):
-            try:
-                # Consumers must be able to pop and acknowledge on a full disk: that frees it.
-                await self._queues.append([*copies, record], reserve=True)
-                return
-            except NotStoredError as e:
-                reason = str(e)
-                await asyncio.sleep(_PAUSE_S)
-        raise PeerError(ResponseCode.SYSTEM_BUSY, reason)
+    def _appended(self, writes: list[_Write], outcome: AppendResult | PeerError) -> None:
+        """Report the outcome of an append. After `close`, only the log tells which notes count."""
+        error = outcome if isinstance(outcome, PeerError) else None
+        if isinstance(outcome, PeerError):
+            if any(append.writes is writes for append in self._running):
+                self._on_failure(outcome)
+        elif self._running and self._running[0].writes is writes:
+            self._apply(self._running.popleft(), outcome.physical_offset)
+        for write in writes:
+            settle(write.on_done, error)
 
-    def store_progress(self, before: int | None = None) -> None:
-        """Store the offset of the oldest note that is needed.
+    def _apply(self, append: _Append, pos: int) -> None:
+        writes, offset, needed = append
+        self.uncommitted -= len(writes)
+        for invisible in [i for write in writes for i in write.again]:
+            self._invisible.move_note(invisible, offset, pos)
+        new = [n for w in writes if not w.again for n in w.notes if isinstance(n, Popped)]
+        self._on_commit(new, offset, pos)
+        if not self.uncommitted:
+            self.store_progress()
+        elif needed is not None:
+            self._queues.store(_QUEUE, needed)
 
-        Args:
-            before: offset of the oldest note that was needed before the waiting writes; that note
-                is kept while any write waits.
-        """
-        needed = (self._invisible.oldest_note, before if self.waiting else None)
-        following = self._reader.max_offset(*_QUEUE)
-        self._queues.store(_QUEUE, min((n for n in needed if n is not None), default=following))
+    def store_progress(self) -> None:
+        """Store the offset of the oldest note that is needed; all writes must be committed."""
+        oldest = self._invisible.oldest_note
+        self._queues.store(_QUEUE, self._reader.max_offset(*_QUEUE) if oldest is None else oldest)
 
     async def write_again(self, pos: int) -> None:
         """Rewrite the notes before a log position, so that a new leader has less to read."""

@@ -18,6 +18,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
 from ledgermq.broker.interfaces import Arrivals, OnWritten, OutgoingRecord, not_leader
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.pending_appends import StagedSends
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state import topics
 from ledgermq.remoting.codes import ResponseCode
@@ -60,6 +61,7 @@ class PoppedMessages(LeaderService):
 
     Attributes:
         on_lease_end: called when ordered pops of a consumer group may read a queue again.
+        before_append: may pop and acknowledge before the notes of a loop iteration are appended.
         interruptions: how often the service has dropped uncommitted notes of pops and acks.
     """
 
@@ -90,6 +92,7 @@ class PoppedMessages(LeaderService):
         self._known_steps = 0
         self._max_per_queue = max_per_queue
         self.on_lease_end: Callable[[GroupQueue], None] = lambda _queue: None
+        self.before_append: Callable[[StagedSends], None] = lambda _staged: None
         self.interruptions = 0
         self._invisible = InvisibleTable()
         # While `store_again` runs, the messages before this position are being redelivered.
@@ -103,7 +106,16 @@ class PoppedMessages(LeaderService):
         # When the next round starts, ms since 1970.
         self._round_ms = math.inf
         self._offsets = PopOffsets(node)
-        self._notes = PopNotes(queues, reader, self._invisible, self.now_ms, self._committed)
+        self._notes = PopNotes(
+            queues,
+            reader,
+            self._invisible,
+            self.now_ms,
+            self._committed,
+            on_failure=self._interrupt,
+            flush_soon=node.pending.flush_soon,
+        )
+        node.pending.before_write, node.pending.on_drop = self._append_notes, self._dropped
         self._redelivery = Redelivery(
             node, queues, self._invisible, self._notes, self._lease_ended, self._is_archived
         )
@@ -112,15 +124,15 @@ class PoppedMessages(LeaderService):
     def is_idle(self) -> bool:
         """Whether this node serves pops, and no message is invisible."""
         return (
-            self._is_ready.is_set() and self._invisible.next_ms is None and not self._notes.waiting
+            self._is_ready.is_set()
+            and self._invisible.next_ms is None
+            and not self._notes.uncommitted
         )
 
     def lead(self, ready: bool) -> None:
         """Start when this node accepts messages, and stop when it no longer does."""
         super().lead(ready)
         self._stop_serving(not_leader())
-        if ready:
-            self._tasks.append(asyncio.get_running_loop().create_task(self._write_notes()))
 
     def arrived(self, arrivals: Arrivals | None) -> None:
         """Do nothing: new messages are visible."""
@@ -167,7 +179,7 @@ class PoppedMessages(LeaderService):
 
     async def _settled(self) -> None:
         """Wait until the pending notes of pops and acks are committed to the log."""
-        if self._notes.is_writing:
+        if self._notes.uncommitted:
             await self._notes.written([])
 
     def now_ms(self) -> int:
@@ -187,7 +199,7 @@ class PoppedMessages(LeaderService):
     @property
     @override
     def is_ready(self) -> bool:
-        return self._is_ready.is_set() and len(self._notes.waiting) < _MAX_WRITES
+        return self._is_ready.is_set() and self._notes.uncommitted < _MAX_WRITES
 
     async def ready(self) -> None:
         """Wait until the invisible messages are recovered.
@@ -195,13 +207,24 @@ class PoppedMessages(LeaderService):
         Raises:
             PeerError: SERVICE_NOT_AVAILABLE after a timeout; SYSTEM_BUSY if too many requests wait.
         """
-        if len(self._notes.waiting) >= _MAX_WRITES:
+        if self._notes.uncommitted >= _MAX_WRITES:
             raise too_many_requests()
         await super().ready()
 
     def position(self, queue: GroupQueue) -> int | None:
         """Return the offset of the group's next pop; None: it has not read the queue yet."""
         return self._offsets.get(queue)
+
+    def unread_queues(self, group: str, topic: str, count: int) -> list[GroupQueue]:
+        """Return those of a topic's first `count` queues in which a pop may find a message."""
+        ids = self._reader.ends_other_than(topic, count, self._node.query_offsets(group, topic))
+        return [GroupQueue(group, topic, queue_id) for queue_id in ids]
+
+    def is_at_end(self, queue: GroupQueue, offset: int) -> bool:
+        """Whether an offset is the end of a queue, or is among its uncommitted messages."""
+        _, topic, queue_id = queue
+        end = self._reader.max_offset(topic, queue_id)
+        return offset == end or end < offset <= self._node.pending.next_offset((topic, queue_id))
 
     def invisible(self) -> list[Invisible]:
         """Return the pops and leases that are committed and not acknowledged."""
@@ -216,20 +239,27 @@ class PoppedMessages(LeaderService):
 
         Messages that are being moved to the group's retry topic count as unread.
         """
-        first = self._reader.known_first_offset(*queue[1:])
-        start = max(self.position(queue) or 0, first, read_to)
-        return self._reader.max_offset(*queue[1:]) > start or queue in self._moving
+        reader, (_, topic, queue_id) = self._reader, queue
+        end = reader.max_offset(topic, queue_id)
+        is_behind = end > read_to and end > (self.position(queue) or 0)
+        return (
+            is_behind and end > reader.known_first_offset(topic, queue_id)
+        ) or queue in self._moving
 
     def pop(
-        self, note: Popped, following: int, copies: Sequence[OutgoingRecord] = ()
-    ) -> "asyncio.Future[None]":
+        self,
+        note: Popped,
+        following: int,
+        on_done: OnWritten,
+        copies: Sequence[OutgoingRecord] = (),
+    ) -> None:
         """Make messages invisible, and start the group's next pop at `following`.
 
-        No other task may run between `position` and this call. The future is done once both changes
-        and the `copies` are committed.
+        No other task may run between `position` and this call. `on_done` is called once both
+        changes and the `copies` are committed, or with the error.
         """
         self._advance(note, following)
-        return self._notes.written([note], copies)
+        self._notes.write([note], on_done, copies)
 
     async def adopt(self, notes: Sequence[Popped]) -> None:
         """Make messages invisible that a Java broker has popped; return after the commit.
@@ -254,16 +284,15 @@ class PoppedMessages(LeaderService):
         """
         return queue in self._moving or self._is_leased(queue, attempt)
 
-    def pop_in_order(
-        self, note: Popped, attempt: str
-    ) -> "tuple[OrderedLease, asyncio.Future[None]]":
+    def pop_in_order(self, note: Popped, attempt: str, on_done: OnWritten) -> OrderedLease:
         """Like `pop`, but the messages stay in their queue: see `ordered_leases.py`."""
         queue, visible_ms = note.handle.queue, note.visible_ms(self.now_ms())
         last, failed = self._leases.get(queue), queue not in self._without_failure
         lease = next_lease(
             last, note.handle.pop_ms, note.offsets, visible_ms, attempt, failed=failed
         )
-        return lease, self.pop(self._change_lease(queue, lease, failed=note.failed), lease.first)
+        self.pop(self._change_lease(queue, lease, failed=note.failed), lease.first, on_done)
+        return lease
 
     @asynccontextmanager
     async def moving(self, queue: GroupQueue) -> AsyncIterator[None]:
@@ -336,7 +365,7 @@ class PoppedMessages(LeaderService):
         ended = [self._end(handle, offsets) for handle, offsets in acks]
         ended += [
             self._invisible.end(successor, [offset])
-            for handle, offsets in acks
+            for handle, offsets in (acks if self._invisible.has_successors else ())
             for offset in offsets
             if (successor := self._invisible.successor(handle, offset))
         ]
@@ -344,6 +373,10 @@ class PoppedMessages(LeaderService):
         # Append even without notes. Only a commit proves that no later leader has made the pop,
         # and that the first of two equal acks is as durable as the second one claims.
         self._notes.write(notes, self._node.confirming(on_done))
+        # The note of the next lease follows these in the log, so it need not wait for their commit.
+        for note in notes:
+            if isinstance(note, Popped) and note.lease is not None and not note.lease.waiting:
+                self._lease_ended(note.handle.queue)
 
     def _end(self, handle: Handle, offsets: Collection[int]) -> Note | None:
         """Remove invisible messages; return the note that records it, None if there were none."""
@@ -420,7 +453,7 @@ class PoppedMessages(LeaderService):
             await self.ready()
             if not any(map(concerns, self._offsets.unflushed)):
                 break
-            async with self._notes.appending:
+            async with self._notes.paused():
                 if self._is_ready.is_set():
                     self._overrule({queue for queue in self._offsets.unflushed if concerns(queue)})
                     yield
@@ -438,17 +471,24 @@ class PoppedMessages(LeaderService):
 
     # --- notes and rounds ---------------------------------------------------------------------
 
-    async def _write_notes(self) -> None:
-        """Append notes; after a failure, stop serving until `_recover` has read the log."""
-        while True:
-            try:
-                await self._notes.append_all()
-            except PeerError as e:
-                self._stop_serving(e)
-                self._changed.set()
+    def _append_notes(self, staged: StagedSends) -> None:
+        try:
+            self.before_append(staged)
+        finally:
+            self._notes.append_waiting()
+
+    def _dropped(self, error: PeerError) -> None:
+        """A waiting note may name staged messages that the log has just dropped."""
+        if self._notes.waiting:
+            self._interrupt(error)
+
+    def _interrupt(self, error: PeerError) -> None:
+        """Stop serving until `_recover` has read the log."""
+        self._stop_serving(error)
+        self._changed.set()
 
     def _committed(self, notes: list[Popped], offset: int, pos: int) -> None:
-        """Apply committed notes; their message has queue offset `offset` and follows byte `pos`."""
+        """Apply committed notes; their message has queue offset `offset` and is at byte `pos`."""
         if not notes:
             return
         now_ms = self.now_ms()
@@ -456,8 +496,6 @@ class PoppedMessages(LeaderService):
             self._invisible.add(note, offset, pos, now_ms)
             if note.following is not None:
                 self._offsets.committed(note.handle.queue, note.following)
-            if note.lease is not None and not note.lease.waiting:
-                self._lease_ended(note.handle.queue)
         self._schedule_round()
 
     def _schedule_round(self) -> None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.state import topics
@@ -106,7 +107,9 @@ class UnreadMessages:
                 if popped.position(queue) == offset:  # else a consumer has received some meanwhile
                     if copies:
                         self._queues.check_room(copies)
-                    await popped.pop(note, old[-1].offset + 1, copies)
+                    done, on_done = awaited()
+                    popped.pop(note, old[-1].offset + 1, on_done, copies)
+                    await done
         return True
 
     async def _unread(self, queue: GroupQueue, low: int, pos: int, max_count: int) -> list[Stored]:

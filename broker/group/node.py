@@ -116,7 +116,8 @@ class Node(BrokerNode):
         self, log_server: LogServer, dispatcher: Dispatcher, refuses: Callable[[], str | None]
     ) -> None:
         """Connect to the log, before it starts; `refuses` returns why no message is accepted."""
-        self.log = self.pending.log = log_server
+        self.log = log_server
+        self.pending.attach(log_server)
         self.records.wall_ms = log_server.wall_ms
         self.dispatcher = dispatcher
         self._refuses = refuses

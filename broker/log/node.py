@@ -362,6 +362,10 @@ class BrokerNode(ABC):
         buffered = self._offsets.get(group, topic, queue_id)
         return buffered if buffered is not None else self.metadata.offset(group, topic, queue_id)
 
+    def query_offsets(self, group: str, topic: str) -> Mapping[int, int]:
+        """`query_offset` for all queues of a topic that have one, by queue id."""
+        return self._offsets.of(group, topic, self.metadata.offsets.get(group, {}).get(topic, {}))
+
     def offset_rows(self) -> Iterator[tuple[str, dict[int, int]]]:
         """The offsets of all consumer groups by "topic@group", including buffered ones."""
         moved = to_table({(group, topic, q): offset for group, topic, q, offset in self._offsets})

@@ -7,7 +7,7 @@ sender gets its response when dispatch has reached the record.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from ledgermq.base.errors import PeerError
@@ -23,7 +23,13 @@ log = logging.getLogger(__name__)
 
 
 class RecordLog(Protocol):
-    """The log that records are appended to."""
+    """The log that records are appended to.
+
+    Attributes:
+        before_flush: called before each write that `flush_soon` has planned; it may stage more.
+    """
+
+    before_flush: Callable[[], None]
 
     def reserve(self, record_bytes: int) -> int:
         """Return the physical offset of the next record, which must be staged next."""
@@ -97,6 +103,23 @@ class EncodedBatch(Protocol):
         """The topics of the records."""
 
 
+class StagedTopic(NamedTuple):
+    """The messages of one topic in a batch of sends that is about to be written.
+
+    Attributes:
+        pos: a position at or before their records, in the same file of the log.
+        size: bytes of the records.
+        offsets: their queue offsets, by queue id.
+    """
+
+    pos: int
+    size: int
+    offsets: dict[int, range]
+
+
+StagedSends = Mapping[str, StagedTopic]
+
+
 class OpenBatch(Protocol):
     """A batch that is still being encoded. Both methods do nothing once it is closed."""
 
@@ -142,7 +165,10 @@ class PendingAppends(Appender):
     offsets assigned in a queue have no gap.
 
     Attributes:
-        log: receives the records; set it before the first append.
+        log: receives the records; see `attach`.
+        before_write: may append records that join the write of this loop iteration. It gets the
+            sends of the open batch to the `watched` topics.
+        on_drop: called when staged records could not be written, before their appends fail.
         pending_count: number of senders that wait.
         pending_bytes: size of their records.
         next_offsets: the next offset of each queue that has been appended to.
@@ -166,6 +192,38 @@ class PendingAppends(Appender):
         self._ids: dict[str, set[int]] = {}
         self.pending_count = 0
         self.pending_bytes = 0
+        self.watched: Collection[str] = ()
+        self.before_write: Callable[[StagedSends], None] = lambda _staged: None
+        self.on_drop: Callable[[PeerError], None] = ignore
+        # Where the open batch begins in the log; and its sends, while `_complete_write` stages it.
+        self._open_pos = 0
+        self._staged: dict[str, StagedTopic] | None = None
+
+    def attach(self, record_log: RecordLog) -> None:
+        """Append to this log."""
+        self.log = record_log
+        record_log.before_flush = self._complete_write
+
+    def flush_soon(self) -> None:
+        """Call `before_write` and write the staged records, at the end of this loop iteration."""
+        self.log.flush_soon()
+
+    def flush_now(self) -> None:
+        """Do that now."""
+        self._complete_write()
+        self.log.flush_now()
+
+    def _complete_write(self) -> None:
+        self._staged = staged = dict[str, StagedTopic]()
+        try:
+            if self._open is not None:
+                self._open.stage()
+        finally:
+            self._staged = None
+        try:
+            self.before_write(staged)
+        except Exception:  # the staged records must be written all the same
+            log.exception("pops and acknowledgements could not join a write")
 
     def is_full(self, max_count: int, max_bytes: int) -> bool:
         """Whether the waiting senders or their bytes have reached a limit."""
@@ -202,14 +260,26 @@ class PendingAppends(Appender):
         The batch is staged before any other append or write, and rejected by `fail_all`.
         """
         self._open = batch
-        return self.log.reserve_tail(batch.stage)
+        term, tail = self.log.reserve_tail(batch.stage)
+        self._open_pos = tail[1] + self._records.header_bytes
+        return term, tail
 
     @override
     def place_encoded(self, batch: EncodedBatch, on_done: OnDone) -> AppendResult:
         mark = self.log.stage_encoded(batch.data, batch.units, batch.count, batch.chain)
         last = AppendResult(*batch.last)
+        if self.watched and self._staged is not None:
+            self._describe(batch, self._staged)
         self._add(_Pending(mark, batch.size, last, on_done, batch.next_offsets, batch.senders))
         return last
+
+    def _describe(self, batch: EncodedBatch, staged: dict[str, StagedTopic]) -> None:
+        for topic in batch.topics:
+            if topic.name in self.watched:
+                staged[topic.name] = StagedTopic(self._open_pos, topic.size, {})
+        for queue, following in batch.next_offsets.items() if staged else ():
+            if found := staged.get(queue[0]):
+                found.offsets[queue[1]] = range(self.next_offset(queue), following)
 
     def _add(self, pending: _Pending) -> None:
         self._pending.append(pending)
@@ -254,6 +324,7 @@ class PendingAppends(Appender):
         # Offsets of appends that are written but not dispatched count too.
         for pending in self._pending:
             self.next_offsets.update(pending.next_offsets)
+        self.on_drop(error)
         for pending in failed:
             settle(pending.on_done, error)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol
 
@@ -203,6 +203,16 @@ class MessageReader:
         return [
             known.get((topic, queue_id)) or self.queue(topic, queue_id)
             for queue_id, _, _, _, _ in pulls
+        ]
+
+    def ends_other_than(self, topic: str, count: int, offsets: Mapping[int, int]) -> list[int]:
+        """Return the ids below `count` of the queues that do not end at their given offset."""
+        known, offset_of = self._dispatched.queues.by_key, offsets.get
+        return [
+            queue_id
+            for queue_id in range(count)
+            if (known.get((topic, queue_id)) or self.queue(topic, queue_id)).max_offset
+            != offset_of(queue_id)
         ]
 
     # --- pulls --------------------------------------------------------------------------------

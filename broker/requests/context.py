@@ -53,6 +53,7 @@ class RequestContext(BrokerService):
         replication: returns a master's slaves, or a slave's master; None in a group.
         polling: the held pulls.
         waiting_pops: the held pops.
+        unsent_pop_bytes: size of the records that wait for the commit of their pops.
         waiting_notifications: the held requests that ask whether a pop would find a message.
         acks: batches the acks of popped messages.
         consumer_watch: finds the state of each consumer group.
@@ -94,9 +95,10 @@ class RequestContext(BrokerService):
         self.commit_offsets = commit_offsets
         self.begin_queue = begin_queue
         self.polling = LongPolling()
-        self.waiting_pops = WaitingPops()
-        self.waiting_notifications = WaitingPops()
-        self.acks = AckBatcher(delivery.popped)
+        self.waiting_pops = WaitingPops(delivery.popped.has_unread)
+        self.unsent_pop_bytes = 0
+        self.waiting_notifications = WaitingPops(delivery.popped.has_unread)
+        self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
         obstacles = Obstacles(config, engine.metadata, access, self.locks, self.layouts)

@@ -17,6 +17,7 @@ from .consumers.offset_batcher import store_offsets
 from .consumers.order_lock import remembering_locks
 from .context import RequestContext
 from .pop.acknowledgements import acknowledge_frames
+from .pop.batcher import join_write, pop_frames
 from .pull.batcher import serve_pulls
 from .send.batch_rules import BatchRules
 from .send.batcher import SendBatcher
@@ -45,6 +46,9 @@ def make_registry(broker: RequestContext, gate: Gate) -> ProcessorRegistry:
     batched_pulls = partial(serve_pulls, broker)
     registry.add_batched(Code.PULL_MESSAGE, batched_pulls)
     registry.add_batched(Code.LITE_PULL_MESSAGE, batched_pulls)
+    registry.add_batched(Code.POP_MESSAGE, partial(pop_frames, broker, gate))
+    broker.popped.before_append = partial(join_write, broker)
+    broker.node.pending.watched = broker.waiting_pops.names
     registry.add_batched(Code.ACK_MESSAGE, partial(acknowledge_frames, broker, gate))
     registry.add_batched(Code.UPDATE_CONSUMER_OFFSET, partial(store_offsets, broker, gate))
     return access.guarded(registry)

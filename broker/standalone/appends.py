@@ -71,7 +71,7 @@ class StandaloneAppends(Appender, RecordLog):
         self._is_sync = config.sync_flush
         self._config = config
         self.pending = PendingAppends(records, queue_end)
-        self.pending.log = self
+        self.pending.attach(self)
         self._stage_tail: Callable[[], None] = lambda: None
         self.staged_end = self.visible_end = commit_log.end_pos
         self.commit_timer = CommitTimer(host.mono_s)
@@ -117,7 +117,11 @@ class StandaloneAppends(Appender, RecordLog):
     def flush_soon(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self.flush_now)
+            asyncio.get_running_loop().call_soon(self._flush_planned)
+
+    def _flush_planned(self) -> None:
+        self.before_flush()
+        self.flush_now()
 
     @override
     def reserve_tail(self, stage: Callable[[], None]) -> tuple[int, Tail]:

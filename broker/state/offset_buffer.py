@@ -72,6 +72,11 @@ class OffsetBuffer:
         moved = self._moved.get(group, {}).get(topic, {}).get(queue_id)
         return None if moved is None else moved.offset
 
+    def of(self, group: str, topic: str, applied: Mapping[int, int]) -> Mapping[int, int]:
+        """The offsets of a group in a topic by queue id: the changed ones, else the applied."""
+        changed = self._moved.get(group, {}).get(topic)
+        return {**applied, **{q: m.offset for q, m in changed.items()}} if changed else applied
+
     def __iter__(self) -> Iterator[_Row]:
         """Group, topic, queue id and offset of each that changed."""
         return self._rows(self._moved)

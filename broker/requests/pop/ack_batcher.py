@@ -1,9 +1,8 @@
 """Applies the acks of one loop iteration together, and responds to them after their commit."""
 
-import asyncio
 import struct
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
@@ -37,7 +36,9 @@ class AckBatcher:
             caches there the handle and the valid offsets of each.
     """
 
-    def __init__(self, popped: PoppedMessages) -> None:
+    def __init__(self, popped: PoppedMessages, flush_soon: Callable[[], None]) -> None:
+        """`flush_soon` must have `flush` called at the end of this loop iteration."""
+        self._flush_soon = flush_soon
         self._popped = popped
         self.checked: dict[tuple[object, ...], tuple[Handle, range]] = {}
         self._offsets: dict[Handle, set[int]] = defaultdict(set)
@@ -80,11 +81,12 @@ class AckBatcher:
     def _count_request(self) -> None:
         self._count += 1
         if self._count == 1:
-            asyncio.get_running_loop().call_soon(self._flush)
+            self._flush_soon()
         elif self._count == _MAX_BATCH:
-            self._flush()
+            self.flush()
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Apply the acks of the open batch."""
         if not self._count:
             return
         acks, self._offsets = self._offsets, defaultdict(set)

@@ -1,49 +1,49 @@
-"""Pops. Source: PopMessageProcessor of RocketMQ."""
+"""Finds and takes the messages of a pop. Source: PopMessageProcessor of RocketMQ.
+
+These coroutines run `Inline`, so each asks for a task before it waits.
+"""
 
 import asyncio
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate, pairwise
-from random import randrange
+from random import random, randrange
 from typing import Final
 
-from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, Popped, check_invisible_time
 from ledgermq.broker.delivery.retries import own_copies, retry_queues
 from ledgermq.broker.filter.sql import Filter, filter_of
 from ledgermq.broker.log.history import ArchiveReadError
+from ledgermq.broker.log.pending_appends import StagedTopic
 from ledgermq.broker.log.stored_message import without_property
 from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits, stop_at
 from ledgermq.broker.queues.tags_codes import tag_codes
-from ledgermq.broker.requests.consumers.group_creation import find_or_create
 from ledgermq.broker.requests.context import RequestContext
-from ledgermq.broker.requests.pull.long_polling import HeldPull
-from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import priority_factor
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.forwarding import refuse_oversized
-from ledgermq.remoting.headers.pop import IN_ORDER, RENEWABLE, PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
+from ledgermq.remoting.shared_limits import SMALL_BYTES
 
-from .rules import check_reader, deadline_of, waits_in_order
+from .inline import Inline
+from .response import Taken
+from .rules import check_reader, waits_in_order
 from .waiting_pops import ANY_QUEUE
 
 MAX_MESSAGES: Final = 32
-# One of this many pops reads the retry topic first. Source: popFromRetryProbability of RocketMQ.
-_RETRY_FIRST: Final = 5
+# This share of the pops reads the retry topic first. Source: popFromRetryProbability of RocketMQ.
+_RETRY_FIRST: Final = 0.2
 _HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
 
 
 @dataclass(slots=True)
-class _Pop:
-    """A checked request, and the messages found so far.
+class Search:
+    """One attempt of a pop, and the messages that it has taken so far.
 
     Attributes:
         codes: tags codes that the consumer wants; None for all.
@@ -51,43 +51,44 @@ class _Pop:
         pop_ms: ms since 1970.
         by_priority: the queues are priority levels, so each is read to its end before the next.
         rest: number of messages that are left in the queues.
-        count: number of messages found.
-        size: bytes of their records.
-        notes: the pop notes of the messages, one for each queue.
-        commits: futures that are done when the notes are committed.
+        count: number of messages taken.
+        size: bytes of their records; an upper bound while they are staged.
+        parts: these messages, by queue.
         read_to: queue offset up to which each queue was read.
-        waiting_for: queues in which the group must acknowledge earlier messages first.
-        times: for an ordered pop, how often the first message of a queue was delivered before.
+        uncommitted: number of its notes that wait for their commit.
+        error: why one of them has failed.
         problem: why a queue could not be read from the archive.
+        has_waited: other work may have run since it has looked at a queue.
     """
 
     connection: Connection
     header: PopMessageRequest
-    codes: Collection[int] | None
-    sql: Filter | None
-    pop_ms: int
+    inline: Inline
+    codes: Collection[int] | None = None
+    sql: Filter | None = None
+    pop_ms: int = 0
     by_priority: bool = False
     rest: int = 0
     count: int = 0
     size: int = 0
-    notes: list[Popped] = field(default_factory=list)
-    records: list[bytes] = field(default_factory=list)
-    commits: "list[asyncio.Future[None]]" = field(default_factory=list)
+    parts: list[Taken] = field(default_factory=list)
     read_to: dict[GroupQueue, int] = field(default_factory=dict)
-    waiting_for: list[GroupQueue] = field(default_factory=list)
-    times: dict[GroupQueue, int] = field(default_factory=dict)
+    uncommitted: int = 0
+    error: PeerError | None = None
     problem: ArchiveReadError | None = None
+    has_waited: bool = False
 
+    async def will_wait(self) -> None:
+        """Prepare for a wait in the middle of the search."""
+        self.has_waited = True
+        await self.inline.needs_task()
 
-@serves(RequestCode.POP_MESSAGE)
-async def pop(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
-) -> RemotingCommand | None:
-    """Messages of one queue or of all, at once or when they arrive."""
-    header = PopMessageRequest.of(command)
-    if broker.node.ready:
-        await find_or_create(broker.node, broker.config, header.consumer_group)
-    return await _run(broker, connection, command, header, deadline_of(command, header.poll_time))
+    def on_written(self, error: PeerError | None) -> None:
+        """Count the outcome of a note; after the last one, resume the pop."""
+        self.error = self.error or error
+        self.uncommitted -= 1
+        if not self.uncommitted:
+            self.inline.resume()
 
 
 def _check(broker: RequestContext, header: PopMessageRequest) -> SubscriptionGroupConfig:
@@ -106,93 +107,93 @@ def _check(broker: RequestContext, header: PopMessageRequest) -> SubscriptionGro
     return group
 
 
-async def _run(
-    broker: RequestContext,
-    connection: Connection,
-    command: RemotingCommand,
-    header: PopMessageRequest,
-    deadline_ms: int,
-) -> RemotingCommand | None:
-    """Pop; if there is no message, hold the request until the deadline (`mono_ms`)."""
-    if not broker.node.takes_appends:
-        # The client retries the request, which then reaches the leader.
-        return _reply(_Pop(connection, header, None, None, 0), ResponseCode.POLLING_TIMEOUT)
+async def take_unread(broker: RequestContext, p: Search) -> None:
+    """Check a pop, and take committed messages for it."""
+    header, popped = p.header, broker.popped
     group = _check(broker, header)
+    if not popped.is_ready:
+        await p.inline.needs_task()
+        await popped.ready()
+        group = _check(broker, header)
+    if header.exp != "*" or header.exp_type not in {None, "TAG"}:
+        enabled = broker.config.enable_property_filter
+        p.sql = filter_of(header.exp or "", header.exp_type, sql_enabled=enabled)
+        p.codes = None if p.sql else tag_codes(header.exp or "")
     is_plain = header.queue_id <= ANY_QUEUE and not header.order
-    by_priority = is_plain and broker.metadata.topics[header.topic].has_priorities
+    p.by_priority = is_plain and broker.metadata.topics[header.topic].has_priorities
+    p.pop_ms = popped.now_ms()
     # A list, because the topic may be deleted meanwhile.
-    queues = list(_levels(broker, header, group) if by_priority else _queues(broker, header))
-    await broker.popped.ready()
-    enabled = broker.config.enable_property_filter
-    sql = filter_of(header.exp or "", header.exp_type, sql_enabled=enabled)
-    codes = None if sql else tag_codes(header.exp or "")
-    p = _Pop(connection, header, codes, sql, broker.popped.now_ms(), by_priority)
-    for queue in queues:
+    for queue in list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header):
         if not await _take(broker, p, queue):
-            end = broker.reader.max_offset(*queue[1:])
+            end = broker.reader.max_offset(queue.topic, queue.queue_id)
             p.rest += max(end - _position(broker, header, queue), 0)
-    for commit in p.commits:
-        await commit
-    if p.rest and (p.notes or connection.closed):
-        broker.waiting_pops.wake_next(header.consumer_group, header.topic, header.queue_id)
-    if p.notes:
-        broker.stats.on_get(header.topic, header.consumer_group, p.count, p.size)
-        # Without a slave the pop succeeds all the same: a failover only repeats its messages, but
-        # an error would use up their retries.
-        with suppress(PeerError):
-            await broker.node.confirm()
-        return _reply(p, ResponseCode.SUCCESS)
-    if p.problem is not None:
-        raise p.problem
-    if mono_ms() >= deadline_ms or refuse_oversized(command) is not None:
-        return _reply(p, ResponseCode.POLLING_TIMEOUT)
-    return _hold(broker, command, p, deadline_ms)
 
 
-def _hold(
-    broker: RequestContext, command: RemotingCommand, p: _Pop, deadline_ms: int
-) -> RemotingCommand | None:
-    """Hold a pop, and run it again when a message arrives."""
-    connection, header, waiting = p.connection, p.header, broker.waiting_pops
+def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
+    """Take messages that are not committed yet, for a pop without a filter or priorities.
 
-    def wake(time_is_over: bool) -> None:
-        connection.serve(command, lambda _c, _r: timeout if time_is_over else again())
+    Their notes follow them in the log, so they are committed when the notes are; see `read_staged`.
 
-    again = partial(_run, broker, connection, command, header, deadline_ms)
-    timeout = _reply(p, ResponseCode.POLLING_TIMEOUT)
-    held = HeldPull(
-        deadline_ms, p.codes, wake, lambda: connection.closed, request=lambda: (connection, command)
-    )
-    if p.codes is None and p.sql is None and not header.order:
-        held.takes = header.max_msg_nums
-    if not waiting.hold(header.consumer_group, header.topic, header.queue_id, held):
-        return _reply(p, ResponseCode.POLLING_FULL)
-    has_arrived = any(broker.reader.max_offset(*q[1:]) > end for q, end in p.read_to.items())
-    if has_arrived or not all(_waits(broker, p, queue) for queue in p.waiting_for):
-        # A message or an ack arrived while another queue was read.
-        waiting.wake_next(header.consumer_group, header.topic, header.queue_id)
-    return None
-
-
-def _queues(broker: RequestContext, header: PopMessageRequest) -> Iterator[GroupQueue]:
-    """Yield the queues to read in a random order; the retry topic is usually the last.
-
-    An ordered pop reads the retry topic first, because that has the oldest messages.
+    Returns:
+        Whether the pop has left some that another pop of its consumer group might take.
     """
-    group, topic = header.consumer_group, header.topic
-    is_first = header.order or not randrange(_RETRY_FIRST)
-    retries = retry_queues(broker.metadata.topics, group, topic)
-    if is_first:
-        yield from retries
+    header, popped = p.header, broker.popped
+    # The sizes of single messages are not known.
+    if not popped.is_ready or topic.size > min(_max_bytes(broker), SMALL_BYTES):
+        return False
+    for queue_id, staged in topic.offsets.items():
+        queue = GroupQueue(header.consumer_group, header.topic, queue_id)
+        first = popped.position(queue) if header.queue_id in {queue_id, ANY_QUEUE} else None
+        if first is None or first not in staged or not _may_take_staged(broker, p, queue):
+            continue
+        offsets = list(staged[first - staged.start :][: header.max_msg_nums - p.count])
+        p.rest += staged.stop - first - len(offsets)
+        if offsets:
+            p.pop_ms, p.size = p.pop_ms or popped.now_ms(), topic.size
+            _keep(broker, p, Taken(queue, offsets, 0, b""), topic.pos, offsets[-1] + 1)
+    return p.rest > 0
+
+
+def _may_take_staged(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
+    try:
+        _check(broker, p.header)
+    except PeerError:
+        return False  # the pop gets this error when the messages wake it
+    topic = broker.metadata.topics[queue.topic]
+    if queue.queue_id >= topic.read_queue_nums or topic.has_priorities:
+        return False
+    if p.header.order and (broker.layouts.limit(*queue) is not None or _waits(broker, p, queue)):
+        return False
+    return not broker.popped.is_full(queue)
+
+
+async def read_staged(broker: RequestContext, p: Search) -> None:
+    """Read the messages of `take_staged` after their commit; drop those that were removed since."""
+    parts, p.parts, p.count, p.size = p.parts, [], 0, 0
+    for queue, offsets, times, _ in parts:
+        found = await _find(broker, p, queue, offsets[0], len(offsets), SMALL_BYTES, None)
+        if found.offsets == offsets and (records := await _records(broker, p, queue, found)):
+            _add(p, Taken(queue, offsets, times, _without_handles(found, records)))
+
+
+def _queues(broker: RequestContext, header: PopMessageRequest) -> list[GroupQueue]:
+    """Return the queues that may have messages, from a random one on; the retry topic is last.
+
+    Some pops read the retry topic first. All ordered ones do, because it has the oldest messages.
+    """
+    group, topic, known = header.consumer_group, header.topic, broker.metadata.topics
     if header.queue_id > ANY_QUEUE:
-        yield GroupQueue(group, topic, header.queue_id)
+        queues = [GroupQueue(group, topic, header.queue_id)]
     else:
-        count = broker.metadata.topics[topic].read_queue_nums
-        first = randrange(count) if count else 0
-        for i in range(count):
-            yield GroupQueue(group, topic, (first + i) % count)
-    if not is_first:
-        yield from retries
+        queues = broker.popped.unread_queues(group, topic, known[topic].read_queue_nums)
+        if len(queues) > 1:
+            first = randrange(len(queues))
+            queues = queues[first:] + queues[:first]
+    retry = topics.pop_retry_topic(group, topic)
+    if retry == topic or retry not in known:
+        return queues
+    retries = broker.popped.unread_queues(group, retry, max(known[retry].read_queue_nums, 1))[::-1]
+    return retries + queues if header.order or random() < _RETRY_FIRST else queues + retries
 
 
 def _levels(
@@ -213,40 +214,58 @@ def _levels(
             yield GroupQueue(retry.group, header.topic, retry.queue_id)
 
 
-async def _take(broker: RequestContext, p: _Pop, queue: GroupQueue) -> bool:
+async def _take(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
     """Take the next messages of a queue; False: the pop cannot take them now."""
-    popped = broker.popped
-    topic = broker.metadata.topics.get(queue.topic)
-    if topic is None or queue.queue_id >= max(topic.read_queue_nums, 1):
-        p.read_to[queue] = 0  # a retry queue, before its first message
-        return True
+    popped, (_, name, queue_id) = broker.popped, queue
+    topic = broker.metadata.topics.get(name)
+    if topic is None or queue_id >= max(topic.read_queue_nums, 1):
+        return True  # a retry queue, before its first message
     while _has_room(broker, p) and not popped.is_full(queue) and not p.connection.closed:
         if _waits(broker, p, queue):
-            p.waiting_for.append(queue)
             return True
         offset = _position(broker, p.header, queue)
-        if offset == broker.reader.max_offset(*queue[1:]):
-            p.read_to[queue] = offset
+        if popped.is_at_end(queue, offset):
             return True
-        if (p.count or p.problem) and broker.reader.is_archived(*queue[1:], offset):
+        if (p.count or p.problem) and broker.reader.is_archived(name, queue_id, offset):
             return False  # a pop waits for the archive once, and only while it has no messages
         try:
             read = await _read(broker, p, queue, offset)
         except ArchiveReadError as e:
             p.problem = e
             return False
-        await popped.ready()  # a failed append may have started a recovery in the meantime
-        if read is None or popped.position(queue) != offset or _waits(broker, p, queue):
-            continue  # the messages were removed, or another pop has taken them
-        found, records = read
-        p.read_to[queue] = found.next_offset
-        if found.next_offset != offset:
-            _keep(broker, p, queue, found, records)
-        return True
+        if not popped.is_ready:  # a failed append may have started a recovery in the meantime
+            await p.will_wait()
+            await popped.ready()
+        if read is not None and not (p.has_waited and _is_overtaken(broker, p, queue, offset)):
+            _keep_read(broker, p, queue, offset, *read)
+            return True
     return False
 
 
-def _has_room(broker: RequestContext, p: _Pop) -> bool:
+def _is_overtaken(broker: RequestContext, p: Search, queue: GroupQueue, offset: int) -> bool:
+    """Whether another pop has taken the messages that this one has read from an offset on."""
+    return broker.popped.position(queue) != offset or _waits(broker, p, queue)
+
+
+def _keep_read(
+    broker: RequestContext,
+    p: Search,
+    queue: GroupQueue,
+    offset: int,
+    found: PullResult,
+    records: bytes,
+) -> None:
+    """Keep the messages that were read from an offset on, or move past those that did not match."""
+    p.read_to[queue] = found.next_offset
+    if found.units:
+        taken = Taken(queue, found.offsets, 0, _without_handles(found, records))
+        _keep(broker, p, taken, found.units[0].physical_offset, found.next_offset)
+        p.rest += max(found.max_offset - found.next_offset, 0)
+    elif found.next_offset != offset:
+        _keep(broker, p, Taken(queue, (), 0, b""), 0, found.next_offset)
+
+
+def _has_room(broker: RequestContext, p: Search) -> bool:
     """Whether the pop may take messages of a further queue."""
     if p.by_priority and p.count and p.rest:
         return False  # more urgent messages are left, which were too large for this response
@@ -265,9 +284,9 @@ def _position(broker: RequestContext, header: PopMessageRequest, queue: GroupQue
     return offset
 
 
-def _waits(broker: RequestContext, p: _Pop, queue: GroupQueue) -> bool:
+def _waits(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
     """Whether the group must acknowledge older messages first."""
-    return waits_in_order(
+    return p.header.order and waits_in_order(
         broker.popped, broker.metadata, broker.layouts, p.header, queue, p.read_to
     )
 
@@ -276,27 +295,26 @@ def _max_bytes(broker: RequestContext) -> int:
     return broker.config.max_transfer_bytes_in_memory
 
 
-def _keep(
-    broker: RequestContext, p: _Pop, queue: GroupQueue, found: PullResult, records: bytes
-) -> None:
-    """Make the messages found invisible, and add them to the response."""
-    first = found.offsets[0] if found.units else found.next_offset
-    pos = found.units[0].physical_offset if found.units else 0
-    handle = Handle(queue, first, p.pop_ms)
-    note = Popped(handle, p.header.invisible_time, list(found.offsets), pos)
+def _keep(broker: RequestContext, p: Search, taken: Taken, pos: int, following: int) -> None:
+    """Make messages invisible, and add them to the response; `pos` is that of `Popped`."""
+    queue, offsets, _, records = taken
+    handle = Handle(queue, offsets[0] if offsets else following, p.pop_ms)
+    note = Popped(handle, p.header.invisible_time, list(offsets), pos)
     note.failed = not p.header.lmq_renewable
-    if p.header.order and found.units:
-        lease, commit = broker.popped.pop_in_order(note, p.header.attempt_id)
-        p.times[handle.queue] = lease.times
+    p.uncommitted += 1
+    if p.header.order and offsets:
+        lease = broker.popped.pop_in_order(note, p.header.attempt_id, p.on_written)
+        taken = Taken(queue, offsets, lease.times, records)
     else:
-        commit = broker.popped.pop(note, found.next_offset)
-    p.commits.append(commit)
-    if found.units:
-        p.notes.append(note)
-        p.records.append(_without_handles(found, records))
-        p.count += len(found.offsets)
-        p.size += len(p.records[-1])
-        p.rest += max(found.max_offset - found.next_offset, 0)
+        broker.popped.pop(note, following, p.on_written)
+    if offsets:
+        _add(p, taken)
+
+
+def _add(p: Search, taken: Taken) -> None:
+    p.parts.append(taken)
+    p.count += len(taken.offsets)
+    p.size += len(taken.records)
 
 
 def _without_handles(found: PullResult, records: bytes) -> bytes:
@@ -309,36 +327,64 @@ def _without_handles(found: PullResult, records: bytes) -> bytes:
 
 
 async def _read(
-    broker: RequestContext, p: _Pop, queue: GroupQueue, offset: int
+    broker: RequestContext, p: Search, queue: GroupQueue, offset: int
 ) -> tuple[PullResult, bytes] | None:
     """Read the next matching messages from an offset on; None: they were just removed."""
-    reader = broker.reader
     is_retry = queue.topic != p.header.topic
     codes, sql = (None, None) if is_retry else (p.codes, p.sql)
     sql = own_copies(queue.topic, queue.group, broker.metadata.groups, sql)
     limits = (p.header.max_msg_nums - p.count, _max_bytes(broker) - p.size)
     count, size = sql_limits(sql.comparisons) if sql else limits
+    if sql is not None:
+        await p.will_wait()  # a filter may take long, so it must not delay a commit's responses
     while True:
-        find = partial(reader.find, max_count=count, max_bytes=size, codes=codes)
-        found = find(*queue[1:], offset)
-        if found is None:
-            found = await reader.find_later(*queue[1:], offset, **find.keywords)
+        found = await _find(broker, p, queue, offset, count, size, codes)
         if p.header.order and (limit := broker.layouts.limit(*queue)) is not None:
             stop_at(found, max(limit, offset))
-        records = b""
-        if found.units:
-            await p.connection.limits.answers.wait(bytes_of(found.units))
-            body = reader.read_nowait(*queue[1:], found) or await reader.read(*queue[1:], found)
-            if body is None:
-                return None
-            records = body
-            if sql is not None:
-                records = keep_matches(found, records, partial(_matches, sql), *limits)
+        records = await _records(broker, p, queue, found) if found.units else b""
+        if records is None:
+            return None
+        if records and sql is not None:
+            records = keep_matches(found, records, partial(_matches, sql), *limits)
         # A search in the archive takes long, so the pop stores its progress after each step.
         if found.units or found.next_offset == offset or found.records is not None:
             return found, records
         offset = found.next_offset
+        await p.will_wait()
         await asyncio.sleep(0)  # other requests run in between
+
+
+async def _find(
+    broker: RequestContext,
+    p: Search,
+    queue: GroupQueue,
+    offset: int,
+    count: int,
+    size: int,
+    codes: Collection[int] | None,
+) -> PullResult:
+    reader, (_, topic, queue_id) = broker.reader, queue
+    found = reader.find(topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes)
+    if found is not None:
+        return found
+    await p.will_wait()
+    return await reader.find_later(
+        topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes
+    )
+
+
+async def _records(
+    broker: RequestContext, p: Search, queue: GroupQueue, found: PullResult
+) -> bytes | None:
+    """Read the records found; None: they were just removed."""
+    reader, (_, topic, queue_id) = broker.reader, queue
+    if (size := bytes_of(found.units)) > SMALL_BYTES:
+        await p.will_wait()
+        await p.connection.limits.answers.wait(size)
+    if records := reader.read_nowait(topic, queue_id, found):
+        return records
+    await p.will_wait()
+    return await reader.read(topic, queue_id, found)
 
 
 def _matches(sql: Filter, record: bytes) -> bool:
@@ -356,28 +402,3 @@ def _first_offset(broker: RequestContext, header: PopMessageRequest, queue: Grou
     if from_begin or (not begin and broker.reader.first_in_memory(topic, queue_id)):
         return begin
     return max(end - 1, 0)
-
-
-def _reply(p: _Pop, code: int) -> RemotingCommand:
-    starts, offsets, counts = [], [], []
-    for note in p.notes:
-        queue = note.handle.queue
-        kind = int(topics.is_retry(queue.topic))
-        name = f"{kind} {queue.queue_id}"
-        starts.append(f"{name} {note.handle.start}")
-        offsets.append(f"{name} {','.join(map(str, note.offsets))}")
-        if p.header.order:
-            times, is_alone = p.times[queue], len(note.offsets) == 1
-            counts.append(f"{kind} qo{queue.queue_id}%{note.handle.start} {times}")
-            counts.append(f"{name} {times if is_alone else 0}")
-    header = PopMessageResponse(
-        pop_time=p.pop_ms,
-        invisible_time=p.header.invisible_time,
-        revive_qid=RENEWABLE if p.header.lmq_renewable else IN_ORDER if p.header.order else 0,
-        rest_num=p.rest,
-        start_offset_info=";".join(starts),
-        msg_offset_info=";".join(offsets),
-        order_count_info=";".join(counts) or None,
-    )
-    remark = "FOUND" if p.notes else "NO_MESSAGE_IN_QUEUE"
-    return response(code, remark, header.to_ext(), b"".join(p.records))

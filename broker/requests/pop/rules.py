@@ -20,14 +20,14 @@ from ledgermq.remoting.forwarding import HOP_FIELD
 from ledgermq.remoting.headers.pop import NotificationRequest, PopMessageRequest
 from ledgermq.remoting.names import PERM_READ
 
-_MAX_POLL_MS: Final = 60_000
+MAX_POLL_MS: Final = 60_000
 # A follower waits no longer than this for the response to a forwarded request.
 _MAX_FORWARDED_MS: Final = 500
 
 
 def deadline_of(command: RemotingCommand, poll_ms: int) -> int:
     """Return until when the request may be held, on the clock of `mono_ms`."""
-    longest_ms = _MAX_POLL_MS if command.field(HOP_FIELD) is None else _MAX_FORWARDED_MS
+    longest_ms = MAX_POLL_MS if command.field(HOP_FIELD) is None else _MAX_FORWARDED_MS
     return mono_ms() + min(poll_ms, longest_ms)
 
 

@@ -1,14 +1,15 @@
 """Holds pops and notification requests that found no message, until one arrives for their group.
 
 If several requests of a group wait for the same queue, each new message wakes only one of them.
-Messages that arrive together wake no more pops than they fill: the others would find nothing.
+Messages that the group has taken by then wake none: it would find nothing.
 """
 
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Final
 
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.interfaces import Arrivals
-from ledgermq.broker.requests.pull.long_polling import HeldPull, LongPolling, Rejection
+from ledgermq.broker.requests.pull.long_polling import Held, LongPolling, Rejection
 from ledgermq.broker.state.topics import is_retry, pop_retry_topic
 
 ANY_QUEUE: Final = -1
@@ -18,21 +19,34 @@ class WaitingPops:
     """The held pops, by group, topic and queue.
 
     Attributes:
-        names: topic or retry topic -> keys in `_polling` of the pops that its messages may wake.
+        names: topic or retry topic -> keys in `_polling` of the pops that its messages may wake,
+            each with their consumer group.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, has_unread: Callable[[GroupQueue], bool]) -> None:
+        """`has_unread` returns whether a group has not popped all messages of a queue."""
+        self._has_unread = has_unread
         self._polling = LongPolling()
-        self.names: dict[str, dict[tuple[str, int], None]] = {}
+        self.names: dict[str, dict[tuple[str, int], str]] = {}
 
-    def hold(self, group: str, topic: str, queue_id: int, pop: HeldPull) -> bool:
+    def hold(self, group: str, topic: str, queue_id: int, pop: Held) -> bool:
         """Hold a pop; False: too many are held."""
         name = f"{topic}@{group}"
         if not self._polling.hold(name, queue_id, pop):
             return False
         for source in (topic, pop_retry_topic(group, topic)):
-            self.names.setdefault(source, {})[name, queue_id] = None
+            self.names.setdefault(source, {})[name, queue_id] = group
         return True
+
+    def held_for(self, topic: str, queue_ids: Container[int]) -> Iterator[Iterable[Held]]:
+        """Yield the pops that wait for these queues: those of one group and key together."""
+        for name, queue_id in () if is_retry(topic) else list(self.names.get(topic, ())):
+            if queue_id == ANY_QUEUE or queue_id in queue_ids:
+                yield self._polling.held.get(name, {}).get(queue_id, ())
+
+    def remove(self, pop: Held) -> None:
+        """Stop holding a pop, without waking it."""
+        self._polling.remove(pop)
 
     def count(self, group: str, topic: str, queue_id: int) -> int:
         """Number of pops that are held under these names."""
@@ -43,31 +57,21 @@ class WaitingPops:
         if arrivals is None:
             self._polling.arrived(None)
             return
-        # How many further messages the pop that was woken last under a key takes.
-        room: dict[tuple[str, int], int] = {}
         for (topic, queue_id), codes in arrivals.items() if self.names else ():
             names = self.names.get(topic)
             if names is None:
                 continue
             # Pops take all messages of the retry topic, whatever their filter.
             accepts_all = is_retry(topic)
-            for key in list(names):
+            for key, group in list(names.items()):
                 if not accepts_all and key[1] not in (ANY_QUEUE, queue_id):
                     continue
-                if 0 < len(codes) <= room.get(key, 0):
-                    room[key] -= len(codes)
-                else:
-                    room[key] = self._wake(topic, *key, [] if accepts_all else codes) - len(codes)
-
-    def _wake(self, topic: str, name: str, queue_id: int, codes: list[int]) -> int:
-        """Wake a pop; return how many messages it takes."""
-        woken = self._polling.wake_one(name, queue_id, codes)
-        if not self._polling.count(name, queue_id):
-            names = self.names[topic]
-            del names[name, queue_id]
+                if accepts_all or self._has_unread(GroupQueue(group, topic, queue_id)):
+                    self._polling.wake_one(*key, [] if accepts_all else codes)
+                if not self._polling.count(*key):
+                    names.pop(key, None)
             if not names:
-                del self.names[topic]
-        return woken.takes if woken else 0
+                self.names.pop(topic, None)
 
     def wake_next(self, group: str, topic: str, queue_id: int) -> None:
         """Wake the next held pop of a group, because an earlier pop has left messages behind."""

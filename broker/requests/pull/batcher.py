@@ -79,7 +79,6 @@ class _Held(Struct, eq=False, gc=False):
     deadline_ms: int
     group: str
     codes: Collection[int] | None = None
-    takes: int = 0
     queue: tuple[str, int] | None = None
 
     def wake(self, time_is_over: bool) -> None:
@@ -87,6 +86,9 @@ class _Held(Struct, eq=False, gc=False):
 
     def is_closed(self) -> bool:
         return self.batch.connection.closed
+
+    def is_served(self) -> bool:
+        return self.batch.connection.serves_now()
 
     def request(self) -> tuple[Connection, RemotingCommand]:
         return self.batch.connection, self.batch.command_of(self.pull)

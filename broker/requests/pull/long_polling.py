@@ -39,7 +39,6 @@ class HeldPull(Struct, eq=False):
         wake: runs it again; its argument: whether the deadline has passed.
         group: its consumer group.
         request: returns its connection and its request, for `LongPolling.reject`.
-        takes: of a pop, how many new messages it takes at once; 0: not known.
         queue: where it is held; None before and after that.
     """
 
@@ -49,8 +48,11 @@ class HeldPull(Struct, eq=False):
     is_closed: Callable[[], bool]
     group: str = ""
     request: Callable[[], tuple[Connection, RemotingCommand]] | None = None
-    takes: int = 0
     queue: _Queue | None = None
+
+    def is_served(self) -> bool:
+        """Whether its client reads its responses."""
+        return not self.request or self.request()[0].serves_now()
 
 
 class Held(Protocol):
@@ -59,7 +61,6 @@ class Held(Protocol):
     deadline_ms: int
     codes: Collection[int] | None
     group: str
-    takes: int
     queue: _Queue | None
 
     @property
@@ -70,6 +71,8 @@ class Held(Protocol):
 
     @property
     def request(self) -> Callable[[], tuple[Connection, RemotingCommand]] | None: ...  # noqa: D102
+
+    def is_served(self) -> bool: ...  # noqa: D102
 
 
 class LongPolling:
@@ -145,8 +148,8 @@ class LongPolling:
         """Yield consumer group, topic and queue id of each held pull of an open connection."""
         return ((p.group, *p.queue) for p in self._all() if p.queue and not p.is_closed())
 
-    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> Held | None:
-        """Run and return the pull that waits longest and accepts a message, if there is one.
+    def wake_one(self, topic: str, queue_id: int, codes: Collection[int]) -> None:
+        """Run the pull that waits longest and accepts a message, if there is one.
 
         A pull whose client has gone, or does not read its responses, does not count.
 
@@ -158,9 +161,8 @@ class LongPolling:
         for pull in list(self.held.get(topic, {}).get(queue_id, ())):
             if pull.codes is None or not codes or any(code in pull.codes for code in codes):
                 self._visit([pull], self._wake)
-                if not pull.is_closed() and (not pull.request or pull.request()[0].serves_now()):
-                    return pull
-        return None
+                if not pull.is_closed() and pull.is_served():
+                    return
 
     def reject(self, rejection: Rejection) -> None:
         """Respond to the held pulls for which `rejection` returns an error, and remove them."""
@@ -186,7 +188,7 @@ class LongPolling:
 
     def _wake(self, pull: Held, *, time_is_over: bool = False) -> None:
         if pull.queue is not None:
-            self._remove(pull)
+            self.remove(pull)
             self._run(pull, time_is_over=time_is_over)
 
     def _expire(self, pull: Held) -> None:
@@ -196,10 +198,11 @@ class LongPolling:
         if pull.queue is not None and pull.request is not None:
             connection, command = pull.request()
             if (error := rejection(connection, command)) is not None:
-                self._remove(pull)
+                self.remove(pull)
                 connection.reply(command, error)
 
-    def _remove(self, pull: Held) -> None:
+    def remove(self, pull: Held) -> None:
+        """Stop holding a pull, without running it."""
         assert pull.queue is not None
         (topic, queue_id), pull.queue = pull.queue, None
         queues = self.held[topic]
@@ -231,7 +234,7 @@ class LongPolling:
     def _release(self, pulls: list[Held]) -> None:
         """Remove pulls at once, so that no further message finds them, and run them."""
         for pull in pulls:
-            self._remove(pull)
+            self.remove(pull)
         self._begin(iter(pulls), self._run, _MAX_WOKEN)
 
     def _begin(self, pulls: Iterator[Held], work: Callable[[Held], None], count: int) -> None:

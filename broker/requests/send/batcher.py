@@ -71,9 +71,9 @@ class SendBatcher(OpenBatch):
                     record_sender(self._senders, connection, frame.decode(frames[at - 1]))
         finally:
             if is_first and self._was_alone and not pending.pending_count:
-                pending.log.flush_now()
+                pending.flush_now()
             elif is_first:
-                pending.log.flush_soon()
+                pending.flush_soon()
         return at
 
     def _open(self) -> bool:

@@ -19,7 +19,7 @@ from .rules import Rules
 from .user_table import UserTable
 from .users import User
 
-# The header fields on which the rights for a send, a pull, an ack or an offset depend.
+# The header fields on which the rights for a send, a pull, a pop, an ack or an offset depend.
 DECIDING_FIELDS: Final = frozenset({ACCESS_KEY, "b", "topic", "consumerGroup", *FORWARDING_FIELDS})
 _MAX_HEADER_BYTES: Final = 64 << 10
 # Limits of the cache: its grants, and the characters in the deciding fields of one.

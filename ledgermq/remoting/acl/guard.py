@@ -37,6 +37,7 @@ _BATCHED = frozenset(
         RequestCode.SEND_BATCH_MESSAGE,
         RequestCode.PULL_MESSAGE,
         RequestCode.LITE_PULL_MESSAGE,
+        RequestCode.POP_MESSAGE,
         RequestCode.ACK_MESSAGE,
         RequestCode.UPDATE_CONSUMER_OFFSET,
     }

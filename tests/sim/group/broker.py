@@ -61,6 +61,14 @@ class SimBroker(app.BrokerApp):
             marks[Mark.SIGNED_SEND] += (end - at) * self.access.enabled
             return end
 
+        def counted_join(staged):
+            self.requests.acks.flush()  # the end of a lease wakes pops too
+            held = len(self.requests.waiting_pops._polling)
+            join_write(staged)
+            marks[Mark.STAGED_POP] += held - len(self.requests.waiting_pops._polling)
+
+        popped = self.delivery.popped
+        join_write, popped.before_append = popped.before_append, counted_join
         pending.place_encoded, self.gate.forward_sends = counted_place, counted_forward
         await self._listener.start([self.config.listen_port])
 

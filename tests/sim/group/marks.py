@@ -23,6 +23,7 @@ class Mark(Enum):
     INTRUDER_REFUSED = "a send with a wrong password or without the right"
     PULLED = "a pull that returns messages"
     FILES_EXPIRE = "log files removed under clients"
+    STAGED_POP = "a held pop that takes messages before their commit"
     POPPED_AGAIN = "a message popped from a retry topic"
     RECALL_CONFIRMED = "a confirmed recall"
     DEPOSED_LEADER_ASKED = "a request for a deposed leader"

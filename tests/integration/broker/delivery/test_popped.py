@@ -3,6 +3,7 @@
 import asyncio
 import base64
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import popped
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, InvisibleTable, Popped
-from ledgermq.broker.interfaces import OutgoingRecord, not_leader
+from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not_leader
 from ledgermq.broker.requests.pop import pops as pop
 from ledgermq.remoting import frame
 from ledgermq.remoting.codes import RequestCode
@@ -323,14 +324,15 @@ async def test_topic_that_is_deleted_during_a_pop(
 ) -> None:
     async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
-        service = broker.app.delivery.popped
-        ready = service.ready
+        await broker.fill(1)
+        read = pop._read
 
-        async def delete_and_wait() -> None:
+        async def delete_and_read(context: Any, search: pop.Search, *args: Any) -> Any:
+            await search.will_wait()
             await broker.app.node.delete_topic("T")
-            await ready()
+            return await read(context, search, *args)
 
-        monkeypatch.setattr(service, "ready", delete_and_wait)
+        monkeypatch.setattr(pop, "_read", delete_and_read)
         assert (await broker.ask(pop_request())).code == 210
         monkeypatch.undo()
         assert (await broker.ask(pop_request())).code == 17
@@ -511,23 +513,22 @@ async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
         await broker.create_topic("T")
         await broker.fill(2)
         first = await broker.ask(pop_request(maxMsgNums=1, invisibleTime=3000))
-        queues, release = broker.app.delivery.popped._queues, asyncio.Event()
-        append, runs = queues.append, []
+        queues = broker.app.delivery.popped._queues
+        start_append, runs = queues.start_append, []
 
-        async def busy(run: list[OutgoingRecord], **more: bool) -> None:
-            runs.append(run)
-            if len(runs) > 1:
+        def busy(run: list[OutgoingRecord], on_done: OnDone) -> AppendResult:
+            if runs:
+                runs.append(None)
                 raise NotStoredError("busy")
-            await release.wait()
-            await append(run, **more)
+            return start_append(run, lambda outcome: runs.append(partial(on_done, outcome)))
 
-        monkeypatch.setattr(queues, "append", busy)
+        monkeypatch.setattr(queues, "start_append", busy)
         second = asyncio.ensure_future(broker.ask(pop_request(maxMsgNums=1)))
         await until(lambda: runs)
         (message,) = decode_records(first.body)
         change = asyncio.ensure_future(broker.ask(ack_request(first, message, invisibleTime=9)))
         await until(lambda: broker.app.delivery.popped._notes.waiting)
-        release.set()
+        runs[0]()  # the commit of the second pop
         assert (await second).code == 0
         broker.app.node.flush_offsets()
         await until(lambda: len(runs) > 3)

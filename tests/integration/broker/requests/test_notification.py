@@ -99,6 +99,7 @@ async def test_a_client_that_leaves_as_it_is_woken_passes_the_message_on(
         await until(lambda count=count: held.count("CG", "T", -1) == count)
     serve, soon = leaving.serve, asyncio.get_running_loop().call_soon
     leaving.serve = lambda *woken: (soon(leaving.connection_lost, None), serve(*woken))
+    requests.unsent_pop_bytes = 1 << 30  # only a pop that needs a task can be left before it runs
     await broker.send("T")
     await until(lambda: not held.count("CG", "T", -1))
     response = (await staying.responses())[0]

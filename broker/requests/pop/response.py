@@ -1,0 +1,60 @@
+"""Encodes the response to a pop from a template. No I/O."""
+
+import struct
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.state import topics
+from ledgermq.remoting.command import LANGUAGE, VERSION
+from ledgermq.remoting.headers.pop import IN_ORDER, RENEWABLE, PopMessageRequest
+
+# Length of the rest of the frame, length of the header.
+_pack_lengths: Final = struct.Struct(">II").pack
+
+
+class Taken(NamedTuple):
+    """The messages that a pop has taken from one queue.
+
+    Attributes:
+        offsets: their queue offsets.
+        times: for an ordered pop, how often the first one was delivered before.
+        records: their records; empty while they are not committed.
+    """
+
+    queue: GroupQueue
+    offsets: Sequence[int]
+    times: int
+    records: bytes
+
+
+def encode_head(
+    header: PopMessageRequest,
+    opaque: int,
+    code: int,
+    pop_ms: int,
+    rest: int,
+    parts: Sequence[Taken],
+) -> bytes:
+    """Return a frame with a `PopMessageResponse`, up to its body: the records of `parts`."""
+    starts, all_offsets, counts, size = [], [], [], 0
+    for queue, offsets, times, records in parts:
+        kind = int(topics.is_retry(queue.topic))
+        name = f"{kind} {queue.queue_id}"
+        starts.append(f"{name} {offsets[0]}")
+        all_offsets.append(f"{name} {','.join(map(str, offsets))}")
+        size += len(records)
+        if header.order:
+            counts.append(f"{kind} qo{queue.queue_id}%{offsets[0]} {times}")
+            counts.append(f"{name} {times if len(offsets) == 1 else 0}")
+    revive_qid = RENEWABLE if header.lmq_renewable else IN_ORDER if header.order else 0
+    order = f',"orderCountInfo":"{";".join(counts)}"' if counts else ""
+    remark = "FOUND" if parts else "NO_MESSAGE_IN_QUEUE"
+    head = (
+        f'{{"code":{code:d},"language":"{LANGUAGE}","version":{VERSION},"opaque":{opaque},"flag":1,'
+        f'"serializeTypeCurrentRPC":"JSON","remark":"{remark}",'
+        f'"extFields":{{"popTime":"{pop_ms}","invisibleTime":"{header.invisible_time}",'
+        f'"reviveQid":"{revive_qid}","restNum":"{rest}","startOffsetInfo":"{";".join(starts)}",'
+        f'"msgOffsetInfo":"{";".join(all_offsets)}"{order}}}}}'
+    ).encode()
+    return _pack_lengths(4 + len(head) + size, len(head)) + head
