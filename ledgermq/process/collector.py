@@ -12,6 +12,7 @@ import asyncio
 import gc
 import sys
 import sysconfig
+import time
 from typing import Final
 
 from ledgermq.base.heap import return_free_memory
@@ -20,6 +21,8 @@ from ledgermq.base.heap import return_free_memory
 # other it never fires, and then one collection visits all of them.
 _YOUNG_S: Final = 0.05
 _ROUNDS_PER_CHECK: Final = 200
+# A process that uses less than this share of a core makes few objects, and skips rounds.
+_IDLE_SHARE, _IDLE_ROUNDS = 0.02, 10
 _NEVER: Final = 1 << 30
 # Sizes are numbers of memory blocks. A full collection visits these in a few milliseconds.
 _CHEAP_BLOCKS: Final = 50_000
@@ -63,13 +66,17 @@ class Collector:
         gc.set_threshold(*gc.get_threshold()[:2], _NEVER)
         self._sizes = HeapSizes(sys.getallocatedblocks())
         self._has_generations = not sysconfig.get_config_var("Py_GIL_DISABLED")
-        self._run(1)
+        self._run(1, 1, 0)
 
-    def _run(self, round_number: int) -> None:
-        asyncio.get_running_loop().call_later(_YOUNG_S, self._run, round_number + 1)
+    def _run(self, round_number: int, rounds: int, before_s: float) -> None:
+        """Collect, `rounds` after the last time; `before_s` was the process's CPU time then."""
+        cpu_s = time.process_time()
+        ahead = _IDLE_ROUNDS if cpu_s - before_s < _IDLE_SHARE * rounds * _YOUNG_S else 1
+        loop = asyncio.get_running_loop()
+        loop.call_later(ahead * _YOUNG_S, self._run, round_number + ahead, ahead, cpu_s)
         if self._has_generations:
             gc.collect(1)
-        if round_number % _ROUNDS_PER_CHECK == 0:
+        if round_number % _ROUNDS_PER_CHECK < rounds:
             self._check()
 
     def _check(self) -> None:

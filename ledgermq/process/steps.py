@@ -15,6 +15,8 @@ from typing import Final
 log = logging.getLogger(__name__)
 
 _TICK_S: Final = 0.02
+# The tick after one in which the loop has used less than this share of a core.
+_IDLE_SHARE, _IDLE_TICK_S = 0.02, 0.25
 _LONG_S: Final = 0.1
 _LOG_INTERVAL_S: Final = 10.0
 _NAMED_FRAMES: Final = 4
@@ -24,7 +26,7 @@ _longest_s = deque([0.0], 60)
 
 
 def longest_step_s() -> float:
-    """Return the longest step of the last minute; it may have been up to 20 ms longer."""
+    """Return the longest step of the last minute; it may have been up to one tick longer."""
     return max(_longest_s)
 
 
@@ -52,24 +54,24 @@ class StepWatch:
         signal.siginterrupt(signal.SIGALRM, False)
         self._arm()
 
-    def _arm(self) -> None:
-        signal.setitimer(signal.ITIMER_REAL, _LONG_S)
+    def _arm(self, tick_s: float = _TICK_S) -> None:
+        signal.setitimer(signal.ITIMER_REAL, _LONG_S + tick_s - _TICK_S)
         began = time.monotonic(), time.thread_time(), time.process_time()
-        self._timer = asyncio.get_running_loop().call_later(_TICK_S, self._tick, *began)
+        self._timer = asyncio.get_running_loop().call_later(tick_s, self._tick, tick_s, *began)
 
     def _sample(self, _signal: int, frame: FrameType | None) -> None:
         self._work = work_at(frame)
 
-    def _tick(self, began_s: float, own_cpu_s: float, all_cpu_s: float) -> None:
+    def _tick(self, tick_s: float, began_s: float, own_cpu_s: float, all_cpu_s: float) -> None:
         now_s = time.monotonic()
-        step_s = now_s - began_s - _TICK_S
+        step_s = now_s - began_s - tick_s
+        own_cpu_s = time.thread_time() - own_cpu_s
         if int(now_s) != self._second:
             self._second = int(now_s)
             _longest_s.append(0.0)
         _longest_s[-1] = max(_longest_s[-1], step_s)
         if step_s > _LONG_S and now_s >= self._log_after_s:
             self._log_after_s = now_s + _LOG_INTERVAL_S
-            own_cpu_s = time.thread_time() - own_cpu_s
             log.info(
                 "a step of the event loop took %d ms (CPU time: %d ms, other threads %d ms), in %s",
                 step_s * 1000,
@@ -77,7 +79,7 @@ class StepWatch:
                 max(time.process_time() - all_cpu_s - own_cpu_s, 0) * 1000,
                 self._work,
             )
-        self._arm()
+        self._arm(_IDLE_TICK_S if own_cpu_s < _IDLE_SHARE * tick_s else _TICK_S)
 
     def close(self) -> None:
         """Stop watching."""

@@ -96,6 +96,26 @@ async def main():
     assert int(output_of(program)) > 30
 
 
+def test_an_idle_process_wakes_seldom_and_still_checks_its_heap():
+    program = """
+async def main():
+    loop, timers, checks = asyncio.get_running_loop(), [], []
+    loop.call_later = lambda delay_s, *work: timers.append((delay_s, work))
+    time.thread_time = time.process_time = lambda: 1.0
+    collector.Collector._check = lambda _: checks.append(1)
+    collector.Collector()
+    for _ in range(41):
+        delay_s, (work, *arguments) = timers.pop()
+        work(*arguments)
+    steps.StepWatch()
+    _, (work, *arguments) = timers.pop()
+    work(*arguments)
+    print(delay_s, len(checks), timers.pop()[0])
+    steps.signal.setitimer(steps.signal.ITIMER_REAL, 0)
+"""
+    assert output_of(program).split() == ["0.5", "2", "0.25"]
+
+
 def test_a_long_step_is_measured_and_logged_with_its_work():
     program = """
 async def main():
