@@ -18,6 +18,8 @@ from .started import Bench, Found, numbers
 
 # Longest time for filling or reading a backlog, or for the consumers to catch up.
 _TIMEOUT_S = 120.0
+# Longest time for the start and the warm-up of a load; a thousand consumers may need minutes.
+_START_S = 600.0
 _FILL_IN_FLIGHT = 512
 # Waiting consumers are measured so much longer, because their calls repeat only every 5 to 30 s.
 _IDLE_TIMES = 4
@@ -81,7 +83,7 @@ def single_sends(bench: Bench, load: Load) -> Found:
 def _servers(bench: Bench, argv: list[str]) -> Found:
     """Run the load generator, and measure the servers between its two pauses."""
     with Program([*argv, "--pause"], bench.commands.cpu) as program:
-        program.await_word("begin", _TIMEOUT_S)
+        program.await_word("begin", _START_S)
         with proc.usage(bench.peer.processes) as used:
             program.proceed()
             program.await_word("end", bench.seconds + _TIMEOUT_S)

@@ -30,6 +30,8 @@ _MAX_NOTES: Final = 1000
 _MAX_COPY_BYTES: Final = 1 << 20
 # Attempts to append while the broker is busy, and the pause between them.
 _TRIES, _PAUSE_S = 20, 0.05
+# So long, and up to this many notes, writes that are not urgent wait for another write of the log.
+_LINGER_S, _MAX_LINGERING = 0.004, 32
 
 _encoder: Final = msgspec.json.Encoder()
 _decoder: Final = msgspec.json.Decoder(list[Note])
@@ -116,6 +118,9 @@ class PopNotes:
         # How often in a row the node has refused an append, and the timer of the next attempt.
         self._refusals = 0
         self._retry: asyncio.TimerHandle | None = None
+        # The waiting writes need a write of the log for themselves, now or when the timer ends.
+        self._is_urgent = False
+        self._linger: asyncio.TimerHandle | None = None
 
     def open(self) -> None:
         """Accept notes."""
@@ -140,7 +145,7 @@ class PopNotes:
                 await self._queues.settled()
                 yield
         finally:
-            self._flush_soon()
+            self._hurry()
 
     def write(
         self,
@@ -148,14 +153,23 @@ class PopNotes:
         on_done: OnWritten,
         copies: Sequence[OutgoingRecord] = (),
         again: Sequence[Invisible] = (),
+        *,
+        may_linger: bool = False,
     ) -> None:
-        """Queue notes for the next append; the arguments are the attributes of `_Write`."""
+        """Queue notes for the next append; see `_Write` and `_LINGER_S` for the arguments."""
         if self._is_open:
             self.waiting.append(_Write(notes, copies, again, on_done))
             self.uncommitted += 1
-            self._flush_soon()
+            if not may_linger or max(len(notes), len(self.waiting)) >= _MAX_LINGERING:
+                self._hurry()
+            elif self._linger is None:
+                self._linger = asyncio.get_running_loop().call_later(_LINGER_S, self._hurry)
         else:
             on_done(not_leader())
+
+    def _hurry(self) -> None:
+        self._is_urgent = True
+        self._flush_soon()
 
     def written(
         self,
@@ -168,8 +182,13 @@ class PopNotes:
         self.write(notes, on_done, copies, again)
         return done
 
-    def append_waiting(self) -> None:
-        """Append the next batch of the waiting notes, unless they must wait longer."""
+    def append_waiting(self, *, joins_sends: bool) -> None:
+        """Append the next batch of the waiting notes, unless they must or may wait longer."""
+        if not (self._is_urgent or joins_sends):
+            return
+        if self._linger is not None:
+            self._linger.cancel()
+        self._linger, self._is_urgent = None, False
         if not self.waiting or self._retry is not None or self._pause.locked():
             return
         writes = self._next_writes()
@@ -199,7 +218,7 @@ class PopNotes:
     def _append_after(self, pause_s: float) -> None:
         def again() -> None:
             self._retry = None
-            self._flush_soon()
+            self._hurry()
 
         self._retry = asyncio.get_running_loop().call_later(pause_s, again)
 

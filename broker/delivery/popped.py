@@ -61,6 +61,7 @@ class PoppedMessages(LeaderService):
 
     Attributes:
         on_lease_end: called when ordered pops of a consumer group may read a queue again.
+        has_held_pop: returns whether a consumer group waits for new messages of a queue's topic.
         before_append: may pop and acknowledge before the notes of a loop iteration are appended.
         interruptions: how often the service has dropped uncommitted notes of pops and acks.
     """
@@ -92,6 +93,7 @@ class PoppedMessages(LeaderService):
         self._known_steps = 0
         self._max_per_queue = max_per_queue
         self.on_lease_end: Callable[[GroupQueue], None] = lambda _queue: None
+        self.has_held_pop: Callable[[GroupQueue], bool] = lambda _queue: False
         self.before_append: Callable[[StagedSends], None] = lambda _staged: None
         self.interruptions = 0
         self._invisible = InvisibleTable()
@@ -372,11 +374,17 @@ class PoppedMessages(LeaderService):
         notes = [note for note in ended if note is not None]
         # Append even without notes. Only a commit proves that no later leader has made the pop,
         # and that the first of two equal acks is as durable as the second one claims.
-        self._notes.write(notes, self._node.confirming(on_done))
+        may_linger = len(notes) == len(acks) and all(map(self._delays_nothing, notes))
+        self._notes.write(notes, self._node.confirming(on_done), may_linger=may_linger)
         # The note of the next lease follows these in the log, so it need not wait for their commit.
         for note in notes:
             if isinstance(note, Popped) and note.lease is not None and not note.lease.waiting:
                 self._lease_ended(note.handle.queue)
+
+    def _delays_nothing(self, note: Note) -> bool:
+        """Whether no message waits for an ack: it ends an unordered pop, and its group is idle."""
+        is_last = not isinstance(note, Popped) and self._invisible.get(note.handle) is None
+        return is_last and self.has_held_pop(note.handle.queue)
 
     def _end(self, handle: Handle, offsets: Collection[int]) -> Note | None:
         """Remove invisible messages; return the note that records it, None if there were none."""
@@ -471,11 +479,11 @@ class PoppedMessages(LeaderService):
 
     # --- notes and rounds ---------------------------------------------------------------------
 
-    def _append_notes(self, staged: StagedSends) -> None:
+    def _append_notes(self, staged: StagedSends | None) -> None:
         try:
-            self.before_append(staged)
+            self.before_append(staged or {})
         finally:
-            self._notes.append_waiting()
+            self._notes.append_waiting(joins_sends=staged is not None)
 
     def _dropped(self, error: PeerError) -> None:
         """A waiting note may name staged messages that the log has just dropped."""

@@ -167,7 +167,7 @@ class PendingAppends(Appender):
     Attributes:
         log: receives the records; see `attach`.
         before_write: may append records that join the write of this loop iteration. It gets the
-            sends of the open batch to the `watched` topics.
+            sends of the open batch to the `watched` topics; None if there is no such batch.
         on_drop: called when staged records could not be written, before their appends fail.
         pending_count: number of senders that wait.
         pending_bytes: size of their records.
@@ -193,7 +193,7 @@ class PendingAppends(Appender):
         self.pending_count = 0
         self.pending_bytes = 0
         self.watched: Collection[str] = ()
-        self.before_write: Callable[[StagedSends], None] = lambda _staged: None
+        self.before_write: Callable[[StagedSends | None], None] = lambda _staged: None
         self.on_drop: Callable[[PeerError], None] = ignore
         # Where the open batch begins in the log; and its sends, while `_complete_write` stages it.
         self._open_pos = 0
@@ -214,14 +214,15 @@ class PendingAppends(Appender):
         self.log.flush_now()
 
     def _complete_write(self) -> None:
-        self._staged = staged = dict[str, StagedTopic]()
+        staged: dict[str, StagedTopic] = {}
+        self._staged, count = staged, self.pending_count
         try:
             if self._open is not None:
                 self._open.stage()
         finally:
             self._staged = None
         try:
-            self.before_write(staged)
+            self.before_write(staged if self.pending_count > count else None)
         except Exception:  # the staged records must be written all the same
             log.exception("pops and acknowledgements could not join a write")
 

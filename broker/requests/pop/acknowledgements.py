@@ -6,7 +6,6 @@ Source: AckMessageProcessor and ChangeInvisibleTimeProcessor of RocketMQ.
 import base64
 import binascii
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -152,15 +151,14 @@ def _check_offset(broker: RequestContext, header: AckMessageRequest) -> range:
 
 def _handle(header: AckMessageRequest) -> Handle:
     """Parse the handle in the property POP_CK: "start popTime …"."""
-    with suppress(ValueError):
+    try:
         start, pop_ms = map(int, header.extra_info.split(" ", 2)[:2])
-        return Handle(
-            GroupQueue(header.consumer_group, header.topic, header.queue_id), start, pop_ms
-        )
-    raise PeerError(
-        ResponseCode.MESSAGE_ILLEGAL,
-        f"extraInfo={header.extra_info[:100]!r} is not the property POP_CK of a message",
-    )
+    except ValueError:
+        raise PeerError(
+            ResponseCode.MESSAGE_ILLEGAL,
+            f"extraInfo={header.extra_info[:100]!r} is not the property POP_CK of a message",
+        ) from None
+    return Handle(GroupQueue(header.consumer_group, header.topic, header.queue_id), start, pop_ms)
 
 
 def _batch_ack(ack: BatchAck) -> tuple[Handle, list[int]]:

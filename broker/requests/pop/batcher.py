@@ -247,7 +247,8 @@ class _Pop(Struct, eq=False):
     def _respond(self, p: Search, code: int) -> None:
         if not isinstance(self.source, bytes) and self.source.is_oneway:
             return
-        head = encode_head(self.header, self.opaque, code, p.pop_ms, p.rest, p.parts)
+        pop_ms = p.pop_ms or self.broker.popped.now_ms()
+        head = encode_head(self.header, self.opaque, code, pop_ms, p.rest, p.parts)
         parts = [head, *[part.records for part in p.parts]]
         for data in parts if p.size > SMALL_BYTES else [b"".join(parts)]:  # joining copies them
             self.connection.send_bytes(data)

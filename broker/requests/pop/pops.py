@@ -48,7 +48,7 @@ class Search:
     Attributes:
         codes: tags codes that the consumer wants; None for all.
         sql: its filter, if it is not one by tags.
-        pop_ms: ms since 1970.
+        pop_ms: ms since 1970; 0 while it has read no queue.
         by_priority: the queues are priority levels, so each is read to its end before the next.
         rest: number of messages that are left in the queues.
         count: number of messages taken.
@@ -121,9 +121,10 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         p.codes = None if p.sql else tag_codes(header.exp or "")
     is_plain = header.queue_id <= ANY_QUEUE and not header.order
     p.by_priority = is_plain and broker.metadata.topics[header.topic].has_priorities
-    p.pop_ms = popped.now_ms()
     # A list, because the topic may be deleted meanwhile.
-    for queue in list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header):
+    queues = list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header)
+    p.pop_ms = popped.now_ms() if queues else 0
+    for queue in queues:
         if not await _take(broker, p, queue):
             end = broker.reader.max_offset(queue.topic, queue.queue_id)
             p.rest += max(end - _position(broker, header, queue), 0)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ledgermq.broker.delivery import pop_notes
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.requests.pop import batcher
@@ -38,6 +39,15 @@ async def served(
     async with running(request.param, tmp_path) as found:
         await found.app.node.put_group(SubscriptionGroupConfig(group_name="CG"))
         await found.app.delivery.popped.ready()
+        if (
+            request.param == "group"
+        ):  # a tmpfs cannot tell what is in memory, so a thread would read
+            read = found.app.log.ledger.data.read
+            monkeypatch.setattr(
+                found.app.reader,
+                "read_nowait",
+                lambda _topic, _id, result: b"".join(read(*unit[:2]) for unit in result.units),
+            )
         yield found
 
 
@@ -61,6 +71,7 @@ def bodies(response: RemotingCommand) -> list[bytes]:
     return [message.body for message in decode_records(response.body)]
 
 
+@only_group
 @pytest.mark.parametrize("order", ["false", "true"])
 async def test_frames_and_handler_respond_alike_without_a_task(served: Served, order: str) -> None:
     await send(served, b"a", b"b").responses(2)
@@ -198,6 +209,38 @@ async def test_notes_do_not_wait_for_the_commit_of_earlier_ones(served: Served) 
     assert list(map(bodies, await client.responses(2))) == [[b"a"], [b"b"]]
 
 
+@pytest.mark.parametrize(
+    ("is_idle", "count", "lingers"), [(True, 2, True), (True, 1, False), (False, 2, False)]
+)
+async def test_the_last_ack_of_an_idle_group_joins_the_next_send(
+    served: Served, monkeypatch: pytest.MonkeyPatch, is_idle: bool, count: int, lingers: bool
+) -> None:
+    monkeypatch.setattr(pop_notes, "_LINGER_S", 60)
+    await send(served, b"a", b"b").responses(2)
+    client = served.client()
+    client.write(pop())
+    (popped,) = await client.responses()
+    if is_idle:
+        hold(served)
+    acks = [ack_request(popped, message) for message in decode_records(popped.body)[:count]]
+    client.write(*[frame.encode(ack)[4:] for ack in acks])
+    if lingers:
+        await until(lambda: served.app.delivery.popped._notes.waiting)
+        send(served, b"c")
+    assert [response.code for response in await client.responses(1 + count)] == [0] * (1 + count)
+    assert served.app.reader.max_offset(POP_TOPIC, 0) == 2
+
+
+async def test_an_ack_that_no_send_follows_is_committed(served: Served) -> None:
+    client = hold(served)
+    send(served, b"a")
+    (popped,) = await client.responses()
+    hold(served)
+    client.write(frame.encode(ack_request(popped, decode_records(popped.body)[0]))[4:])
+    assert (await client.responses(2))[1].code == 0
+
+
+@only_group
 async def test_pops_beyond_the_memory_limit_get_tasks(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
