@@ -129,10 +129,11 @@ class PopNotes:
     def close(self, reason: PeerError) -> None:
         """Reject further notes, and fail those that wait. Appended ones still get their outcome."""
         self._is_open = False
-        if self._retry is not None:
-            self._retry.cancel()
+        for timer in filter(None, (self._retry, self._linger)):
+            timer.cancel()
         self._running.clear()
-        self._retry, self._refusals, self.uncommitted = None, 0, 0
+        self._retry = self._linger = None
+        self._refusals = self.uncommitted = 0
         writes, self.waiting = self.waiting, []
         for write in writes:
             settle(write.on_done, reason)
@@ -145,7 +146,8 @@ class PopNotes:
                 await self._queues.settled()
                 yield
         finally:
-            self._hurry()
+            if self.waiting:
+                self._hurry()
 
     def write(
         self,
@@ -182,9 +184,9 @@ class PopNotes:
         self.write(notes, on_done, copies, again)
         return done
 
-    def append_waiting(self, *, joins_sends: bool) -> None:
+    def append_waiting(self, *, joins_write: bool) -> None:
         """Append the next batch of the waiting notes, unless they must or may wait longer."""
-        if not (self._is_urgent or joins_sends):
+        if not (self._is_urgent or joins_write):
             return
         if self._linger is not None:
             self._linger.cancel()

@@ -483,7 +483,7 @@ class PoppedMessages(LeaderService):
         try:
             self.before_append(staged or {})
         finally:
-            self._notes.append_waiting(joins_sends=staged is not None)
+            self._notes.append_waiting(joins_write=staged is not None)
 
     def _dropped(self, error: PeerError) -> None:
         """A waiting note may name staged messages that the log has just dropped."""

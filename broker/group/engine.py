@@ -240,7 +240,7 @@ class GroupEngine(Engine):
             on_role=self._on_role,
             on_commit=self._on_commit,
             on_append_failed=self.node.on_append_failed,
-            on_hand_over=self.node.flush_offsets,
+            on_hand_over=self.node.stage_last_entries,
             on_transfer_ended=self._on_transfer_ended,
             make_noop=self.node.make_noop,
             on_snapshot_installed=self._on_snapshot_installed,

@@ -82,7 +82,7 @@ class LeadershipTransfer:
         self._node.service.on(Event.HANDS_OVER)
         # Twice: a request that was running when the gate closed may have changed an offset since.
         for _ in range(2):
-            self._node.flush_offsets()
+            self._node.stage_last_entries()
             await self._wait(lambda: self._node.pending_count == 0)
         if len(self._log.members.voters) == 1:
             return False

@@ -167,7 +167,7 @@ class PendingAppends(Appender):
     Attributes:
         log: receives the records; see `attach`.
         before_write: may append records that join the write of this loop iteration. It gets the
-            sends of the open batch to the `watched` topics; None if there is no such batch.
+            sends of the open batch to the `watched` topics; None if nothing is to be written.
         on_drop: called when staged records could not be written, before their appends fail.
         pending_count: number of senders that wait.
         pending_bytes: size of their records.
@@ -198,6 +198,8 @@ class PendingAppends(Appender):
         # Where the open batch begins in the log; and its sends, while `_complete_write` stages it.
         self._open_pos = 0
         self._staged: dict[str, StagedTopic] | None = None
+        # Whether something was appended since the last `_complete_write`.
+        self._has_new = False
 
     def attach(self, record_log: RecordLog) -> None:
         """Append to this log."""
@@ -209,22 +211,24 @@ class PendingAppends(Appender):
         self.log.flush_soon()
 
     def flush_now(self) -> None:
-        """Do that now."""
+        """Do that now; nothing waits for a later write."""
+        self._has_new = True
         self._complete_write()
         self.log.flush_now()
 
     def _complete_write(self) -> None:
         staged: dict[str, StagedTopic] = {}
-        self._staged, count = staged, self.pending_count
+        self._staged = staged
         try:
             if self._open is not None:
                 self._open.stage()
         finally:
             self._staged = None
         try:
-            self.before_write(staged if self.pending_count > count else None)
+            self.before_write(staged if self._has_new else None)
         except Exception:  # the staged records must be written all the same
             log.exception("pops and acknowledgements could not join a write")
+        self._has_new = False
 
     def is_full(self, max_count: int, max_bytes: int) -> bool:
         """Whether the waiting senders or their bytes have reached a limit."""
@@ -284,6 +288,7 @@ class PendingAppends(Appender):
 
     def _add(self, pending: _Pending) -> None:
         self._pending.append(pending)
+        self._has_new = True
         self.pending_count += pending.senders
         self.pending_bytes += pending.size
         self.next_offsets.update(pending.next_offsets)

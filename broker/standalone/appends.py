@@ -71,6 +71,7 @@ class StandaloneAppends(Appender, RecordLog):
         self._is_sync = config.sync_flush
         self._config = config
         self.pending = PendingAppends(records, queue_end)
+        self.before_flush = lambda: None
         self.pending.attach(self)
         self._stage_tail: Callable[[], None] = lambda: None
         self.staged_end = self.visible_end = commit_log.end_pos

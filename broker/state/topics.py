@@ -141,16 +141,10 @@ def check_new_topic(name: str) -> None:
 
 def pop_problem(group: str, topic: str, existing: Container[str]) -> str | None:
     """Why a group cannot pop a topic: a topic for its failed deliveries could not be created."""
-    for name, problem in _invalid_pop_topics(group, topic):
-        if name not in existing:
+    for name in (pop_retry_topic(group, topic), dlq_topic(group)):
+        if name not in existing and (problem := topic_name_problem(name)):
             return f"no topic for failed deliveries: {problem}. Choose a shorter group name"
     return None
-
-
-@lru_cache(maxsize=16_384)
-def _invalid_pop_topics(group: str, topic: str) -> tuple[tuple[str, str], ...]:
-    names = pop_retry_topic(group, topic), dlq_topic(group)
-    return tuple((name, problem) for name in names if (problem := topic_name_problem(name)))
 
 
 def is_system(name: str, config: BrokerConfig) -> bool:

@@ -6,7 +6,7 @@ These coroutines run `Inline`, so each asks for a task before it waits.
 import asyncio
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from itertools import accumulate, pairwise
 from random import random, randrange
 from typing import Final
@@ -102,9 +102,17 @@ def _check(broker: RequestContext, header: PopMessageRequest) -> SubscriptionGro
             f"maxMsgNums={header.max_msg_nums} is not between 1 and {MAX_MESSAGES}",
         )
     check_invisible_time(header.invisible_time)
-    if problem := topics.pop_problem(group.group_name, header.topic, broker.metadata.topics):
+    if _needs_existing_topics(group.group_name, header.topic) and (
+        problem := topics.pop_problem(group.group_name, header.topic, broker.metadata.topics)
+    ):
         raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
     return group
+
+
+@lru_cache(16_384)
+def _needs_existing_topics(group: str, topic: str) -> bool:
+    """Whether the topics for a group's failed deliveries cannot be created."""
+    return topics.pop_problem(group, topic, ()) is not None
 
 
 async def take_unread(broker: RequestContext, p: Search) -> None:

@@ -23,6 +23,7 @@ from .client import Client
 from .confirmations import Receipt
 from .deliveries import Deliveries
 from .marks import Mark
+from .run_settings import has_eager_consumers
 from .subscriptions import Subscription
 
 if TYPE_CHECKING:
@@ -53,12 +54,24 @@ class Consumer:
 
     async def run(self) -> None:
         """Consume until the task is cancelled."""
+        if has_eager_consumers(self._group.seed) and not self._subscription.absent:
+            await self._run_eagerly()
         while True:
             if not self.is_draining:
                 await asyncio.sleep(self._rng.uniform(0, 3))
             if self.is_draining or not self._subscription.absent:
                 invisible_ms = 2000 if self.is_draining else self._rng.choice(_INVISIBLE_MS)
                 await self._process(await self._pop(invisible_ms))
+
+    async def _run_eagerly(self) -> None:
+        """Pop again while acknowledging, as a push consumer does, so that sends find a held pop."""
+        reply = await self._pop(_INVISIBLE_MS[0])
+        while not self.is_draining:
+            if reply.code != ResponseCode.SUCCESS:
+                await asyncio.sleep(0.1)
+            next_pop = self._pop(self._rng.choice(_INVISIBLE_MS))
+            _, reply = await asyncio.gather(self._process(reply), next_pop)
+        await self._process(reply)
 
     async def abandon(self) -> None:
         """Pop messages with the longest invisible time, and acknowledge none."""

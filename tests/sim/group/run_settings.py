@@ -81,6 +81,11 @@ def has_clients(seed: int) -> bool:
     return seed % 16 in (0x0, 0x9, 0xF)
 
 
+def has_eager_consumers(seed: int) -> bool:
+    """Return whether the consumers of a run pop without pauses: its last hex digit is 9."""
+    return seed % 16 == 0x9
+
+
 def has_archive(seed: int) -> bool:
     """Return whether the run of a seed has an archive: 16 seeds in each 64."""
     return seed // 16 % 4 == 3 and (seed not in _EARLY or _EARLY[seed].has_archive)

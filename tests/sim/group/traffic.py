@@ -19,6 +19,7 @@ from .marks import EXPECTED_SENDS
 from .outliver import Outliver
 from .producer import QUEUES, Producer
 from .puller import Puller
+from .run_settings import has_eager_consumers
 from .subscriptions import BACKLOG, DELETED_TOPIC, EXPIRING, SUBSCRIPTIONS, TOO_LONG, Subscription
 from .work import TOPICS
 
@@ -65,6 +66,8 @@ class Traffic:
         for queue_id in range(QUEUES):
             self._spawn(Puller(self._group, self._rng, pulled, queue_id).run())
         self._spawn(self._produce())
+        if has_eager_consumers(self._group.seed):
+            self._spawn(self._feed_held_pops())
         self._spawn(Administrator(self._group, self._rng).run())
         self._spawn(Outliver(self._group).run())
         self._spawn(self._send_heartbeats())
@@ -142,6 +145,14 @@ class Traffic:
                 (name,) = self._rng.choices(names, weights)
                 self._group.operations[f"clients: {name}"] += 1
                 self._spawn(getattr(self._producer, name)(self._rng.choice(self._subscriptions)))
+            await asyncio.sleep(self._rng.expovariate(1 / _PACE_S))
+
+    async def _feed_held_pops(self) -> None:
+        """Send plain messages to the consumer groups whose held pops take them uncommitted."""
+        waiting = [s for s in self._subscriptions if not (s.absent or s.by_priority)]
+        while self._is_producing:
+            if self._disk_ratio() <= _BUSY_RATIO:
+                self._spawn(self._producer.burst(self._rng.choice(waiting)))
             await asyncio.sleep(self._rng.expovariate(1 / _PACE_S))
 
     async def _crowd_disks(self) -> None:

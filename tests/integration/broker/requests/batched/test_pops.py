@@ -231,12 +231,20 @@ async def test_the_last_ack_of_an_idle_group_joins_the_next_send(
     assert served.app.reader.max_offset(POP_TOPIC, 0) == 2
 
 
-async def test_an_ack_that_no_send_follows_is_committed(served: Served) -> None:
+@only_group
+@pytest.mark.parametrize("hands_over", [False, True])
+async def test_an_ack_that_no_send_follows_is_committed(
+    served: Served, monkeypatch: pytest.MonkeyPatch, hands_over: bool
+) -> None:
+    monkeypatch.setattr(pop_notes, "_LINGER_S", 60 if hands_over else 0.001)
     client = hold(served)
     send(served, b"a")
     (popped,) = await client.responses()
     hold(served)
     client.write(frame.encode(ack_request(popped, decode_records(popped.body)[0]))[4:])
+    if hands_over:
+        await until(lambda: served.app.delivery.popped._notes.waiting)
+        served.app.log.transfer()
     assert (await client.responses(2))[1].code == 0
 
 
