@@ -116,7 +116,8 @@ class Node(BrokerNode):
         self, log_server: LogServer, dispatcher: Dispatcher, refuses: Callable[[], str | None]
     ) -> None:
         """Connect to the log, before it starts; `refuses` returns why no message is accepted."""
-        self.log = self.pending.log = log_server
+        self.log = log_server
+        self.pending.attach(log_server)
         self.records.wall_ms = log_server.wall_ms
         self.dispatcher = dispatcher
         self._refuses = refuses
@@ -174,6 +175,11 @@ class Node(BrokerNode):
         record = self.records.internal(op)
         record.sys_flag = SysFlag.TRANSACTION_ROLLBACK
         return self.records.size(record), lambda offset: self.records.encode(record, 0, offset)
+
+    def stage_last_entries(self) -> None:
+        """Before a hand-over: append the notes and the offsets that wait for a later write."""
+        self.pending.flush_now()
+        self.flush_offsets()
 
     def on_role(self, role: Role, term: int, leader: NodeId | None) -> None:
         """Step down unless this node leads."""
