@@ -8,7 +8,6 @@ from ledgermq import Consumer, Producer
 from ledgermq.namesrv import metrics as namesrv
 from ledgermq.process.metrics import Figures
 from ledgermq.proxy import metrics as proxy
-from ledgermq.proxy.schema import pb
 from tests.support import until
 from tests.support.archives import ARCHIVED, uploaded, using
 from tests.support.brokers import Brokers
@@ -18,7 +17,7 @@ from tests.support.memory_store import MemoryStore
 def collect() -> dict[str, str]:
     """Return the rows of the table of each kind of server."""
     calls = proxy.CallCounts()
-    calls.record("SendMessage", [pb.SendMessageResponse()], 0)
+    calls.record("SendMessage", 0, 0, 0)
     with tempfile.TemporaryDirectory() as folder, using(MemoryStore()):
         found = asyncio.run(_of_cluster(Path(folder)))
     return found | {"proxy": _rows(proxy.figures_of("", "", calls, ["python"], 1))}

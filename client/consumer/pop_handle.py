@@ -49,7 +49,7 @@ class PopHandle(NamedTuple):
 
     def text(self) -> str:
         """Return the property's value."""
-        return " ".join(map(str, self))
+        return "%s %d %d %d %s %s %d %d" % self  # noqa: UP031 (twice as fast as the others)
 
     def stored_topic(self, group: str, topic: str) -> str:
         """Return the topic whose queue has the message: `topic`, or the group's retry topic."""
@@ -97,7 +97,7 @@ def decode_popped(
     Raises:
         PeerError, ValueError, KeyError: the reply is malformed.
     """
-    header = PopMessageResponse.from_ext(reply.ext)
+    header = PopMessageResponse.of(reply)
     rows = (row.split(" ") for row in header.start_offset_info.split(";") if row)
     starts = {(retry, int(queue_id)): start for retry, queue_id, start in rows}
     found: list[tuple[MessageExt, PopHandle]] = []

@@ -183,17 +183,23 @@ class Renewals(Generic[M]):
             self._timer = None
         return [held for key in list(self._held) if (held := self.remove(key))]
 
+    def stop(self, key: str) -> Held[M] | None:
+        """Start no further renewal of a message, but keep it until `remove`; None: not held."""
+        held = self._held.get(key)
+        if held is not None:
+            held.is_done = True
+        return held
+
     @asynccontextmanager
     async def settling(self, key: str, default: M) -> AsyncIterator[M]:
         """Stop renewing a message, and yield it for a last request; `default` if it is not held.
 
         If the block fails, the latest pop handle is kept until it expires, for a retry.
         """
-        held = self._held.get(key)
+        held = self.stop(key)
         if held is None:
             yield default
             return
-        held.is_done = True
         async with held.lock:
             yield held.message
         self.remove(key)

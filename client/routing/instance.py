@@ -210,7 +210,6 @@ class Instance:
             self.routes,
             self._queue_heartbeat,
             masters_only=self._consumer_data is None,
-            is_relaxed=self._identity is not None and self._consumer_data is not None,
         )
         self.spawn("watch for silent brokers", watch.run())
 

@@ -65,14 +65,14 @@ class LeaderCalls:
             find = self.find_with_offsets if is_at_slaves else TopicRoute.master
             address = find(route, queue.broker_name)
             if address is not None:
-                command = request(code, _after(header, waited_ms).to_ext(), body)
+                command = request(code, header_after(header, waited_ms).to_ext(), body)
                 outcome = await self._request(address, command, left_ms, on_late)
                 failure = classify_outcome(address, outcome)
                 if failure is None and isinstance(outcome, RemotingCommand):
                     return outcome
                 if failure is not None:
                     if failure.step is not Step.FOLLOW_LEADER:
-                        raise _as_client_error(what, address, failure.error)
+                        raise as_client_error(what, address, failure.error)
                     detail = str(failure.error)
                     routes.suspect(address)
             left_ms = max(deadline_ms - mono_ms(), 1)
@@ -105,7 +105,7 @@ class LeaderCalls:
             return e
 
 
-def _after(header: Header, waited_ms: int) -> Header:
+def header_after(header: Header, waited_ms: int) -> Header:
     """Return the header for an attempt that starts `waited_ms` after the first one."""
     if not (waited_ms and isinstance(header, PopMessageRequest)):
         return header
@@ -113,7 +113,6 @@ def _after(header: Header, waited_ms: int) -> Header:
     return replace(header, poll_time=poll_ms, born_time=header.born_time + waited_ms)
 
 
-def _as_client_error(
-    what: str, address: str, error: LedgerMQError
-) -> BrokerRefused | RequestFailed:
+def as_client_error(what: str, address: str, error: LedgerMQError) -> BrokerRefused | RequestFailed:
+    """Return the error for a request that is not repeated."""
     return error if isinstance(error, BrokerRefused) else RequestFailed(what, address, error)

@@ -11,7 +11,6 @@ from ledgermq.remoting.codes import RequestCode
 from .routes import Routes
 
 _TICK_MS = 250
-_RELAXED_TICK_MS = 1000
 # A tick that is this late means that the process was busy or suspended: replies may be unread.
 _LATE_MS = 250
 # The kernel of the broker's host acknowledges data and keepalive probes even if the broker is busy.
@@ -41,7 +40,6 @@ class SilenceWatch:
         ask: Callable[[str], None],
         *,
         masters_only: bool,
-        is_relaxed: bool = False,
     ) -> None:
         """Watch the connections of one client.
 
@@ -50,9 +48,7 @@ class SilenceWatch:
             routes: has the brokers.
             ask: sends a broker a request that it answers at once.
             masters_only: the client is a producer.
-            is_relaxed: check less often until a response is due; for mqproxy's many consumers.
         """
-        self._idle_tick_ms = _RELAXED_TICK_MS if is_relaxed else _TICK_MS
         self._masters_only = masters_only
         self._transport = transport
         self._routes = routes
@@ -63,46 +59,40 @@ class SilenceWatch:
 
     async def run(self) -> None:
         """Check all connections to brokers until cancelled."""
-        now_ms, is_waiting = mono_ms(), False
+        now_ms = mono_ms()
         while True:
-            tick_ms = _TICK_MS if is_waiting else self._idle_tick_ms
-            due_ms = now_ms + tick_ms
-            await asyncio.sleep(tick_ms / 1000)
+            due_ms = now_ms + _TICK_MS
+            await asyncio.sleep(_TICK_MS / 1000)
             now_ms = mono_ms()
             if now_ms - due_ms > _LATE_MS:
                 self._awake_since_ms = now_ms
-            is_waiting = self._check_all(now_ms)
+            self._check_all(now_ms)
 
-    def _check_all(self, now_ms: int) -> bool:
-        """Return whether a broker or its host owes a response."""
+    def _check_all(self, now_ms: int) -> None:
         servers = self._routes.name_servers.known
-        owing, is_waiting = self._owing_since_ms, False
-        self._owing_since_ms = {}
+        owing, self._owing_since_ms = self._owing_since_ms, {}
         for address, connection in self._transport.connections():
             if address in servers or not connection.has_calls:
                 continue
             ack_age_ms = connection.unacknowledged_ms()
             if ack_age_ms is None:
-                is_waiting |= self._check_answers(address, connection, now_ms)
+                self._check_answers(address, connection, now_ms)
                 continue
             # Requests are still on their way: over a slow network, or to a broker that is busy.
             since_ms = max(owing.get(connection, now_ms), now_ms - ack_age_ms)
             self._owing_since_ms[connection] = since_ms
             if now_ms - since_ms >= UNACKNOWLEDGED_MS:
                 self._transport.give_up(address, connection, "its host does not react")
-        return is_waiting or bool(self._owing_since_ms)
 
-    def _check_answers(self, address: str, connection: Watched, now_ms: int) -> bool:
-        """Return whether a request waits that the broker does not hold."""
+    def _check_answers(self, address: str, connection: Watched, now_ms: int) -> None:
         asked_ms = connection.oldest_call_ms(_HELD)
         if asked_ms is None:
             if now_ms - connection.last_activity_ms >= IDLE_MS:
                 self._ask(address)
-            return False
+            return
         silent_ms = now_ms - max(asked_ms, connection.last_activity_ms, self._awake_since_ms)
         if silent_ms >= SLOW_MS:
             self._handle_slow(address, connection, silent_ms)
-        return True
 
     def _handle_slow(self, address: str, connection: Watched, silent_ms: int) -> None:
         only = self._masters_only

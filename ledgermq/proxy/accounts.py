@@ -7,10 +7,10 @@ check them like the requests of any other client.
 import asyncio
 import hmac
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Any, Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.acl.credentials import Credentials, hmac_key
@@ -29,14 +29,12 @@ _AUTHORIZATION: Final = re.compile(
 )
 
 
-@dataclass(slots=True)
-class _OpenCall:
-    """A stream or a long poll, with the reason why it is no longer allowed, if there is one."""
+class _OpenCall(NamedTuple):
+    """A stream or a long poll, with the name of its user and the function that ends it."""
 
-    call: Call
     needs: Sequence[Need]
     name: str
-    rejection: Rejection | None = None
+    reject: Callable[[Rejection], None]
 
 
 class Accounts:
@@ -46,7 +44,7 @@ class Accounts:
         """`users`: the cache that supplies `access` with the brokers' users, if they are read."""
         self._access = access
         self._users = users
-        self._open: dict[asyncio.Task[Any], _OpenCall] = {}
+        self._open: dict[Call, _OpenCall] = {}
 
     def is_ready_for(self, headers: Mapping[str, str]) -> bool:
         """Whether `identify` can decide now; otherwise `load` must read the caller's user first.
@@ -122,26 +120,41 @@ class Accounts:
 
     # --- calls that stay open -----------------------------------------------------------------
 
+    def watch(
+        self, call: Call, needs: Sequence[Need], reject: Callable[[Rejection], None]
+    ) -> Callable[[], None] | None:
+        """Call `reject` if a change of the user forbids the call; return what ends this watch."""
+        if self._users is None:
+            return None
+        self._open[call] = _OpenCall(needs, _authorization(call.headers)[0], reject)
+        return partial(self._unwatch, call)
+
+    def _unwatch(self, call: Call) -> None:
+        self._open.pop(call, None)
+
     @contextmanager
-    def watching(self, call: Call, needs: Sequence[Need]) -> Iterator[None]:
+    def watching(self, call: Call) -> Iterator[None]:
         """Interrupt the current task if a change of the caller's user forbids the call.
 
         Raises:
             Rejection: a change of the user has forbidden the call.
         """
-        task = asyncio.current_task()
-        if self._users is None or task is None:
-            yield
-            return
-        watched = self._open[task] = _OpenCall(call, needs, _authorization(call.headers)[0])
+        task, rejections = asyncio.current_task(), list[Rejection]()
+        assert task is not None
+
+        def reject(rejection: Rejection) -> None:
+            rejections.append(rejection)
+            task.cancel()
+
+        self.watch(call, (), reject)
         try:
             yield
         except asyncio.CancelledError:
-            if watched.rejection is None or task.uncancel():
+            if not rejections or task.uncancel():
                 raise
-            raise watched.rejection from None
+            raise rejections[0] from None
         finally:
-            del self._open[task]
+            self._unwatch(call)
 
     def names_with_open_calls(self) -> set[str]:
         """Return the users whose changes must be noticed although they make no new calls."""
@@ -149,14 +162,12 @@ class Accounts:
 
     def check_again(self, name: str) -> None:
         """End the open calls of a changed user that are no longer allowed."""
-        for task, watched in self._open.items():
-            if watched.name == name and watched.rejection is None:
-                headers, remote = watched.call.headers, watched.call.remote
-                try:
-                    self.check(self.identify(headers, remote), remote, watched.needs)
-                except Rejection as e:
-                    watched.rejection = e
-                    task.cancel()
+        for call, watched in [item for item in self._open.items() if item[1].name == name]:
+            try:
+                self.check(self.identify(call.headers, call.remote), call.remote, watched.needs)
+            except Rejection as e:
+                self._unwatch(call)
+                watched.reject(e)
 
 
 def _authorization(headers: Mapping[str, str]) -> tuple[str, str]:

@@ -11,8 +11,8 @@ from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.shared_limits import SharedLimits
 
 from .accounts import Accounts
-from .calls.broker_requests import HANDLERS
-from .clients import Clients
+from .calls.broker_requests import CONSUMER_HANDLERS, PRODUCER_HANDLERS
+from .clients.table import Clients
 from .config import ProxyConfig
 from .context import Endpoint
 from .http2.server import GrpcServer
@@ -38,7 +38,7 @@ class ProxyApp:
         self.access = Access.read(config.file, enabled=config.acl_enable, users=users)
         self._config = config
         tls = client_tls(config.tls)
-        self._clients = Clients(config, tls, HANDLERS)
+        self._clients = Clients(config, tls, PRODUCER_HANDLERS, CONSUMER_HANDLERS)
         self._metadata = Metadata(config, tls, self.access.own_keys)
         self._users = self._make_user_cache(tls) if users.authenticates else None
         self._accounts = Accounts(self.access, self._users)

@@ -90,8 +90,8 @@ class ProxyConfig(UserKeys, OnePortConfig):
     )  # fmt: skip
     max_clients: int = key(
         "maxClients", v.exactly(1), 10_000,
-        "Maximum number of producers and consumers; further ones get code 42900. Each has its own"
-        " connections to the brokers",
+        "Maximum number of producers and consumers; further ones get code 42900. Each producer has"
+        " its own connections to the brokers",
     )  # fmt: skip
     proxy_protocol_trusted_addresses: str = key(
         "proxyProtocolTrustedAddresses", v.checked(read_balancers), NO_BALANCERS,

@@ -6,7 +6,8 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.client.routing.instance import Identity
 from ledgermq.remoting.acl.credentials import Credentials
 
-from .clients import Client, Clients
+from .clients.consumer import Consumer
+from .clients.table import Clients
 from .config import ProxyConfig
 from .http2.call import Call
 from .metadata import Metadata
@@ -55,12 +56,16 @@ class Caller:
         """Return the connections for a producer's request of this size; they may not be open."""
         return self.endpoint.clients.upstream_of_producer(self.identity, self.keys, request_bytes)
 
-    async def consumer(self, group: str) -> Client:
-        """Return the client as a member of a consumer group, connected to the cluster.
+    def consumer(self, group: str) -> Consumer:
+        """Return the client as a member of a consumer group; its connections may not be open."""
+        return self.endpoint.clients.consumer(self.identity, group, self.keys)
+
+    async def connected_consumer(self, group: str) -> Consumer:
+        """Like `consumer`, but connected to the cluster.
 
         Raises:
             NameServerUnreachable: no name server responded.
         """
-        client = self.endpoint.clients.get(self.identity, group, self.keys)
-        await client.upstream.open(self.left_ms)
+        client = self.consumer(group)
+        await client.shared.upstream.open(self.left_ms)
         return client

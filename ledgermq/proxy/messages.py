@@ -5,10 +5,11 @@ import zlib
 from collections.abc import Sequence
 from functools import partial
 from hashlib import md5
-from typing import Final
+from typing import Final, NamedTuple
 
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.client.outgoing import Outgoing
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.message import (
     MessageExt,
     PropertyName,
@@ -91,6 +92,24 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     sys_flag = SysFlag.TRANSACTION_PREPARED if is_half else 0
     body = _body(message.body, system.body_encoding, config)
     return Outgoing(topic, body, 0, sys_flag, text, message_id, group)
+
+
+class UsualSend(NamedTuple):
+    """A request with one valid normal or FIFO message; only its topic's name is not checked.
+
+    Attributes:
+        out: the result of `outgoing`.
+        kind: the result of `sent_type`.
+    """
+
+    out: Outgoing
+    kind: int
+
+
+@twin_in("_grpc_sends", Outgoing=Outgoing, UsualSend=UsualSend, reserved=_RESERVED)
+def read_usual_send(data: bytes, config: ProxyConfig) -> UsualSend | None:  # noqa: ARG001
+    """Read an encoded `SendMessageRequest`; None for any other, and always in pure Python."""
+    return None
 
 
 def _priority_text(priority: int) -> str:
@@ -226,6 +245,18 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.
         origin = properties.get(PropertyName.DLQ_ORIGIN_MESSAGE_ID, "")
         system.dead_letter_queue.message_id = origin
     return result
+
+
+def _encode_received(message: MessageExt, handle: str, attempt: int, invisible_ms: int) -> bytes:
+    converted = delivered(message, handle=handle, attempt=attempt)
+    set_ms(converted.system_properties.invisible_duration, invisible_ms)
+    return pb.ReceiveMessageResponse(message=converted).SerializeToString()
+
+
+@twin_in("_grpc_received", reserved=_RESERVED, encode_unusual=_encode_received)
+def encode_received(message: MessageExt, handle: str, attempt: int, invisible_ms: int) -> bytes:
+    """Return the `ReceiveMessageResponse` with a popped message; see `delivered`."""
+    return _encode_received(message, handle, attempt, invisible_ms)
 
 
 def _type_of(properties: dict[str, str]) -> int:

@@ -71,6 +71,7 @@ _REFRESH_WAIT_S: Final = 0.5
 _PAUSE_S: Final = 0.2
 # The broker groups of so many topics of a consumer are asked, besides those of the cluster.
 _MAX_TOPICS: Final = 8
+_TOPIC, _GROUP = "topic", "consumer group"
 
 
 @dataclass(slots=True)
@@ -81,12 +82,14 @@ class _Known(Generic[T]):
         value: its last known settings.
         until_ms: when they are due for a refresh, on the clock of `mono_ms`.
         reports: of a consumer group: what each broker group has said.
+        is_complete: of a consumer group: all broker groups have responded to the last refresh.
         problem: why the last refresh could not tell.
     """
 
     value: T | None = None
     until_ms: int = 0
     reports: Reports = field(default_factory=dict)
+    is_complete: bool = False
     problem: str = "no response yet"
 
 
@@ -142,12 +145,11 @@ class Metadata:
         route = await self.route(topic, timeout_ms)
         if route.provisional or not route.brokers:
             return None
-        return await self._get(("topic", topic), partial(self._read_types, topic), timeout_ms)
+        return await self._get((_TOPIC, topic), partial(self._read_types, topic), timeout_ms)
 
     def cached_types(self, topic: str) -> tuple[int, ...] | None:
         """Return the result of `types` if it is cached."""
-        known = self._known.get(("topic", topic))
-        return known.value if known and mono_ms() < known.until_ms else None
+        return _current(self._known.get((_TOPIC, topic)))
 
     async def _read_types(self, topic: str, known: _Known[tuple[int, ...]]) -> None:
         routes, header = self._upstream.instance.routes, TopicRequest(topic=topic)
@@ -185,18 +187,32 @@ class Metadata:
         Raises:
             ClientError, Rejection: the settings are not known yet.
         """
-        read = partial(self._read_group, name, list(islice(topics, _MAX_TOPICS)))
-        return await self._get(("consumer group", name), read, timeout_ms, is_fresh=is_fresh)
+        read = partial(self._read_group, name, list(islice(topics, _MAX_TOPICS)), is_fresh)
+        return await self._get((_GROUP, name), read, timeout_ms, is_fresh=is_fresh)
+
+    def cached_group(self, name: str) -> SubscriptionGroupConfig | None:
+        """Return the result of `group` if it is cached."""
+        return _current(self._known.get((_GROUP, name)))
 
     async def _read_group(
-        self, name: str, topics: Sequence[str], known: _Known[SubscriptionGroupConfig]
+        self,
+        name: str,
+        topics: Sequence[str],
+        is_fresh: bool,
+        known: _Known[SubscriptionGroupConfig],
     ) -> None:
         await self._upstream.open(_TIMEOUT_MS)
         # Each broker has a topic with the name of its cluster, and the topic for self-tests.
-        cluster, *others = await asyncio.gather(*map(self._latest, (self._cluster, *topics)))
+        names = self._cluster, *topics
+        # A routine refresh needs no name server: clients get these cached routes too.
+        found = [self._upstream.instance.routes.cached(topic) for topic in names]
+        if is_fresh or not known.is_complete or not all(found):
+            found = await asyncio.gather(*map(self._latest, names))
+        cluster, *others = found
         routes = [r for r in (cluster or await self._latest(SELF_TEST_TOPIC), *others) if r]
         code, header = RequestCode.GET_SUBSCRIPTIONGROUP_CONFIG, GroupRequest(group=name)
         answers, errors = await self._ask(routes, code, header, known)
+        known.is_complete = bool(answers) and not errors
         known.reports = merged(known.reports, {at: _report(r) for at, r in answers.items()})
         settings = chosen(name, known.reports, errors, has_fifo_topic=True)
         if settings is None and answers:
@@ -294,6 +310,10 @@ class Metadata:
         if errors and not replies.answers and all(map(_is_denial, errors.values())):
             raise errors[min(errors)]
         return replies
+
+
+def _current(known: _Known[T] | None) -> T | None:
+    return known.value if known and mono_ms() < known.until_ms else None
 
 
 async def _refresh(known: _Known[T], read: Callable[[_Known[T]], Awaitable[None]]) -> None:

@@ -1,18 +1,13 @@
 """The Prometheus metrics of mqproxy."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 from ledgermq.process.metrics import Figures
 
-from .schema import pb
-from .status import Code, Response
-
 # The calls whose messages are counted, with the direction in the metric's name.
 _DIRECTIONS: Final = {"SendMessage": "in", "ReceiveMessage": "out"}
-# A receive has two responses without a message: the first and the last.
-_WITHOUT_MESSAGE: Final = 2
 
 
 class CallCounts:
@@ -23,25 +18,19 @@ class CallCounts:
         self._messages = dict.fromkeys(_DIRECTIONS, 0)
         self._seconds: defaultdict[str, float] = defaultdict(float)
 
-    def record(self, call: str, responses: Sequence[Response], seconds: float) -> None:
+    def record(self, call: str, code: int, messages: int, seconds: float) -> None:
         """Count a call.
 
         Args:
             call: its name.
-            responses: its response messages; the first one has the status.
+            code: the status of its response.
+            messages: the number of messages that it has sent or received.
             seconds: from the request to the response.
         """
-        first = responses[0]
-        code = first.status.code
         self._calls[call, code] += 1
         self._seconds[call] += seconds
-        if isinstance(first, pb.SendMessageResponse):
-            entries = first.entries
-            self._messages[call] += (
-                len(entries) if code == Code.OK else sum(e.status.code == Code.OK for e in entries)
-            )
-        elif call == "ReceiveMessage":
-            self._messages[call] += max(len(responses) - _WITHOUT_MESSAGE, 0)
+        if messages:
+            self._messages[call] += messages
 
     def add_to(self, figures: Figures) -> None:
         """Add the counters to the metrics of a scrape."""

@@ -82,8 +82,8 @@ class Receipt(NamedTuple):
         """Whether another mqproxy can settle the message with this receipt after a renewal."""
         return self.handle.revive_queue_id in (RENEWABLE, IN_ORDER)
 
-    def check_in_time(self, now_ms: int) -> None:
-        """Reject the receipt if its invisible time is over at `now_ms` (ms since 1970).
+    def lateness(self, now_ms: int) -> Rejection | None:
+        """Return the error for a receipt whose invisible time is over at `now_ms`, ms since 1970.
 
         A renewable receipt does not show when that is.
         """
@@ -93,16 +93,18 @@ class Receipt(NamedTuple):
                 f"the receipt handle expired {late_ms} ms ago, so the message may be delivered"
                 " again. Receive with a longer invisible duration, or change it in time"
             )
-            raise Rejection(Code.INVALID_RECEIPT_HANDLE, reason)
+            return Rejection(Code.INVALID_RECEIPT_HANDLE, reason)
+        return None
 
     @property
-    def _queue(self) -> MessageQueue:
+    def queue(self) -> MessageQueue:
+        """The queue, under the topic to which the message was sent."""
         return MessageQueue(self.topic, self.handle.broker_name, self.handle.queue_id)
 
     async def acknowledge(self, calls: LeaderCalls, timeout_ms: int) -> None:
         """Acknowledge the message at its broker."""
         header = self.handle.ack_request(self.group, self.topic)
-        await calls.ask("ack", self._queue, RequestCode.ACK_MESSAGE, header, timeout_ms)
+        await calls.ask("ack", self.queue, RequestCode.ACK_MESSAGE, header, timeout_ms)
 
     async def change_invisible(
         self, calls: LeaderCalls, invisible_ms: int, timeout_ms: int, *, failed: bool = True
@@ -124,7 +126,7 @@ class Receipt(NamedTuple):
         self, calls: LeaderCalls, header: ChangeInvisibleTimeRequest, timeout_ms: int
     ) -> Self:
         code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
-        reply = await calls.ask("change invisible time", self._queue, code, header, timeout_ms)
+        reply = await calls.ask("change invisible time", self.queue, code, header, timeout_ms)
         if header.lmq_renewal:
             return self  # every leader, also one of 0.3.0, keeps the last request's handle valid
         changed = ChangeInvisibleTimeResponse.from_ext(reply.ext)
@@ -141,7 +143,7 @@ class Receipt(NamedTuple):
             max_reconsume_times=0,
         )
         code = RequestCode.CONSUMER_SEND_MSG_BACK
-        await calls.ask("send to dead letters", self._queue, code, header, timeout_ms)
+        await calls.ask("send to dead letters", self.queue, code, header, timeout_ms)
         await self.acknowledge(calls, timeout_ms)
 
 

@@ -5,7 +5,8 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from .schema import pb
+from .config import ProxyConfig
+from .schema import pb, to_ms
 from .status import Code, Rejection
 
 Request = TypeVar("Request", bound=Message)
@@ -36,3 +37,12 @@ def check_entries(entries: Sized) -> None:
     if not 0 < len(entries) <= _MAX_ENTRIES:
         reason = f"the request has {len(entries)} messages; send 1 to {_MAX_ENTRIES} per request"
         raise Rejection(Code.BAD_REQUEST, reason)
+
+
+def checked_invisible_ms(duration: pb.Time, min_ms: int, config: ProxyConfig) -> int:
+    """Return an invisible duration in ms; reject one that is out of range."""
+    invisible_ms, max_ms = to_ms(duration), config.max_invisible_time_mills
+    if not min_ms <= invisible_ms <= max_ms:
+        reason = f"an invisible duration of {invisible_ms} ms; give {min_ms} to {max_ms} ms"
+        raise Rejection(Code.ILLEGAL_INVISIBLE_TIME, reason)
+    return invisible_ms

@@ -15,7 +15,6 @@ from .context import Caller, Endpoint
 from .http2.call import Call, GrpcError, GrpcStatus
 from .metrics import CallCounts
 from .names import check_group_name, check_topic_name
-from .requests import parse
 from .schema import pb
 from .status import Code, Rejection, set_error
 
@@ -63,13 +62,13 @@ class Service:
         call = responder.call
         try:
             caller = self._identify(call)
-            request = parse(method.request, data)
+            request = method.read(data, self._endpoint.config)
             needs = method.needs(request)
             for need in needs:
                 (check_group_name if need.is_group else check_topic_name)(need.name)
             self._accounts.check(caller.keys, call.remote, needs)
             if method.is_long_poll:
-                responder.around_task = self._accounts.watching(call, needs)
+                responder.on_end = self._accounts.watch(call, needs, responder.interrupt)
             method.start(caller, request, responder)
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             responder.fail(e)
@@ -77,14 +76,14 @@ class Service:
     async def _telemetry(self, call: Call) -> None:
         try:
             await self._accounts.load(call.headers)
-            with self._accounts.watching(call, ()):
+            with self._accounts.watching(call):
                 await telemetry(self._identify(call), self._accounts)
         except Rejection as e:
             log.info("Telemetry of %s rejected: %s", call.remote, e)
             command = pb.TelemetryCommand()
             set_error(command.status, e)
             call.send(command.SerializeToString())
-        call.end()
+        call.finish()
 
     def _identify(self, call: Call) -> Caller:
         keys = self._accounts.identify(call.headers, call.remote)

@@ -140,7 +140,7 @@ class RequestCode(IntEnum):
     NOTIFICATION = Row(200_054, LEADER_WITHOUT_LEASE, clients(consuming()),
         [pop.NotificationRequest], [pop.NotificationResponse])
     POLLING_INFO = Row(200_055, LEADER_WITHOUT_LEASE, clients(consuming(or_perm=Perm.GET)),
-        [pop.PollingInfoRequest], [pop.PollingInfoResponse])
+        [pop.PollingInfoRequest, pop.CancelPopRequest], [pop.PollingInfoResponse])
     ACK_MESSAGE = Row(200_051, LEADER_WITHOUT_LEASE, clients(who.of_popped),
         [pop.AckMessageRequest])
     BATCH_ACK_MESSAGE = Row(200_151, LEADER_WITHOUT_LEASE, clients(who.of_acknowledgements),

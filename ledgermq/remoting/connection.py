@@ -183,7 +183,7 @@ class Connection(asyncio.Protocol):
     def _serve_frames(self, frames: list[bytes], limit: int) -> None:
         """Serve frames in order; defer the rest after `limit` or at the iteration's time limit.
 
-        What the fast path serves together counts as one.
+        What the fast path serves together counts as one, and responses do not count.
         """
         fast_path, at = self._handlers.fast_path, 0
         try:
@@ -192,8 +192,9 @@ class Connection(asyncio.Protocol):
                 if fast_path is not None and self.serves_now():
                     at = fast_path(self, frames, first)
                 if at == first:
-                    self._dispatch(self._decoder.decode(frames[at]))
+                    self._dispatch(command := self._decoder.decode(frames[at]))
                     at += 1
+                    limit += command.flag & RESPONSE_FLAG
                 limit -= 1
                 if at < len(frames) and (limit <= 0 or self.limits.iteration.is_over()):
                     self._defer(frames[at:])

@@ -26,7 +26,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import HOP_FIELD, refuse_oversized
 from ledgermq.remoting.headers.bodiless import decoder_of, read_bodiless
-from ledgermq.remoting.headers.pop import PopMessageRequest
+from ledgermq.remoting.headers.pop import CancelPopRequest, PopMessageRequest
 from ledgermq.remoting.request_tasks import error_reply
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
@@ -87,6 +87,16 @@ def join_write(broker: RequestContext, staged: StagedSends) -> None:
                     return
                 if isinstance(held, _Pop) and not held.offer(topic):
                     break
+
+
+def cancel_pop(broker: RequestContext, connection: Connection, header: CancelPopRequest) -> None:
+    """End a held pop whose consumer has left a connection that others still use."""
+    wanted = header.lmq_cancels, connection
+    for held in broker.waiting_pops.held(header.consumer_group, header.topic, header.queue_id):
+        if isinstance(held, _Pop) and (held.opaque, held.connection) == wanted:
+            broker.waiting_pops.remove(held)
+            held.wake(True)
+            return
 
 
 class _Pop(Struct, eq=False):

@@ -19,12 +19,13 @@ from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.forwarding import refuse_oversized
 from ledgermq.remoting.headers.pop import (
+    CancelPopRequest,
     NotificationRequest,
     NotificationResponse,
-    PollingInfoRequest,
     PollingInfoResponse,
 )
 
+from .batcher import cancel_pop
 from .rules import check_reader, deadline_of, waits_in_order
 from .waiting_pops import ANY_QUEUE
 
@@ -101,12 +102,14 @@ def _response(*, has_message: bool, is_full: bool = False) -> RemotingCommand:
 
 @serves(RequestCode.POLLING_INFO)
 async def polling_info(
-    broker: RequestContext, _connection: Connection, command: RemotingCommand
+    broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """How many pops of a group wait for a message of a queue."""
-    header = PollingInfoRequest.of(command)
+    header = CancelPopRequest.of(command)
     await _ensure_group(broker, header.consumer_group)
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
+    if header.lmq_cancels is not None:
+        cancel_pop(broker, connection, header)
     check_reader(broker.config, broker.metadata, group, topic, queue_id)
     number = broker.waiting_pops.count(group, topic, max(queue_id, ANY_QUEUE))
     return response(ResponseCode.SUCCESS, ext=PollingInfoResponse(polling_num=number).to_ext())

@@ -52,6 +52,10 @@ class WaitingPops:
         """Number of pops that are held under these names."""
         return self._polling.count(f"{topic}@{group}", queue_id)
 
+    def held(self, group: str, topic: str, queue_id: int) -> Iterable[Held]:
+        """The pops that are held under these names."""
+        return self._polling.held.get(f"{topic}@{group}", {}).get(queue_id, ())
+
     def holds_any_queue(self, queue: GroupQueue) -> bool:
         """Whether a pop of the group waits for all queues of this queue's topic."""
         return self.count(queue.group, queue.topic, ANY_QUEUE) > 0

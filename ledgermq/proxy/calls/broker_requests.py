@@ -9,7 +9,9 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.consumer.renewal import Held
-from ledgermq.proxy.clients import Client, Handlers
+from ledgermq.proxy.clients.consumer import Consumer
+from ledgermq.proxy.clients.producer import Producer, ProducerHandlers
+from ledgermq.proxy.clients.roster import ConsumerHandlers
 from ledgermq.proxy.messages import delivered
 from ledgermq.proxy.receipts import Receipt
 from ledgermq.proxy.schema import pb
@@ -31,7 +33,7 @@ _STACK_TRACE_S: Final = 2.0
 
 
 def check_transaction(
-    client: Client, _connection: Connection, command: RemotingCommand
+    client: Producer, _connection: Connection, command: RemotingCommand
 ) -> HandlerResult:
     """Pass a broker's transaction check (request 39) to the producer; respond once it arrives."""
     header = CheckTransactionStateRequest.of(command)
@@ -59,7 +61,7 @@ async def _confirm(arrived: asyncio.Event) -> RemotingCommand:
 
 
 async def running_info(
-    client: Client, _connection: Connection, command: RemotingCommand
+    client: Consumer, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Report a consumer's status (request 307). It owns no queues, because it pops messages."""
     header = ConsumerRunningInfoRequest.of(command)
@@ -87,7 +89,7 @@ def _handler_info(held: Held[Receipt]) -> HandlerInfo:
     return HandlerInfo(queue=queue, offset=handle.offset, running_ms=mono_ms() - held.received_ms)
 
 
-async def _stack_trace(client: Client) -> str:
+async def _stack_trace(client: Consumer) -> str:
     """Return the client's thread stacks, or the reason why there are none."""
     if not client.streams:
         return "the client has no Telemetry stream to this mqproxy"
@@ -104,8 +106,10 @@ async def _stack_trace(client: Client) -> str:
         del client.stack_traces[nonce]
 
 
-HANDLERS: Final[Handlers] = {
-    RequestCode.CHECK_TRANSACTION_STATE: check_transaction,
+PRODUCER_HANDLERS: Final[ProducerHandlers] = {
+    RequestCode.CHECK_TRANSACTION_STATE: check_transaction
+}
+CONSUMER_HANDLERS: Final[ConsumerHandlers] = {
     RequestCode.GET_CONSUMER_RUNNING_INFO: running_info,
     # gRPC consumers pop, so they do not rebalance.
     RequestCode.NOTIFY_CONSUMER_IDS_CHANGED: lambda *_: None,

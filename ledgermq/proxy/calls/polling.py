@@ -15,7 +15,7 @@ from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import NoLeader
 from ledgermq.client.routing.route_table import TopicRoute
-from ledgermq.proxy.clients import Client
+from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.pop import (
@@ -36,13 +36,20 @@ _ASK_MS: Final = 500
 _EARLY_END_S: Final = 0.01
 
 
+def has_one_source(client: Consumer, topic: str) -> bool:
+    """Whether a consumer is known to read only this topic, from one broker group."""
+    route = client.shared.upstream.ready_route(topic)
+    return route is not None and len(client.subscriptions) <= 1 and len(route.brokers) <= 1
+
+
 async def poll(
-    client: Client, header: PopMessageRequest, broker_name: str, timeout_ms: int
+    client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
 ) -> list[Received]:
     """Like `pop`, but return nothing as soon as another source of the client has messages."""
-    start_ms, routes = mono_ms(), client.upstream.instance.routes
-    route = await routes.get(header.topic, timeout_ms)
-    if not header.poll_time or (len(client.subscriptions) <= 1 and len(route.brokers) <= 1):
+    start_ms, upstream = mono_ms(), client.shared.upstream
+    await upstream.open(timeout_ms)
+    await upstream.instance.routes.get(header.topic, timeout_ms)
+    if not header.poll_time or has_one_source(client, header.topic):
         return await pop(client, header, broker_name, timeout_ms)
     step_ms = 0
     while True:
@@ -59,10 +66,10 @@ async def poll(
 
 
 async def _step(
-    client: Client, header: PopMessageRequest, broker_name: str, timeout_ms: int
+    client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
 ) -> list[Received]:
     """Pop once; a broker group without a leader counts as empty."""
-    routes = client.upstream.instance.routes
+    routes = client.shared.upstream.instance.routes
     if _leader(client, routes.cached(header.topic), broker_name) is None:
         await routes.wait_for_leader(header.topic, broker_name, max(header.poll_time, 1))
         return []
@@ -72,15 +79,17 @@ async def _step(
         return []
 
 
-def _leader(client: Client, route: TopicRoute | None, broker_name: str) -> str | None:
+def _leader(client: Consumer, route: TopicRoute | None, broker_name: str) -> str | None:
     address = route.master(broker_name) if route else None
     return (
-        None if address is None or client.upstream.instance.routes.is_suspect(address) else address
+        None
+        if address is None or client.shared.upstream.instance.routes.is_suspect(address)
+        else address
     )
 
 
-async def _others_have_messages(client: Client, own: PopMessageRequest, broker_name: str) -> bool:
-    routes = filter(None, map(client.upstream.instance.routes.cached, client.subscriptions))
+async def _others_have_messages(client: Consumer, own: PopMessageRequest, broker_name: str) -> bool:
+    routes = filter(None, map(client.shared.upstream.instance.routes.cached, client.subscriptions))
     others = [
         (route.topic, address)
         for route in routes
@@ -100,7 +109,7 @@ async def _others_have_messages(client: Client, own: PopMessageRequest, broker_n
         )
         command = request(RequestCode.NOTIFICATION, header.to_ext())
         try:
-            reply = await client.upstream.instance.request(address, command, _ASK_MS)
+            reply = await client.shared.upstream.instance.request(address, command, _ASK_MS)
             return reply.code == ResponseCode.SUCCESS and NotificationResponse.of(reply).has_msg
         except LedgerMQError:
             return False

@@ -1,7 +1,9 @@
 """The pop requests behind a receive call."""
 
 import asyncio
-from typing import NamedTuple
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -9,19 +11,23 @@ from ledgermq.base.logger import get_logger
 from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
-from ledgermq.proxy.clients import Client
+from ledgermq.proxy.clients.consumer import Consumer
+from ledgermq.proxy.clients.shared import MAX_SHARED_RESPONSE_BYTES
 from ledgermq.proxy.receipts import RELEASE_MS, Receipt, renew_last
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand
-from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.pop import CancelPopRequest, PopMessageRequest, PopMessageResponse
 from ledgermq.remoting.message import MessageExt
+
+from .leader_call import LeaderCall, Outcome
 
 log = get_logger(__name__)
 
 # Clients poll again at once, so an empty response of a broker that holds no more polls is delayed.
 _FULL_PAUSE_MS = 500
+_CANCEL_MS: Final = 3000
+_POP: Final = int(RequestCode.POP_MESSAGE)
 _NOTHING = frozenset(
     {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
 )
@@ -35,57 +41,123 @@ class Received(NamedTuple):
     attempt: int
 
 
-async def pop(
-    client: Client, header: PopMessageRequest, broker_name: str, timeout_ms: int
-) -> list[Received]:
-    """Pop at a broker group's leader; if the call is cancelled, release the popped messages."""
-    queue = MessageQueue(header.topic, broker_name, header.queue_id)
+class Pop:
+    """One pop at the leader of a broker group.
 
-    def on_late(_connection: Connection, late: RemotingCommand) -> None:
-        client.releases.start(_release_late(client, late, header, broker_name))
+    Args:
+        client: the consumer.
+        header: the request.
+        broker_name: the broker group.
+        deadline_ms: for all attempts, on the clock of `mono_ms`.
+        done: gets the messages or the error, unless the pop is cancelled. It must not raise.
+    """
 
-    try:
-        reply = await client.calls.ask(
-            "receive",
-            queue,
-            RequestCode.POP_MESSAGE,
-            header,
-            timeout_ms,
-            on_late=on_late,
+    __slots__ = ("_broker_name", "_call", "_client", "_done", "_header", "_pause")
+
+    def __init__(
+        self,
+        client: Consumer,
+        header: PopMessageRequest,
+        broker_name: str,
+        deadline_ms: int,
+        done: Callable[[list[Received] | Exception], None],
+    ) -> None:
+        self._client, self._header, self._broker_name = client, header, broker_name
+        self._done = done
+        self._pause: asyncio.TimerHandle | None = None
+        upstream = client.shared.bulk if client.is_bulky else client.shared.upstream
+        queue = MessageQueue(header.topic, broker_name, header.queue_id)
+        self._call: LeaderCall | None = LeaderCall(
+            "receive", upstream, queue, _POP, header, deadline_ms, self._on_outcome
         )
-        return _decode(reply, header, broker_name)
+
+    def start(self) -> None:
+        """Send the request."""
+        assert self._call is not None
+        self._call.start()
+
+    def cancel(self) -> None:
+        """Ask the broker to stop holding the pop, and release the messages that it has taken."""
+        call, self._call = self._call, None
+        if self._pause is not None:
+            self._pause.cancel()
+        if call is None:
+            return
+        self._client.shared.cancelled_ms = mono_ms()
+        header = self._header
+        if sent := call.cancel(partial(_release, self._client, header, self._broker_name)):
+            connection, opaque = sent
+            withdrawal = CancelPopRequest(
+                consumer_group=header.consumer_group,
+                topic=header.topic,
+                queue_id=header.queue_id,
+                lmq_cancels=opaque,
+            )
+            command = request(RequestCode.POLLING_INFO, withdrawal.to_ext())
+            connection.call(command, _CANCEL_MS, lambda _outcome: None)
+
+    def _on_outcome(self, outcome: Outcome) -> None:
+        self._call = None  # it refers to this pop
+        header, found = self._header, list[Received]()
+        if isinstance(outcome, RemotingCommand):
+            self._client.is_bulky = len(outcome.body) > MAX_SHARED_RESPONSE_BYTES
+            try:
+                found = _decode(outcome, header, self._broker_name)
+            except Rejection as e:
+                self._done(e)
+                return
+        elif not isinstance(outcome, BrokerRefused) or outcome.code not in _NOTHING:
+            self._done(outcome)
+            return
+        elif outcome.code == ResponseCode.POLLING_FULL:
+            pause_s = min(header.poll_time, _FULL_PAUSE_MS) / 1000
+            self._pause = asyncio.get_running_loop().call_later(pause_s, self._done, found)
+            return
+        self._done(found)
+
+
+async def pop(
+    client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
+) -> list[Received]:
+    """Run a `Pop`; cancelling the caller cancels it."""
+    outcomes: asyncio.Queue[list[Received] | Exception] = asyncio.Queue()
+    running = Pop(client, header, broker_name, mono_ms() + timeout_ms, outcomes.put_nowait)
+    running.start()
+    try:
+        outcome = await outcomes.get()
     except asyncio.CancelledError:
-        client.cancelled_ms = mono_ms()
+        running.cancel()
+        if not outcomes.empty() and isinstance(late := outcomes.get_nowait(), list):
+            _release_found(client, late)
         raise
-    except BrokerRefused as e:
-        if e.code == ResponseCode.POLLING_FULL:
-            await asyncio.sleep(min(header.poll_time, _FULL_PAUSE_MS) / 1000)
-        if e.code in _NOTHING:
-            return []
-        raise
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
 
 
-async def _release_late(
-    client: Client, reply: RemotingCommand, header: PopMessageRequest, broker_name: str
+def _release(
+    client: Consumer, header: PopMessageRequest, broker_name: str, reply: RemotingCommand
 ) -> None:
     if reply.code != ResponseCode.SUCCESS:
         return
     try:
-        found = _decode(reply, header, broker_name)
+        _release_found(client, _decode(reply, header, broker_name))
     except Rejection as e:
-        log.debug(
-            "messages of a cancelled receive of %s were not released: %s", header.consumer_group, e
-        )
-    else:
-        receipts = [received.receipt for received in found]
-        await renew_last(client.calls, receipts, RELEASE_MS)  # the client never got them
+        log.debug("messages of a cancelled receive of %s were not released: %s", client.group, e)
+
+
+def _release_found(client: Consumer, found: list[Received]) -> None:
+    """Have the messages of a cancelled receive redelivered soon: the client never got them."""
+    receipts = [received.receipt for received in found]
+    client.shared.jobs.start(renew_last(client.calls, receipts, RELEASE_MS))
 
 
 def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str) -> list[Received]:
     topic, group = header.topic, header.consumer_group
     try:
         found = decode_popped(reply, broker_name, topic)
-        before = _delivery_counts(PopMessageResponse.from_ext(reply.ext).order_count_info or "")
+        counts = PopMessageResponse.of(reply).order_count_info if header.order else ""
+        before = _delivery_counts(counts or "") if header.order else None
     except (PeerError, ValueError, KeyError) as e:
         reason = f"the leader of {broker_name} sent an unreadable response: {e}"
         raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e
@@ -93,7 +165,7 @@ def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str)
         Received(
             message,
             Receipt(group, topic, handle, message.physical_offset),
-            1 + _delivered_before(message, handle, before if header.order else None),
+            1 + _delivered_before(message, handle, before),
         )
         for message, handle in found
     ]

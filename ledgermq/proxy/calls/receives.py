@@ -1,38 +1,32 @@
-"""Consumer calls: receive, acknowledge, change the invisible time, dead-letter."""
+"""The ReceiveMessage call: a long poll, whose messages stay invisible to the rest of the group.
 
-import asyncio
+Normally it needs no task: the pop is written to the leader at once, and its response ends the call.
+"""
+
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import Final
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.client.errors import ClientError, InvalidArgument
-from ledgermq.client.subscription import SQL, TAG, Subscription
+from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.subscription import ALL, SQL, TAG, Subscription
 from ledgermq.proxy.client_settings import max_attempts
-from ledgermq.proxy.clients import Client
-from ledgermq.proxy.config import ProxyConfig
+from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.http2.call import Call
-from ledgermq.proxy.messages import delivered
-from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.requests import check_entries
+from ledgermq.proxy.messages import encode_received
+from ledgermq.proxy.requests import checked_invisible_ms
 from ledgermq.proxy.schema import pb, set_ms, to_ms
-from ledgermq.proxy.status import Code, Rejection, set_error, summarize
+from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 
-from .polling import poll
-from .pops import Received, pop
+from .polling import has_one_source, poll
+from .pops import Pop, Received
+from .responder import Responder
 
 log = get_logger(__name__)
-
-# The requests about messages that a consumer has received.
-SettleRequest = (
-    pb.AckMessageRequest
-    | pb.ChangeInvisibleDurationRequest
-    | pb.ForwardMessageToDeadLetterQueueRequest
-)
 
 _SQL_FILTER = 2
 _ANY_QUEUE = -1
@@ -41,6 +35,10 @@ _FROM_END = 1
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
 _CROWDED_POLL_MS = 500
+_FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).SerializeToString()
+_NOT_FOUND: Final = pb.ReceiveMessageResponse(
+    status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message")
+).SerializeToString()
 
 
 def needs_to_receive(request: pb.ReceiveMessageRequest) -> Sequence[Need]:
@@ -49,95 +47,137 @@ def needs_to_receive(request: pb.ReceiveMessageRequest) -> Sequence[Need]:
     return topic, Need.group(request.group.name)
 
 
-def needs_to_read(request: SettleRequest) -> Sequence[Need]:
-    """The permissions for requests about messages that were received."""
-    return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
+def receive_message(
+    caller: Caller, request: pb.ReceiveMessageRequest, responder: Responder
+) -> None:
+    """Pop messages, once the settings of the consumer group are known."""
+    metadata, group = caller.endpoint.metadata, request.group.name
 
+    async def look_up() -> None:
+        settings = await metadata.group(group, [request.message_queue.topic.name], caller.left_ms)
+        _Receive(caller, request, responder, settings).start()
 
-# --- receiving ------------------------------------------------------------------------------------
-
-
-async def receive_message(
-    caller: Caller, request: pb.ReceiveMessageRequest
-) -> list[pb.ReceiveMessageResponse]:
-    """Pop messages with a long poll; they stay invisible to the rest of the consumer group."""
-    topic, group = request.message_queue.topic.name, request.group.name
-    subscription = subscription_of(topic, request.filter_expression)
-    settings = await caller.endpoint.metadata.group(group, [topic], caller.left_ms)
-    client = await caller.consumer(group)
-    client.subscribe([subscription])
-    client.is_ordered = settings.consume_message_orderly
-    header = _pop_header(caller, request, subscription, is_ordered=settings.consume_message_orderly)
-    receive = pop if request.auto_renew else poll
-    found = await receive(client, header, request.message_queue.broker.name, caller.left_ms)
-    wanted = await _deliverable(caller, client, found, header, subscription, max_attempts(settings))
-    responses = [pb.ReceiveMessageResponse()]
-    for message, receipt, attempt in wanted:
-        converted = delivered(message, handle=receipt.text(), attempt=attempt)
-        set_ms(converted.system_properties.invisible_duration, header.invisible_time)
-        responses.append(pb.ReceiveMessageResponse(message=converted))
-    if wanted and header.lmq_renewable:
-        _renew_after_arrival(caller.call, client, [received.receipt for received in wanted])
-    if wanted:
-        responses[0].status.code = Code.OK
+    if settings := metadata.cached_group(group):
+        _Receive(caller, request, responder, settings).start()
     else:
-        responses[0].status.code = Code.MESSAGE_NOT_FOUND
-        responses[0].status.message = "no new message"
-    end = pb.ReceiveMessageResponse()
-    set_ms(end.delivery_timestamp, wall_ms())
-    return [*responses, end]
+        responder.run(look_up)
 
 
-async def _deliverable(
-    caller: Caller,
-    client: Client,
-    found: Sequence[Received],
-    header: PopMessageRequest,
-    subscription: Subscription,
-    attempts: int,
-) -> list[Received]:
-    """Return the popped messages that the client gets, and settle the others."""
-    wanted: list[Received] = []
-    blocked_queues: set[int] = set()
-    for received in found:
-        message, receipt, attempt = received
-        if message.queue_id in blocked_queues:
-            continue
-        if not subscription.wants(message.tag):  # brokers compare the tag's hash
-            await receipt.acknowledge(client.calls, caller.left_ms)
-        elif attempt > attempts:
-            await receipt.dead_letter(client.calls, message.msg_id, caller.left_ms)
-        elif problem := message.unpack_error:
-            # It stays invisible, is retried, and ends in the dead letters with its body intact.
-            log.error("cannot deliver %s of %s: %s", message.msg_id, header.topic, problem)
-            # An ordered one fails only at the head of its lease, because that ends all renewals.
-            if receipt.is_renewable and (not header.order or _is_first(received, found)):
-                await receipt.change_invisible(client.calls, header.invisible_time, caller.left_ms)
-            if header.order:
-                if receipt.handle.retry != "0":
-                    break  # a retry queue comes before all other queues
-                blocked_queues.add(message.queue_id)
+class _Receive:
+    """One call from its pop to its response."""
+
+    __slots__ = (
+        "_attempts", "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder",
+        "_subscription",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        caller: Caller,
+        request: pb.ReceiveMessageRequest,
+        responder: Responder,
+        settings: SubscriptionGroupConfig,
+    ) -> None:
+        self._caller, self._responder = caller, responder
+        self._client = client = caller.consumer(request.group.name)
+        queue, is_ordered = request.message_queue, settings.consume_message_orderly
+        self._subscription = _subscribe(client, queue.topic.name, request.filter_expression)
+        client.is_ordered = is_ordered
+        self._header = _pop_header(caller, request, self._subscription, is_ordered=is_ordered)
+        self._broker_name, self._is_push = queue.broker.name, request.auto_renew
+        self._attempts = max_attempts(settings)
+
+    def start(self) -> None:
+        """Send the pop."""
+        client, header = self._client, self._header
+        if self._is_push or has_one_source(client, header.topic):
+            pop = Pop(client, header, self._broker_name, self._caller.deadline_ms, self._on_popped)
+            self._responder.abandon = pop.cancel
+            pop.start()
         else:
-            wanted.append(received)
-    return wanted
+            self._responder.run(self._poll)
 
+    async def _poll(self) -> None:
+        left_ms = self._caller.left_ms
+        self._on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
 
-def _renew_after_arrival(call: Call, client: Client, receipts: Sequence[Receipt]) -> None:
-    """Start to renew messages when the client confirms their response.
+    def _on_popped(self, found: list[Received] | Exception) -> None:
+        responder = self._responder
+        responder.abandon = None
+        try:
+            if isinstance(found, Exception):
+                responder.fail(found)
+            elif all(map(self._is_deliverable, found)):
+                self._deliver(found)
+            else:
+                responder.run(partial(self._settle_and_deliver, found))
+        except Exception as e:  # noqa: BLE001 (it would close a connection that clients share)
+            responder.fail(e)
 
-    A client cannot settle the messages of a lost response, so renewals would keep them hidden.
-    """
-    messages = [
-        client.renewals.add(r.text(), r, r.handle.broker_name, r.handle.invisible_time)
-        for r in receipts
-    ]
+    def _is_deliverable(self, received: Received) -> bool:
+        message, _, attempt = received
+        is_wanted = self._subscription.wants(message.tag)  # brokers compare the tag's hash
+        return is_wanted and attempt <= self._attempts and not message.unpack_error
 
-    def set_arrived(has_arrived: bool) -> None:
-        for held in messages:
-            held.has_arrived = has_arrived
+    async def _settle_and_deliver(self, found: Sequence[Received]) -> None:
+        """Settle the popped messages that the client does not get, and deliver the others."""
+        caller, calls, header = self._caller, self._client.calls, self._header
+        wanted: list[Received] = []
+        blocked_queues: set[int] = set()
+        for received in found:
+            message, receipt, attempt = received
+            if message.queue_id in blocked_queues:
+                continue
+            if self._is_deliverable(received):
+                wanted.append(received)
+            elif not self._subscription.wants(message.tag):
+                await receipt.acknowledge(calls, caller.left_ms)
+            elif attempt > self._attempts:
+                await receipt.dead_letter(calls, message.msg_id, caller.left_ms)
+            else:
+                # It stays invisible, is retried, and ends in the dead letters with its body intact.
+                problem = message.unpack_error
+                log.error("cannot deliver %s of %s: %s", message.msg_id, header.topic, problem)
+                # An ordered one fails only at the head of its lease: that ends all renewals.
+                if receipt.is_renewable and (not header.order or _is_first(received, found)):
+                    await receipt.change_invisible(calls, header.invisible_time, caller.left_ms)
+                if header.order:
+                    if receipt.handle.retry != "0":
+                        break  # a retry queue comes before all other queues
+                    blocked_queues.add(message.queue_id)
+        self._deliver(wanted)
 
-    set_arrived(False)
-    call.confirm(partial(set_arrived, True))
+    def _deliver(self, wanted: Sequence[Received]) -> None:
+        invisible_ms = self._header.invisible_time
+        handles = [received.receipt.text() for received in wanted]
+        messages = [
+            encode_received(message, handle, attempt, invisible_ms)
+            for (message, _, attempt), handle in zip(wanted, handles, strict=True)
+        ]
+        if wanted and self._header.lmq_renewable:
+            self._renew_after_arrival(wanted, handles)
+        end = pb.ReceiveMessageResponse()
+        set_ms(end.delivery_timestamp, wall_ms())
+        first, code = (_FOUND, Code.OK) if wanted else (_NOT_FOUND, Code.MESSAGE_NOT_FOUND)
+        self._responder.finish([first, *messages, end.SerializeToString()], code, len(wanted))
+
+    def _renew_after_arrival(self, wanted: Sequence[Received], handles: Sequence[str]) -> None:
+        """Start to renew messages when the client confirms their response.
+
+        A client cannot settle the messages of a lost response, so renewals would keep them hidden.
+        """
+        add = self._client.renewals.add
+        messages = [
+            add(handle, r, r.handle.broker_name, r.handle.invisible_time)
+            for (_, r, _), handle in zip(wanted, handles, strict=True)
+        ]
+
+        def set_arrived(has_arrived: bool) -> None:
+            for held in messages:
+                held.has_arrived = has_arrived
+
+        set_arrived(False)
+        self._caller.call.confirm(partial(set_arrived, True))
 
 
 def _is_first(received: Received, found: Sequence[Received]) -> bool:
@@ -147,6 +187,14 @@ def _is_first(received: Received, found: Sequence[Received]) -> bool:
     return handle is next(
         h for h in handles if (h.retry, h.queue_id) == (handle.retry, handle.queue_id)
     )
+
+
+def _subscribe(client: Consumer, topic: str, expression: pb.FilterExpression) -> Subscription:
+    """Return a consumer's subscription; register it first if it is new or has changed."""
+    known, kind = client.subscriptions.get(topic), SQL if expression.type == _SQL_FILTER else TAG
+    if known is None or known.kind != kind or known.expression != (expression.expression or ALL):
+        client.subscribe([known := subscription_of(topic, expression)])
+    return known
 
 
 def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription:
@@ -173,7 +221,8 @@ def _pop_header(
     config = caller.endpoint.config
     invisible_ms = config.default_invisible_time_mills
     if not request.auto_renew:
-        invisible_ms = _invisible_ms(request, config.min_invisible_time_mills_for_recv, config)
+        min_ms = config.min_invisible_time_mills_for_recv
+        invisible_ms = checked_invisible_ms(request.invisible_duration, min_ms, config)
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     if request.HasField("long_polling_timeout"):
         wait_ms = min(wait_ms, to_ms(request.long_polling_timeout))
@@ -199,78 +248,3 @@ def _pop_header(
         attempt_id=request.attempt_id,
         lmq_renewable=(request.auto_renew and config.enable_proxy_auto_renew) or None,
     )
-
-
-def _invisible_ms(
-    request: pb.ReceiveMessageRequest | pb.ChangeInvisibleDurationRequest,
-    min_ms: int,
-    config: ProxyConfig,
-) -> int:
-    invisible_ms, max_ms = to_ms(request.invisible_duration), config.max_invisible_time_mills
-    if not min_ms <= invisible_ms <= max_ms:
-        reason = f"an invisible duration of {invisible_ms} ms; give {min_ms} to {max_ms} ms"
-        raise Rejection(Code.ILLEGAL_INVISIBLE_TIME, reason)
-    return invisible_ms
-
-
-# --- settling -------------------------------------------------------------------------------------
-
-
-async def ack_message(caller: Caller, request: pb.AckMessageRequest) -> pb.AckMessageResponse:
-    """Acknowledge messages; the response has a status for each."""
-    check_entries(request.entries)
-    client = await caller.consumer(request.group.name)
-    response = pb.AckMessageResponse()
-
-    async def acknowledge(entry: pb.AckMessageEntry) -> None:
-        result = response.entries.add(
-            message_id=entry.message_id, receipt_handle=entry.receipt_handle
-        )
-        try:
-            async with _settling(client, request, entry.receipt_handle) as receipt:
-                now_ms = wall_ms()
-                # Brokers confirm a late acknowledgement and ignore it. It is sent all the same,
-                # so that a wrong clock on this machine cannot cause endless redelivery.
-                await receipt.acknowledge(client.calls, caller.left_ms)
-            receipt.check_in_time(now_ms)
-            result.status.code = Code.OK
-        except (Rejection, ClientError) as e:
-            set_error(result.status, e)
-
-    if len(request.entries) == 1:  # the usual case needs no further task
-        await acknowledge(request.entries[0])
-    else:
-        await asyncio.gather(*map(acknowledge, request.entries))
-    summarize(response)
-    return response
-
-
-async def change_invisible_duration(
-    caller: Caller, request: pb.ChangeInvisibleDurationRequest
-) -> pb.ChangeInvisibleDurationResponse:
-    """Set a message's invisible time, and return its new receipt handle."""
-    client = await caller.consumer(request.group.name)
-    invisible_ms = _invisible_ms(request, 0, caller.endpoint.config)
-    async with _settling(client, request, request.receipt_handle) as receipt:
-        changed = await receipt.change_invisible(
-            client.calls, invisible_ms, caller.left_ms, failed=not request.suspend
-        )
-    return pb.ChangeInvisibleDurationResponse(receipt_handle=changed.text())
-
-
-async def forward_to_dead_letters(
-    caller: Caller, request: pb.ForwardMessageToDeadLetterQueueRequest
-) -> pb.ForwardMessageToDeadLetterQueueResponse:
-    """Dead-letter a message that a FIFO consumer has failed to process."""
-    client = await caller.consumer(request.group.name)
-    async with _settling(client, request, request.receipt_handle) as receipt:
-        await receipt.dead_letter(client.calls, request.message_id, caller.left_ms)
-    return pb.ForwardMessageToDeadLetterQueueResponse()
-
-
-def _settling(
-    client: Client, request: SettleRequest, handle: str
-) -> AbstractAsyncContextManager[Receipt]:
-    """Stop renewing a message, and yield its latest receipt; the client has only the original."""
-    receipt = Receipt.parse(request.group.name, request.topic.name, handle)
-    return client.renewals.settling(receipt.text(), receipt)

@@ -1,7 +1,7 @@
 """Ends a gRPC call with its response or its error, and counts it for the metrics."""
 
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
 
@@ -13,11 +13,9 @@ from ledgermq.proxy.status import Code, Rejection, Response, rejection_of, set_e
 
 log = get_logger(__name__)
 
-_NOTHING = nullcontext()
-
 
 class Responder:
-    """Responds to one request; a handler calls either `respond` or `fail`, once.
+    """Responds to one request; after the first response or a cancellation it sends nothing.
 
     Args:
         call: the gRPC call.
@@ -26,27 +24,38 @@ class Responder:
         counts: the metrics.
 
     Attributes:
-        around_task: is entered around the work of `run`.
+        abandon: set by the handler; stops its request to a broker if the call ends before that.
+        on_end: is called when the call has ended or was cancelled.
     """
 
-    __slots__ = ("_counts", "_kind", "_name", "_start_s", "around_task", "call")
+    __slots__ = (
+        "_counts", "_is_over", "_kind", "_name", "_start_s", "_task", "abandon", "call", "on_end",
+    )  # fmt: skip
 
     def __init__(self, call: Call, name: str, kind: type[Response], counts: CallCounts) -> None:
         self.call = call
-        self.around_task: AbstractContextManager[None] = _NOTHING
+        self.abandon: Callable[[], None] | None = None
+        self.on_end: Callable[[], None] | None = None
         self._name = name
         self._kind = kind
         self._counts = counts
         self._start_s = perf_counter()
+        self._is_over = False
+        self._task: asyncio.Task[None] | None = None
+        call.on_cancel = self._cancel
 
-    def respond(self, *responses: Response) -> None:
-        """Send the responses; the first one has the status, which is OK unless it is set."""
-        if not responses[0].HasField("status"):
-            responses[0].status.code = Code.OK
-        self._counts.record(self._name, responses, perf_counter() - self._start_s)
-        for response in responses:
-            self.call.send(response.SerializeToString())
-        self.call.end()
+    def respond(self, response: Response, messages: int = 0) -> None:
+        """Send a response, whose status is OK unless it is set; see `finish`."""
+        if not response.HasField("status"):
+            response.status.code = Code.OK
+        self.finish((response.SerializeToString(),), response.status.code, messages)
+
+    def finish(self, responses: Sequence[bytes], code: int, messages: int = 0) -> None:
+        """Send encoded responses with this status; the call has sent or received `messages`."""
+        if not self._is_over:
+            self._end()
+            self._counts.record(self._name, code, messages, perf_counter() - self._start_s)
+            self.call.finish(responses)
 
     def fail(self, error: Exception) -> None:
         """Send a response whose status describes an error."""
@@ -62,13 +71,36 @@ class Responder:
         set_error(response.status, rejection)
         self.respond(response)
 
+    def interrupt(self, rejection: Rejection) -> None:
+        """Stop the handler, and fail the request."""
+        if self.abandon is not None:
+            self.abandon()
+        if self._task is not None:
+            self._task.cancel()
+        self.fail(rejection)
+
     def run(self, work: Callable[[], Awaitable[None]]) -> None:
         """Continue the handler in a task; an exception fails the request."""
         self.call.run(partial(self._run, work))
 
     async def _run(self, work: Callable[[], Awaitable[None]]) -> None:
+        self._task = task = asyncio.current_task()
         try:
-            with self.around_task:
+            if not self._is_over:
                 await work()
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             self.fail(e)
+        finally:
+            if self._task is task:
+                self._task = None
+
+    def _cancel(self) -> None:
+        if self.abandon is not None:
+            self.abandon()
+        self._end()
+
+    def _end(self) -> None:
+        on_end, self._is_over = self.on_end, True
+        self.abandon = self.on_end = None  # they refer to this responder
+        if on_end is not None:
+            on_end()

@@ -16,8 +16,8 @@ from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing.route_table import TopicRoute, jump_hash
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.messages import NORMAL, outgoing, sent_type
-from ledgermq.proxy.requests import check_entries
+from ledgermq.proxy.messages import NORMAL, UsualSend, outgoing, read_usual_send, sent_type
+from ledgermq.proxy.requests import check_entries, parse
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
@@ -48,19 +48,32 @@ _RESULTS = {
 }
 
 
-def needs_to_send(request: pb.SendMessageRequest) -> Sequence[Need]:
+SendRequest = pb.SendMessageRequest | UsualSend
+
+
+def read_send(data: bytes, config: ProxyConfig) -> SendRequest:
+    """Parse a request; see `parse`."""
+    return read_usual_send(data, config) or parse(pb.SendMessageRequest, data)
+
+
+def needs_to_send(request: SendRequest) -> Sequence[Need]:
     """The permissions for `send_message`, which rejects messages of different topics."""
+    if isinstance(request, UsualSend):
+        return (Need.topic(request.out.topic, Perm.PUB),)
     messages = request.messages
     return (Need.topic(messages[0].topic.name, Perm.PUB),) if messages else ()
 
 
-def send_message(caller: Caller, request: pb.SendMessageRequest, responder: Responder) -> None:
+def send_message(caller: Caller, request: SendRequest, responder: Responder) -> None:
     """Send the messages one after the other; the response has a status for each."""
     config, metadata = caller.endpoint.config, caller.endpoint.metadata
-    messages = request.messages
-    check_entries(messages)
-    # A slice is faster to iterate over than protobuf's container.
-    outs, types, size = _convert(messages[:], config)
+    if isinstance(request, UsualSend):
+        outs, types = [request.out], {request.kind}
+        size = len(request.out.body) + len(request.out.properties)
+    else:
+        check_entries(request.messages)
+        # A slice is faster to iterate over than protobuf's container.
+        outs, types, size = _convert(request.messages[:], config)
     topic, upstream = outs[0].topic, caller.producer(size)
     checks_types = config.enable_topic_message_type_check
     accepted = metadata.cached_types(topic) if checks_types else types
@@ -121,7 +134,7 @@ def _check_types(topic: str, sent: set[int], accepted: Sequence[int] | None) -> 
 class _Send:
     """The messages of one request on their way to the brokers; one is in flight at a time."""
 
-    __slots__ = ("_caller", "_outs", "_responder", "_response", "_sent", "_upstream")
+    __slots__ = ("_caller", "_confirmed", "_outs", "_responder", "_response", "_sent", "_upstream")
 
     def __init__(
         self,
@@ -134,7 +147,7 @@ class _Send:
         self._responder = responder
         self._upstream = upstream
         self._outs = outs
-        self._sent = 0
+        self._sent = self._confirmed = 0
         self._response = pb.SendMessageResponse()
 
     def send_next(self) -> None:
@@ -150,7 +163,7 @@ class _Send:
             key=out.key,
             queue_of=queue_of,
         )
-        self._responder.call.on_cancel = delivery.abandon
+        self._responder.abandon = delivery.abandon
         try:
             delivery.start()
         except Exception:
@@ -169,12 +182,13 @@ class _Send:
     def _on_stored(self, stored: Stored) -> None:
         _add_result(self._response, self._outs[self._sent], stored)
         self._sent += 1
+        self._confirmed += not stored.status
         if self._sent < len(self._outs):
             self.send_next()
             return
         if self._sent > 1:
             summarize(self._response)
-        self._responder.respond(self._response)
+        self._responder.respond(self._response, self._confirmed)
 
     def _on_error(self, error: ClientError) -> None:
         if not self._sent:
@@ -184,7 +198,7 @@ class _Send:
         for out in self._outs[self._sent :]:
             set_error(self._response.entries.add(message_id=out.msg_id).status, error)
         summarize(self._response)
-        self._responder.respond(self._response)
+        self._responder.respond(self._response, self._confirmed)
 
 
 def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:

@@ -3,25 +3,23 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from google.protobuf.message import Message
-
+from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.requests import Request
+from ledgermq.proxy.requests import Request, parse
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.needs import Need
 
-from .receives import (
+from .receives import needs_to_receive, receive_message
+from .responder import Responder
+from .routes import query_assignment, query_route
+from .sends import needs_to_send, read_send, send_message
+from .settlements import (
     ack_message,
     change_invisible_duration,
     forward_to_dead_letters,
     needs_to_read,
-    needs_to_receive,
-    receive_message,
 )
-from .responder import Responder
-from .routes import query_assignment, query_route
-from .sends import needs_to_send, send_message
 from .telemetry import heartbeat, notify_client_termination
 from .transactions import end_transaction, needs_to_write, recall_message
 
@@ -35,7 +33,7 @@ class Method(NamedTuple):
 
     Attributes:
         name: the last part of its path.
-        request: the class of its request.
+        read: parses its request.
         response: the class of its responses.
         start: handles a request, and has the responder end the call, now or later.
         needs: returns the permissions that a request needs; the service validates their names.
@@ -43,7 +41,7 @@ class Method(NamedTuple):
     """
 
     name: str
-    request: type[Message]
+    read: Callable[[bytes, ProxyConfig], Any]
     response: type[Response]
     start: Callable[[Caller, Any, Responder], None]
     needs: Callable[[Any], Sequence[Need]]
@@ -59,18 +57,17 @@ def _method(
     is_long_poll: bool = False,
 ) -> Method:
     name = request.__name__.removesuffix("Request")
-    return Method(name, request, response, start, needs, is_long_poll)
+    return Method(name, lambda data, _: parse(request, data), response, start, needs, is_long_poll)
 
 
 def _in_task(
-    handler: Callable[[Caller, Request], Awaitable[Response | Sequence[Response]]],
+    handler: Callable[[Caller, Request], Awaitable[Response]],
 ) -> Callable[[Caller, Request, Responder], None]:
-    """Adapt a coroutine function that returns its response, or a list of them."""
+    """Adapt a coroutine function that returns its response."""
 
     def start(caller: Caller, request: Request, responder: Responder) -> None:
         async def work() -> None:
-            result = await handler(caller, request)
-            responder.respond(*([result] if isinstance(result, Message) else result))
+            responder.respond(await handler(caller, request))
 
         responder.run(work)
 
@@ -80,7 +77,7 @@ def _in_task(
 _ALL: Final = (
     _method(pb.QueryRouteRequest, pb.QueryRouteResponse, _in_task(query_route)),
     _method(pb.QueryAssignmentRequest, pb.QueryAssignmentResponse, _in_task(query_assignment)),
-    _method(pb.SendMessageRequest, pb.SendMessageResponse, send_message, needs_to_send),
+    Method("SendMessage", read_send, pb.SendMessageResponse, send_message, needs_to_send, False),
     _method(
         pb.EndTransactionRequest,
         pb.EndTransactionResponse,
@@ -93,11 +90,11 @@ _ALL: Final = (
     _method(
         pb.ReceiveMessageRequest,
         pb.ReceiveMessageResponse,
-        _in_task(receive_message),
+        receive_message,
         needs_to_receive,
         is_long_poll=True,
     ),
-    _method(pb.AckMessageRequest, pb.AckMessageResponse, _in_task(ack_message), needs_to_read),
+    _method(pb.AckMessageRequest, pb.AckMessageResponse, ack_message, needs_to_read),
     _method(
         pb.ChangeInvisibleDurationRequest,
         pb.ChangeInvisibleDurationResponse,

@@ -10,7 +10,8 @@ from ledgermq.client.errors import ClientError
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.accounts import Accounts
 from ledgermq.proxy.client_settings import NODE, consumer_settings, producer_settings
-from ledgermq.proxy.clients import Client, End
+from ledgermq.proxy.clients.client import Client, End
+from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.names import check_group_name, check_topic_name
@@ -54,7 +55,7 @@ async def telemetry(caller: Caller, accounts: Accounts) -> None:
                         resending.cancel()
                     resending = asyncio.create_task(_resend(settings, call))
                 await call.drain()
-            elif client is not None:
+            elif isinstance(client, Consumer):
                 _pass_stack_trace(client, command)
     finally:
         if resending is not None:
@@ -84,7 +85,7 @@ def _checked(
 
 
 def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: Accounts) -> Client:
-    client = caller.endpoint.clients.get(caller.identity, "", caller.keys)
+    client = caller.endpoint.clients.producer(caller.identity, caller.keys)
     client.may_send = lambda t: accounts.allows(caller.keys, remote, Need.topic(t, Perm.PUB))
     client.publish(topics)
     return client
@@ -93,7 +94,7 @@ def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: 
 def _register_consumer(
     caller: Caller, group: str, subscriptions: dict[str, Subscription]
 ) -> Client:
-    client = caller.endpoint.clients.get(caller.identity, group, caller.keys)
+    client = caller.consumer(group)
     if subscriptions:  # the Rust client names none
         for topic in client.subscriptions.keys() - subscriptions.keys():
             del client.subscriptions[topic]
@@ -136,7 +137,7 @@ async def _group(caller: Caller, subscription: pb.Subscription) -> SubscriptionG
         await asyncio.sleep(_RETRY_S)
 
 
-def _pass_stack_trace(client: Client, command: pb.TelemetryCommand) -> None:
+def _pass_stack_trace(client: Consumer, command: pb.TelemetryCommand) -> None:
     trace = client.stack_traces.get(command.thread_stack_trace.nonce)
     if trace is not None and not trace.done():
         missing = (

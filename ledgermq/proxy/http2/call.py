@@ -1,6 +1,6 @@
 """The interface between the HTTP/2 server and the handlers of gRPC calls."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
 from typing import Protocol
 
@@ -27,7 +27,7 @@ class GrpcError(Exception):
 
 
 class Call(Protocol):
-    """One gRPC call. It lasts until `end`, or until its handler raises or it is cancelled.
+    """One gRPC call. It lasts until `finish`, or until its handler raises or it is cancelled.
 
     A call is cancelled when the client resets it, its deadline expires, or its connection is lost.
 
@@ -69,8 +69,8 @@ class Call(Protocol):
     async def drain(self) -> None:
         """Wait until the client reads, if it is far behind."""
 
-    def end(self) -> None:
-        """End the call with the status OK, after its messages."""
+    def finish(self, messages: Sequence[bytes] = ()) -> None:
+        """Send the last messages, and end the call with the status OK."""
 
 
 # The handler of new calls. It must not block: it continues in `Call.on_request` or `Call.run`.

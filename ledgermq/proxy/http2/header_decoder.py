@@ -11,10 +11,13 @@ from typing import Final
 from hpack.exceptions import HPACKDecodingError
 from hpack.table import HeaderTable
 
+from ledgermq.compiled import twin_in
+
 from . import huffman
 from .frames import ConnectionFault, ErrorCode, StreamFault
 
 Field = tuple[str, str]
+Decoded = tuple[list[Field], int]
 
 TABLE_BYTES: Final = 4096
 # Each field counts with this many bytes more than its text (RFC 7541 §4.1).
@@ -53,6 +56,10 @@ class HeaderDecoder:
             ConnectionFault: the block is damaged; later ones cannot be decoded either.
             StreamFault: a field is not allowed in a request.
         """
+        free_bytes = self._max_table_bytes - self._table_bytes
+        if not self._malformed and (usual := decode_usual(block, self._table, free_bytes)):
+            self._table_bytes = self._max_table_bytes - usual[1]
+            return usual[0]
         fields: list[Field] = []
         table, at, end = self._table, 0, len(block)
         try:
@@ -153,3 +160,13 @@ def _is_value(name: str, value: str) -> bool:
         return value == "trailers"
     is_usual = value.isprintable() and value[:1] != " " != value[-1:]
     return is_usual or not _BAD_VALUE.search(value)
+
+
+@twin_in("_hpack", is_allowed=_is_allowed, huffman_steps=huffman.packed_steps())
+def decode_usual(block: bytes, table: list[Field], free_bytes: int) -> Decoded | None:  # noqa: ARG001
+    """Decode a valid block of printable fields, and update the table; None changes nothing.
+
+    Returns:
+        The fields and the table's new `free_bytes`; in pure Python always None.
+    """
+    return None

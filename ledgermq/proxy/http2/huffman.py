@@ -51,3 +51,15 @@ def decode(data: bytes) -> str:
     if not step[0].may_end:
         raise HPACKDecodingError("Huffman code that ends within a character")
     return text
+
+
+def packed_steps() -> bytes:
+    """Return the table for the compiled decoder, which has five bytes for each half byte of input.
+
+    They are the next state, the symbol, and whether the step emits it, fails, and may be the last.
+    """
+    masks = HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_COMPLETE
+    return b"".join(
+        bytes((state, symbol, *(bool(flags & mask) for mask in masks)))
+        for state, flags, symbol in HUFFMAN_TABLE
+    )

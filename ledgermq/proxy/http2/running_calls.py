@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from ledgermq.base.logger import get_logger
@@ -121,7 +121,9 @@ class GrpcCall(Call):
             await self._drained.wait()
 
     @override
-    def end(self) -> None:
+    def finish(self, messages: Sequence[bytes] = ()) -> None:
+        if messages:
+            self._calls.session.send(self.stream, *messages)
         self._calls.end(self)
 
     # --- events of the connection -------------------------------------------------------------

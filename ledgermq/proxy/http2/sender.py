@@ -1,17 +1,16 @@
 """Turns responses into frames, as far as the client's windows allow (RFC 9113 §5.2 and §6.9)."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from struct import Struct
 from typing import Final
 
 from . import frames
 from .frames import ConnectionFault, ErrorCode, Fault, StreamFault
-from .messages import PREFIX_BYTES
 from .response_headers import HEADERS
 from .stream import Stream
 
-# The head of a DATA frame, and the prefix of the message in it.
-_MESSAGE_HEAD: Final = Struct(">HBBBIBI")
+# Whether a message is compressed, and its length.
+_PREFIX: Final = Struct(">BI")
 # A dynamic table size update to 0 (RFC 7541 §6.3).
 _NO_TABLE: Final = b"\x20"
 _TOO_WIDE: Final = "opens a window to more than 2 GiB"
@@ -52,21 +51,19 @@ class Sender:
         # Streams that wait for a window, the one that has waited longest first.
         self._blocked: dict[int, Stream] = {}
 
-    def send(self, stream: Stream, message: bytes) -> None:
-        """Send a message, or queue it until a window opens."""
+    def send(self, stream: Stream, messages: Sequence[bytes]) -> None:
+        """Send messages, or queue them until a window opens."""
         if not stream.has_headers:
             self.begin(stream, HEADERS)
-        size = len(message) + PREFIX_BYTES
+        data = b"".join([_PREFIX.pack(0, len(message)) + message for message in messages])
+        size = len(data)
         fits = size <= self._window and size <= stream.send_window and size <= self.max_payload
         if stream.pending or not fits:
-            self.send_data(stream, b"\0%b%b" % (frames.number(len(message)), message))
+            self.send_data(stream, data)
             return
         self._window -= size
         stream.send_window -= size
-        self._output += (
-            _MESSAGE_HEAD.pack(size >> 8, size & 0xFF, 0, 0, stream.id, 0, len(message)),
-            message,
-        )
+        self._output += frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id), data
 
     def begin(self, stream: Stream, headers: bytes) -> None:
         """Send the first header block."""

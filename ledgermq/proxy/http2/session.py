@@ -127,10 +127,10 @@ class Session:
             self._allowance.restore()
         return data
 
-    def send(self, stream: Stream, message: bytes) -> None:
-        """Send a message; without effect once the stream is closed, or its response has ended."""
+    def send(self, stream: Stream, *messages: bytes) -> None:
+        """Send messages; without effect once the stream is closed, or its response has ended."""
         if stream.id in self.streams and not stream.trailers:
-            self._sender.send(stream, message)
+            self._sender.send(stream, messages)
 
     def end(self, stream: Stream, status: GrpcStatus = GrpcStatus.OK, text: str = "") -> None:
         """End a call after its messages."""

@@ -74,6 +74,17 @@ class PollingInfoRequest(Header):
     queue_id: Int32
 
 
+class CancelPopRequest(PollingInfoRequest):
+    """Code 200055, as mqproxy sends it for a consumer that has cancelled its receive.
+
+    Attributes:
+        lmq_cancels: ledgermq; the opaque of a held pop on this connection, which ends now. Other
+            brokers ignore the field, and hold the pop until its time is over.
+    """
+
+    lmq_cancels: Int32 | None = None
+
+
 class PollingInfoResponse(Header):
     """Reply of 200055: the number of pops that wait."""
 

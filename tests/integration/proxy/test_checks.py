@@ -12,7 +12,7 @@ PRODUCER = pb.Settings(client_type=1, publishing={"topics": [{"name": "T"}]})
 
 @pytest.mark.parametrize("fault", ["closed", "silent"])
 async def test_a_producer_without_a_working_stream_is_unregistered(tmp_path, monkeypatch, fault):
-    monkeypatch.setattr("ledgermq.proxy.clients._CONFIRM_S", 0.01)
+    monkeypatch.setattr("ledgermq.proxy.clients.producer._CONFIRM_S", 0.01)
     async with Endpoint(tmp_path, transaction_timeout_ms=0) as endpoint:
         await endpoint.create("T", "TRANSACTION")
         leader = await endpoint.group.leader()

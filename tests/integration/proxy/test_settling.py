@@ -89,9 +89,8 @@ async def test_the_log_names_the_messages_of_a_vanished_consumer(tmp_path, caplo
         client = endpoint.app._clients.all()[-1]
         client._last_call_ms -= 91_000
         endpoint.app._clients._drop_if_silent(client)
-        assert (
-            f"crash the consumer: mqadmin queryMsgByOffset -t T -b {GROUP} -i 0 -o 0" in caplog.text
-        )
+        advice = f"crash the consumer: mqadmin queryMsgByOffset -t T -b {GROUP} -i 0 -o 0"
+        await until(lambda: advice in caplog.text, what="the warning")
 
 
 @each_order
@@ -177,5 +176,7 @@ async def test_other_users_and_new_passwords_release_no_message(tmp_path):
         assert (ended.status.code, len(renewals(endpoint))) == (OK, 1)
         (client,) = endpoint.app._clients.all()
         await change(endpoint, update_user("shop", password="new"))
-        await until(lambda: client.upstream.instance.transport.closed, what="the client's end")
+        await until(
+            lambda: client.shared.upstream.instance.transport.closed, what="the client's end"
+        )
         assert ((await popped(endpoint)).invisible(), before.note.failed) == ([before], False)

@@ -1,8 +1,12 @@
-"""Producers share their connections to a leader, and stay separate clients."""
+"""Clients share their connections to a leader, and stay separate clients."""
 
 import asyncio
+from functools import partial
 
 from ledgermq.proxy.schema import pb
+from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
 from tests.support import until
 from tests.support.access import APP, READER, write_rules
 from tests.unit.proxy.endpoint import Endpoint, FakeCall, message
@@ -67,3 +71,96 @@ async def test_a_producer_registers_at_a_leader_that_the_shared_connection_finds
             sent = await endpoint.send("T", kind=TRANSACTION)
             check = (await stream.command()).recover_orphaned_transaction_command
     assert check.transaction_id == sent.transaction_id
+
+
+async def join(endpoint, members):
+    """Let each client receive from its topic once; return the leader when it knows them all."""
+    for client, topic in members.items():
+        await endpoint.receive(topic, client=client, wait_ms=0)
+    return await leader_with(endpoint, members)
+
+
+async def leader_with(endpoint, members):
+    leader = await endpoint.group.leader()
+
+    def registered():
+        groups = leader.clients.consumer_groups()
+        return {c: group[1:] for group in groups for c in leader.clients.consumer_ids(group)}
+
+    await until(lambda: registered() == members, what="the registrations")
+    return leader
+
+
+async def test_consumers_of_different_groups_are_registered_on_one_connection(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        for topic in "TU":
+            await endpoint.create(topic)
+        members = {"a": "T", "b": "T", "c": "U"}
+        leader = await join(endpoint, members)
+        a, b, c = (leader.clients.find_consumer(f"G{t}", name) for name, t in members.items())
+        assert a is c is not b
+        for name, topic in members.items():
+            fields = {"consumerGroup": f"G{topic}", "clientId": name}
+            question = request(RequestCode.GET_CONSUMER_RUNNING_INFO, fields)
+            info = ConsumerRunningInfo.decode((await endpoint.group.ask(leader, question)).body)
+            assert [found.topic for found in info.subscription_set] == [topic]
+        await endpoint.ask("NotifyClientTermination", client="a")
+        await leader_with(endpoint, {"b": "T", "c": "U"})
+        c.abort()
+        await until(lambda: leader.clients.find_consumer("GU", "c") not in (None, c))
+
+
+async def test_a_pop_whose_connection_is_lost_waits_for_the_rest_of_its_time(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        held = partial((await join(endpoint, {"a": "T"})).requests.waiting_pops.held, "GT", "T", -1)
+        waiting = asyncio.ensure_future(endpoint.receive("T", client="a", wait_ms=9000))
+        (first,) = await until(held, what="a held pop")
+        first.connection.abort()
+        (second,) = await until(lambda: [p for p in held() if p is not first], what="its repeat")
+        assert second.header.poll_time < first.header.poll_time
+        await endpoint.send("T", b"next")
+        assert [got.body for got in await waiting] == [b"next"]
+
+
+async def test_a_new_leader_gets_the_registrations(tmp_path):
+    async with Endpoint(tmp_path, nodes=3) as endpoint:
+        await endpoint.create("T")
+        old = await join(endpoint, {"a": "T"})
+        await endpoint.group.crash(old.config.dleger_self_id)
+        leader = await endpoint.group.leader()
+        await until(lambda: leader.clients.find_consumer("GT", "a"), what="its heartbeat")
+
+
+async def test_a_cancelled_receive_leaves_no_pop_that_would_take_a_message(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        pops = (await join(endpoint, {"a": "T", "b": "T"})).requests.waiting_pops
+        receives = []
+        for name in "ab":
+            receives.append(asyncio.ensure_future(endpoint.receive("T", client=name, wait_ms=9000)))
+            await until(lambda: pops.count("GT", "T", -1) == len(receives), what="a held pop")
+        receives[0].cancel()
+        await until(lambda: pops.count("GT", "T", -1) == 1, what="the end of the first pop")
+        assert not receives[1].done()
+        await endpoint.send("T")
+        assert [got.system_properties.delivery_attempt for got in await receives[1]] == [1]
+
+
+async def test_a_consumer_of_large_messages_pops_on_another_connection(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        for topic in "TU":
+            await endpoint.create(topic)
+        pops = (await join(endpoint, {"large": "T", "small": "U"})).requests.waiting_pops
+        await endpoint.send("T", bytes(300 << 10), message_id="large")
+        assert len(await endpoint.receive("T", client="large")) == 1
+        members = {"large": "T", "small": "U"}.items()
+        receives = asyncio.gather(
+            *(endpoint.receive(t, client=c, wait_ms=9000) for c, t in members)
+        )
+        await until(lambda: all(pops.count(f"G{t}", t, -1) for t in "TU"), what="held pops")
+        (large,), (small,) = (pops.held(f"G{topic}", topic, -1) for topic in "TU")
+        assert large.connection is not small.connection
+        for topic in "TU":
+            await endpoint.send(topic)
+        assert [len(found) for found in await receives] == [1, 1]

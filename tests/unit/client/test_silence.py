@@ -13,10 +13,7 @@ class GaveUpError(Exception):
 
 
 @pytest.mark.parametrize("fault", ["host", "broker"])
-@pytest.mark.parametrize(("is_relaxed", "idle_checks"), [(False, 40), (True, 10)])
-async def test_idle_checks_and_the_time_until_it_gives_up(
-    monkeypatch, fault, is_relaxed, idle_checks
-):
+async def test_idle_checks_and_the_time_until_it_gives_up(monkeypatch, fault):
     """The broker holds a pull for 10 s; then a request is not acknowledged, or not answered."""
     checks, fault_ms = [0], 10_001
 
@@ -37,11 +34,9 @@ async def test_idle_checks_and_the_time_until_it_gives_up(
     transport.give_up.side_effect = GaveUpError
     routes = Mock(all=lambda: [Mock(addresses=lambda **_: {"b:1"})])
     routes.name_servers.known = ()
-    watch = silence.SilenceWatch(
-        transport, routes, Mock(), masters_only=False, is_relaxed=is_relaxed
-    )
+    watch = silence.SilenceWatch(transport, routes, Mock(), masters_only=False)
     with pytest.raises(GaveUpError):
         await watch.run()
-    assert sum(0 < at < fault_ms for at in checks) == idle_checks
-    limits_ms = {"host": 1750 if is_relaxed else 1000, "broker": 2250}
+    assert sum(0 < at < fault_ms for at in checks) == 40
+    limits_ms = {"host": 1000, "broker": 2250}
     assert checks[-1] - fault_ms < limits_ms[fault]

@@ -32,6 +32,7 @@ from ledgermq.compiled import PAIRS, Pair
 from ledgermq.dledger import steady  # noqa: F401 - selects its twins
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
+from ledgermq.proxy import app  # noqa: F401 - selects its twins
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
@@ -82,7 +83,7 @@ def test_every_twin_is_built() -> None:
         "start_leading", "unpack_units", "encode_found", "read_batch", "select_units",
         "split_records",
         "decode_properties", "join_properties", "unpack_messages",
-        "_decode_v4",
+        "_decode_v4", "decode_usual", "encode_received", "read_usual_send",
     }  # fmt: skip
 
 

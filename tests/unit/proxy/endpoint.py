@@ -58,7 +58,9 @@ class FakeCall:
     def run(self, work):
         self.task = asyncio.ensure_future(work())
 
-    def end(self):
+    def finish(self, messages=()):
+        for each in messages:
+            self.send(each)
         self.ended.set()
 
     def cancel(self):

@@ -1,19 +1,15 @@
 """The figures of the gRPC endpoint."""
 
 from ledgermq.proxy.metrics import CallCounts, figures_of
-from ledgermq.proxy.schema import pb
 
 
 def test_figures():
     counts = CallCounts()
-    fine, no_topic, nothing = (pb.Status(code=code) for code in (20000, 40402, 40401))
-    sent = pb.SendMessageResponse(status=fine, entries=[pb.SendResultEntry(status=fine)])
-    end, found = pb.ReceiveMessageResponse(), pb.ReceiveMessageResponse(message=pb.Message())
-    counts.record("SendMessage", [sent], 0.5)
-    counts.record("SendMessage", [sent], 0.25)
-    counts.record("SendMessage", [pb.SendMessageResponse(status=no_topic)], 0.25)
-    counts.record("ReceiveMessage", [pb.ReceiveMessageResponse(status=nothing), end], 20.0)
-    counts.record("ReceiveMessage", [pb.ReceiveMessageResponse(status=fine), found, end], 1.0)
+    counts.record("SendMessage", 20000, 1, 0.5)
+    counts.record("SendMessage", 20000, 1, 0.25)
+    counts.record("SendMessage", 40402, 0, 0.25)
+    counts.record("ReceiveMessage", 40401, 0, 20.0)
+    counts.record("ReceiveMessage", 20000, 1, 1.0)
 
     figures = figures_of("h:8081", "RaftCluster", counts, ["JAVA", "GO", "JAVA"], 3)
 

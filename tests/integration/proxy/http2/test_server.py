@@ -182,7 +182,7 @@ async def test_a_call_without_a_task_responds_fails_and_is_cancelled(serve, dial
     wire.say(reset(7))
     await until(lambda: service.ended == ["on_cancel"])
     service.hanging[0].send(b"late")
-    service.hanging[0].end()
+    service.hanging[0].finish()
     assert await wire.call(9) == ([b"hello"], "0", "")
     assert not [f for f in wire.came if str(f).startswith(("DATA 7", "HEADERS 7"))]
 
@@ -195,7 +195,7 @@ async def test_a_stop_waits_for_a_call_without_a_task_but_not_for_a_long_poll(se
     closing = asyncio.ensure_future(server.close(wait_s=3600))
     assert await wire.answer(3) == ([], "14", "the server is stopping")
     service.hanging[0].send(b"stored")
-    service.hanging[0].end()
+    service.hanging[0].finish()
     assert await wire.answer(1) == ([b"stored"], "0", "")
     await closing
 

@@ -34,13 +34,13 @@ class Service:
             call.on_cancel = lambda: self.ended.append("on_cancel")
         else:
             call.send(body)
-            call.end()
+            call.finish()
 
     async def _serve(self, call):
         self.running += 1
         try:
             await getattr(self, call.path.rpartition("/")[2], self.Refuse)(call)
-            call.end()
+            call.finish()
             self.ended.append("returned")
         except BaseException as e:
             self.ended.append(type(e).__name__)

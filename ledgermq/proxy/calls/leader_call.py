@@ -1,0 +1,121 @@
+"""One request to a broker group's leader; it gets a task only to wait, or to be repeated."""
+
+import asyncio
+from collections.abc import Callable
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.client.errors import ClientError
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.failure import Step, classify_outcome
+from ledgermq.client.routing.leader_calls import as_client_error, header_after
+from ledgermq.proxy.upstream import Upstream
+from ledgermq.remoting import frame
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.base import Header
+
+Outcome = RemotingCommand | ClientError
+
+
+class LeaderCall:
+    """Like `LeaderCalls.ask`, with a callback.
+
+    Args:
+        what: the request's name in errors.
+        upstream: the connections; they need not be open.
+        queue: its topic and broker name select the leader.
+        code: the request's code.
+        header: its header.
+        deadline_ms: for all attempts, on the clock of `mono_ms`.
+        done: gets the successful reply or the error, at most once. It must not raise: that would
+            close a connection that clients share.
+    """
+
+    __slots__ = (
+        "_address", "_code", "_deadline_ms", "_done", "_header", "_on_late", "_queue", "_sent",
+        "_start_ms", "_task", "_upstream", "_what",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        what: str,
+        upstream: Upstream,
+        queue: MessageQueue,
+        code: int,
+        header: Header,
+        deadline_ms: int,
+        done: Callable[[Outcome], None],
+    ) -> None:
+        self._what, self._upstream, self._queue = what, upstream, queue
+        self._code, self._header, self._deadline_ms, self._done = code, header, deadline_ms, done
+        self._start_ms = mono_ms()
+        self._address = ""
+        self._sent: tuple[Connection, int] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._on_late: Callable[[RemotingCommand], None] | None = None
+
+    def start(self) -> None:
+        """Write the request at once if the leader's connection is open."""
+        instance, route = self._upstream.instance, self._upstream.ready_route(self._queue.topic)
+        address = route.master(self._queue.broker_name) if route else None
+        connection = instance.transport.peek(address) if address else None
+        if address is None or connection is None:
+            self._continue_in_task()
+            return
+        command = request(self._code, self._header.to_ext())
+        if keys := instance.transport.keys:
+            keys.sign(command)
+        self._address, self._sent = address, (connection, command.opaque)
+        encoded = frame.EncodedRequest(command.opaque, self._code, frame.encode(command))
+        left_ms = max(self._deadline_ms - self._start_ms, 1)
+        connection.call_encoded(encoded, left_ms, self._replied, reads_fields=True)
+
+    def cancel(self, on_late: Callable[[RemotingCommand], None]) -> tuple[Connection, int] | None:
+        """Send no further attempt, and pass a reply that still arrives to `on_late`.
+
+        Returns:
+            The connection and the opaque of the first attempt, if that waits for its reply.
+        """
+        self._on_late = on_late
+        if self._task is not None:
+            self._task.cancel()
+        return self._sent
+
+    def _replied(self, outcome: RemotingCommand | Exception) -> None:
+        self._sent = None
+        failure = classify_outcome(self._address, outcome)
+        if failure is None and isinstance(outcome, RemotingCommand):
+            (self._on_late or self._done)(outcome)
+        elif failure is None or self._on_late is not None:
+            return
+        elif failure.step is Step.FOLLOW_LEADER and not self._upstream.instance.transport.closed:
+            self._upstream.instance.routes.suspect(self._address)
+            self._continue_in_task()
+        else:
+            self._done(as_client_error(self._what, self._address, failure.error))
+
+    def _continue_in_task(self) -> None:
+        self._task = self._upstream.instance.spawn(self._what, self._ask())
+
+    async def _ask(self) -> None:
+        upstream, queue = self._upstream, self._queue
+        try:
+            await upstream.open(self._left_ms())
+            if self._address:
+                routes = upstream.instance.routes
+                await routes.wait_for_leader(queue.topic, queue.broker_name, self._left_ms())
+            header = header_after(self._header, mono_ms() - self._start_ms)
+            outcome: Outcome = await upstream.calls.ask(
+                self._what, queue, self._code, header, self._left_ms(), on_late=self._pass_late
+            )
+        except ClientError as e:
+            outcome = e
+        self._task = None
+        self._done(outcome)
+
+    def _pass_late(self, _connection: Connection, reply: RemotingCommand) -> None:
+        if self._on_late is not None:
+            self._on_late(reply)
+
+    def _left_ms(self) -> int:
+        return max(self._deadline_ms - mono_ms(), 1)

@@ -1,0 +1,104 @@
+"""A gRPC consumer: its subscriptions, and the messages that it is handling."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from ledgermq.base.clock import mono_ms, wall_ms
+from ledgermq.base.logger import get_logger
+from ledgermq.base.override import override
+from ledgermq.client.consumer.renewal import RenewalQueue
+from ledgermq.client.routing.instance import Identity
+from ledgermq.client.subscription import Subscription
+from ledgermq.proxy.config import ProxyConfig
+from ledgermq.proxy.receipts import RELEASE_MS, longest_renewal_ms, new_renewals, renew_last
+
+from .client import Client, End, check_topic_count
+from .shared import Shared
+
+log = get_logger(__name__)
+
+# A consumer's messages are not renewed after this time without a call; with a stream, the second.
+_MISSED_HEARTBEAT_MS: Final = (15_000, 35_000)
+# The number of messages that the warning about a vanished consumer names.
+_MAX_NAMED: Final = 8
+
+
+class Consumer(Client):
+    """A member of a consumer group; it has no connection of its own, and no timer while it waits.
+
+    Attributes:
+        shared: the connections of its account.
+        calls: sends requests to leaders on these connections.
+        subscriptions: by topic.
+        is_ordered: its consumer group is a FIFO group.
+        is_bulky: the last response to its pops was large, so the next one must delay nobody else.
+        created_ms: the time of its first call, in ms since 1970.
+        stack_traces: the requests for its thread stacks that wait for a response, by nonce.
+        renewals: the messages that a push consumer is handling.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        group: str,
+        config: ProxyConfig,
+        shared: Shared,
+        renewal_queue: RenewalQueue,
+    ) -> None:
+        super().__init__(identity, group, shared.keys)
+        self.shared = shared
+        self.calls = shared.upstream.calls
+        self.subscriptions: dict[str, Subscription] = {}
+        self.is_ordered = self.is_bulky = False
+        self.created_ms = wall_ms()
+        self.stack_traces: dict[str, asyncio.Future[str]] = {}
+        self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
+        self._last_renewal_ms = longest_renewal_ms(config)
+        self._is_closed = False
+
+    @property
+    @override
+    def has_failed(self) -> bool:
+        return self.shared.has_failed
+
+    def is_alive(self) -> bool:
+        """Whether its heartbeats arrive; a client without a connection may still be working."""
+        return mono_ms() - self._last_call_ms < _MISSED_HEARTBEAT_MS[bool(self.streams)]
+
+    def subscribe(self, subscriptions: Iterable[Subscription]) -> None:
+        """Register new and changed subscriptions."""
+        new: dict[str, Subscription] = {}
+        for s in subscriptions:
+            old = self.subscriptions.get(s.topic)
+            if old is None or (old.expression, old.kind) != (s.expression, s.kind):
+                new[s.topic] = s
+        if new and not self._is_closed:
+            added = sum(topic not in self.subscriptions for topic in new)
+            check_topic_count(len(self.subscriptions) + added)
+            self.subscriptions |= new
+            self.shared.roster.register(self)
+
+    @override
+    async def close(self, end: End) -> None:
+        self._is_closed = True
+        unsettled = [held for held in self.renewals if held.is_handled]
+        self.renewals.remove_all()
+        receipts = [await held.current() for held in unsettled]
+        if end is End.SHUTDOWN:
+            await renew_last(self.calls, receipts, RELEASE_MS)
+        elif end is End.STOP and self.is_alive():
+            lasting = [receipt for receipt in receipts if receipt.outlasts_renewals]
+            await renew_last(self.calls, lasting, self._last_renewal_ms)
+        elif end is End.SILENT and receipts:
+            # A message that crashes its consumer would otherwise return for ever, unnoticed.
+            log.warning(
+                "%s of consumer group %s has vanished while it was handling %d messages. Unless it"
+                " has settled them through another mqproxy, they return without using up a retry."
+                " If this repeats, one of them may crash the consumer: %s",
+                self.id,
+                self.group,
+                len(receipts),
+                "; ".join(receipt.place() for receipt in receipts[:_MAX_NAMED]),
+            )
+        await self.shared.roster.unregister(self)
