@@ -74,10 +74,17 @@ cdef inline Py_ssize_t _size(field) except -1:
     return len(field[0]) + len(field[1]) + FIELD_BYTES
 
 
-def decode_usual(bytes block not None, list table not None, Py_ssize_t free_bytes):
-    cdef const uint8_t *p = block
-    cdef const uint8_t *end = p + len(block)
-    # The table changes only at the end. Until then it consists of `added`, and its `kept` first.
+cdef class Block:
+    """A decoded block. Until `commit`, the table consists of `added` and its own `kept` first."""
+
+    cdef int commit(self) except -1:
+        if self.added:
+            del self.table[self.kept:]
+            self.table[FIRST_DYNAMIC:FIRST_DYNAMIC] = self.added[::-1]
+        return 0
+
+
+cdef Block decode(const uint8_t *p, const uint8_t *end, list table, Py_ssize_t free_bytes):
     cdef list fields = [], added = []
     cdef Py_ssize_t index, kept = len(table)
     cdef uint8_t first
@@ -109,7 +116,16 @@ def decode_usual(bytes block not None, list table not None, Py_ssize_t free_byte
                 kept -= 1
                 free_bytes += _size(table[kept])
         fields.append(field)
-    if added:
-        del table[kept:]
-        table[FIRST_DYNAMIC:FIRST_DYNAMIC] = added[::-1]
-    return fields, free_bytes
+    cdef Block block = Block.__new__(Block)
+    block.fields, block.added, block.table = fields, added, table
+    block.kept, block.free_bytes = kept, free_bytes
+    return block
+
+
+def decode_usual(bytes data not None, list table not None, Py_ssize_t free_bytes):
+    cdef const uint8_t *p = data
+    cdef Block block = decode(p, p + len(data), table, free_bytes)
+    if block is None:
+        return None
+    block.commit()
+    return block.fields, block.free_bytes

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from ledgermq.base.clock import mono_ms
 from ledgermq.client.routing.instance import Identity
 from ledgermq.remoting.acl.credentials import Credentials
@@ -29,8 +31,7 @@ class Endpoint:
     clients: Clients
 
 
-@dataclass(slots=True)
-class Caller:
+class Caller(Struct):
     """The client that has made a call.
 
     Attributes:

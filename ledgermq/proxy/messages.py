@@ -106,7 +106,7 @@ class UsualSend(NamedTuple):
     kind: int
 
 
-@twin_in("_grpc_sends", Outgoing=Outgoing, UsualSend=UsualSend, reserved=_RESERVED)
+@twin_in("_grpc_requests", Outgoing=Outgoing, UsualSend=UsualSend, reserved=_RESERVED)
 def read_usual_send(data: bytes, config: ProxyConfig) -> UsualSend | None:  # noqa: ARG001
     """Read an encoded `SendMessageRequest`; None for any other, and always in pure Python."""
     return None

@@ -50,6 +50,7 @@ def check_topic_name(name: str) -> None:
         raise Rejection(Code.ILLEGAL_TOPIC, f"{name} is a system topic; use another name")
 
 
+@lru_cache(maxsize=4096)  # every receive and ack checks its group
 def check_group_name(name: str) -> None:
     """Reject a malformed consumer group name, and the name of a system group."""
     try:

@@ -1,9 +1,13 @@
 """Parses the requests of gRPC clients, and limits their size. No I/O."""
 
 from collections.abc import Sized
+from itertools import chain
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
+from msgspec import Struct
+
+from ledgermq.compiled import twin_in
 
 from .config import ProxyConfig
 from .schema import pb, to_ms
@@ -30,6 +34,30 @@ def parse(kind: type[Request], data: bytes) -> Request:
         return kind.FromString(data)
     except DecodeError as e:
         raise Rejection(Code.BAD_REQUEST, f"the request cannot be parsed: {e}") from e
+
+
+class AckRequest(Struct, gc=False):
+    """An `AckMessageRequest`; each entry is a message id and a receipt handle."""
+
+    group: str
+    topic: str
+    entries: list[tuple[str, str]]
+
+
+def _read_ack(data: bytes) -> AckRequest:
+    request = parse(pb.AckMessageRequest, data)
+    entries = [(entry.message_id, entry.receipt_handle) for entry in request.entries]
+    found = AckRequest(request.group.name, request.topic.name, entries)
+    # Depending on its version, protobuf returns such a text as bytes.
+    if not all(isinstance(text, str) for text in chain((found.group, found.topic), *entries)):
+        raise Rejection(Code.BAD_REQUEST, "the request cannot be parsed: a text is not UTF-8")
+    return found
+
+
+@twin_in("_grpc_requests", AckRequest=AckRequest, read_unusual_ack=_read_ack)
+def read_ack(data: bytes) -> AckRequest:
+    """Parse an ack; see `parse`."""
+    return _read_ack(data)
 
 
 def check_entries(entries: Sized) -> None:

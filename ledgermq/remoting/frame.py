@@ -5,7 +5,10 @@ length, header, body. Source: upstream/remoting.md §1.
 """
 
 from enum import IntEnum
+from struct import Struct
 from typing import NamedTuple
+
+import msgspec
 
 from ledgermq.base.errors import FrameError
 from ledgermq.base.net.splitter import FrameSplitter
@@ -20,6 +23,14 @@ MAX_HEADER_BYTES = (1 << 24) - 1
 # memory. Sends and pulls may have longer headers, so that a message with too long properties is
 # refused without closing the connection; so may replies, which name every message of a batch.
 MAX_REQUEST_HEADER_BYTES = 1 << 20
+# A request's header in JSON, with placeholders for its code, its opaque and its fields.
+_REQUEST = (
+    header_json.encode(RemotingCommand(-1, {}, opaque=-1))
+    .replace(b"-1", b"%d")
+    .replace(b"{}", b"%b")
+)
+_encode_json = msgspec.json.Encoder().encode
+_pack_lengths = Struct(">II").pack
 
 
 class SerializeType(IntEnum):
@@ -57,6 +68,12 @@ def encode_parts(command: RemotingCommand, serialize_type: SerializeType) -> tup
     if serialize_type is SerializeType.JSON:
         return _parts(0, header_json.encode(command), command.body)
     return _parts(SerializeType.ROCKETMQ << 24, header_rocketmq.encode(command), command.body)
+
+
+def encode_bodiless(code: int, opaque: int, fields: dict[str, str]) -> EncodedRequest:
+    """Encode a request without a body; the same as `encode`, but faster."""
+    header = _REQUEST % (code, opaque, _encode_json(fields))
+    return EncodedRequest(opaque, code, _pack_lengths(4 + len(header), len(header)) + header)
 
 
 def json_frame(header: bytes, body: bytes) -> bytes:

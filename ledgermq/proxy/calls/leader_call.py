@@ -9,9 +9,9 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.failure import Step, classify_outcome
 from ledgermq.client.routing.leader_calls import as_client_error, header_after
 from ledgermq.proxy.upstream import Upstream
-from ledgermq.remoting import frame
-from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.command import RemotingCommand, next_opaque
 from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.frame import encode_bodiless
 from ledgermq.remoting.headers.base import Header
 
 Outcome = RemotingCommand | ClientError
@@ -62,11 +62,11 @@ class LeaderCall:
         if address is None or connection is None:
             self._continue_in_task()
             return
-        command = request(self._code, self._header.to_ext())
+        fields, opaque = self._header.to_ext(), next_opaque()
         if keys := instance.transport.keys:
-            keys.sign(command)
-        self._address, self._sent = address, (connection, command.opaque)
-        encoded = frame.EncodedRequest(command.opaque, self._code, frame.encode(command))
+            keys.sign_fields(fields, b"")
+        self._address, self._sent = address, (connection, opaque)
+        encoded = encode_bodiless(self._code, opaque, fields)
         left_ms = max(self._deadline_ms - self._start_ms, 1)
         connection.call_encoded(encoded, left_ms, self._replied, reads_fields=True)
 

@@ -6,6 +6,7 @@ ends the call. Only a send that must wait for the topic's settings or its route 
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import zip_longest
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import ClientError
@@ -18,7 +19,7 @@ from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, UsualSend, outgoing, read_usual_send, sent_type
 from ledgermq.proxy.requests import check_entries, parse
-from ledgermq.proxy.schema import pb
+from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -27,6 +28,9 @@ from ledgermq.remoting.message.recall_handle import handles_at
 
 from .responder import Responder
 from .transactions import TransactionId
+
+_OK = int(Code.OK)
+_HALF = int(SysFlag.TRANSACTION_PREPARED)
 
 
 def _result(status: SendStatus, code: Code) -> bytes:
@@ -134,7 +138,7 @@ def _check_types(topic: str, sent: set[int], accepted: Sequence[int] | None) -> 
 class _Send:
     """The messages of one request on their way to the brokers; one is in flight at a time."""
 
-    __slots__ = ("_caller", "_confirmed", "_outs", "_responder", "_response", "_sent", "_upstream")
+    __slots__ = ("_caller", "_outs", "_responder", "_stored", "_upstream")
 
     def __init__(
         self,
@@ -147,12 +151,11 @@ class _Send:
         self._responder = responder
         self._upstream = upstream
         self._outs = outs
-        self._sent = self._confirmed = 0
-        self._response = pb.SendMessageResponse()
+        self._stored: list[Stored] = []
 
     def send_next(self) -> None:
         """Send the next message; `_on_outcome` continues."""
-        out = self._outs[self._sent]
+        out = self._outs[len(self._stored)]
         build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
         delivery = Delivery(
             self._upstream.sender,
@@ -180,25 +183,32 @@ class _Send:
             self._responder.fail(e)
 
     def _on_stored(self, stored: Stored) -> None:
-        _add_result(self._response, self._outs[self._sent], stored)
-        self._sent += 1
-        self._confirmed += not stored.status
-        if self._sent < len(self._outs):
+        self._stored.append(stored)
+        out, header = self._outs[0], stored.header
+        is_plain = not (stored.status or header.recall_handle or out.sys_flag & _HALF)
+        if len(self._stored) < len(self._outs):
             self.send_next()
-            return
-        if self._sent > 1:
-            summarize(self._response)
-        self._responder.respond(self._response, self._confirmed)
+        elif len(self._outs) == 1 and is_plain and header.queue_offset >= 0:
+            self._responder.finish((wire.sent(out.msg_id, header.queue_offset),), _OK, 1)
+        else:
+            self._respond(None)
 
     def _on_error(self, error: ClientError) -> None:
-        if not self._sent:
+        if self._stored:
+            self._respond(error)
+        else:
             self._responder.fail(error)
-            return
-        # The earlier messages are stored. The later ones are not sent, which keeps their order.
-        for out in self._outs[self._sent :]:
-            set_error(self._response.entries.add(message_id=out.msg_id).status, error)
-        summarize(self._response)
-        self._responder.respond(self._response, self._confirmed)
+
+    def _respond(self, error: ClientError | None) -> None:
+        """After an error the later messages are not sent, which keeps their order."""
+        response = pb.SendMessageResponse()
+        for out, stored in zip_longest(self._outs, self._stored):
+            if stored is not None:
+                _add_result(response, out, stored)
+            elif error is not None:
+                set_error(response.entries.add(message_id=out.msg_id).status, error)
+        summarize(response)
+        self._responder.respond(response, sum(not stored.status for stored in self._stored))
 
 
 def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
@@ -215,7 +225,7 @@ def _add_result(response: pb.SendMessageResponse, out: Outgoing, stored: Stored)
     if header.recall_handle:
         others = handles_at(header.recall_handle, stored.maybe_at).values()
         entry.recall_handle = ",".join((header.recall_handle, *others))
-    if out.sys_flag & SysFlag.TRANSACTION_PREPARED:
+    if out.sys_flag & _HALF:
         physical_offset = parse_offset_msg_id(header.msg_id).offset
         entry.transaction_id = TransactionId(
             stored.queue.broker_name, header.queue_offset, physical_offset, out.msg_id

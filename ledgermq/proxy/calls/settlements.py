@@ -2,17 +2,20 @@
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
+
+from msgspec import Struct
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.consumer.renewal import Held
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
+from ledgermq.proxy.names import check_group_name, check_topic_name
 from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.requests import check_entries, checked_invisible_ms
-from ledgermq.proxy.schema import pb
+from ledgermq.proxy.requests import AckRequest, check_entries, checked_invisible_ms
+from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.codes import RequestCode
@@ -20,11 +23,7 @@ from ledgermq.remoting.codes import RequestCode
 from .leader_call import LeaderCall, Outcome
 from .responder import Responder
 
-SettleRequest = (
-    pb.AckMessageRequest
-    | pb.ChangeInvisibleDurationRequest
-    | pb.ForwardMessageToDeadLetterQueueRequest
-)
+SettleRequest = pb.ChangeInvisibleDurationRequest | pb.ForwardMessageToDeadLetterQueueRequest
 
 _ACK: Final = int(RequestCode.ACK_MESSAGE)
 _OK: Final = int(Code.OK)
@@ -32,80 +31,88 @@ _OK: Final = int(Code.OK)
 
 def needs_to_read(request: SettleRequest) -> Sequence[Need]:
     """The permissions for requests about messages that were received."""
-    return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
+    return _needs(request.topic.name, request.group.name)
 
 
-def ack_message(caller: Caller, request: pb.AckMessageRequest, responder: Responder) -> None:
+def needs_to_ack(request: AckRequest) -> Sequence[Need]:
+    """The permissions for `ack_message`."""
+    return _needs(request.topic, request.group)
+
+
+@lru_cache(maxsize=4096)
+def _needs(topic: str, group: str) -> Sequence[Need]:
+    check_topic_name(topic)  # so that the cache has only short names
+    check_group_name(group)
+    return Need.topic(topic, Perm.SUB), Need.group(group)
+
+
+def ack_message(caller: Caller, request: AckRequest, responder: Responder) -> None:
     """Acknowledge messages; the response has a status for each."""
-    entries, group, topic = request.entries[:], request.group.name, request.topic.name
-    check_entries(entries)
-    acks = _Acks(caller.consumer(group), responder, caller.deadline_ms, len(entries))
-    for entry in entries:
-        acks.start(topic, entry.message_id, entry.receipt_handle)
+    check_entries(request.entries)
+    acks = _Acks(caller.consumer(request.group), request, responder, caller.deadline_ms)
+    for at in range(len(request.entries)):
+        acks.start(at)
 
 
-class _Acks:
-    """The acks of one request; they continue if the call is cancelled."""
+class _Acks(Struct):
+    """The acks of one request; they continue if the call is cancelled.
 
-    __slots__ = ("_client", "_deadline_ms", "_missing", "_responder", "_response")
+    Attributes:
+        errors: the outcome of each finished ack, by its position in the request.
+    """
 
-    def __init__(
-        self, client: Consumer, responder: Responder, deadline_ms: int, count: int
-    ) -> None:
-        self._client = client
-        self._responder = responder
-        self._deadline_ms = deadline_ms
-        self._missing = count
-        self._response = pb.AckMessageResponse()
+    client: Consumer
+    request: AckRequest
+    responder: Responder
+    deadline_ms: int
+    errors: dict[int, ClientError | Rejection | None] = {}
 
-    def start(self, topic: str, message_id: str, handle: str) -> None:
+    def start(self, at: int) -> None:
         """Stop renewing a message, and send its latest receipt; the client has only the first."""
-        client = self._client
-        result = self._response.entries.add(message_id=message_id, receipt_handle=handle)
+        client, topic, handle = self.client, self.request.topic, self.request.entries[at][1]
         held = client.renewals.stop(handle)
         if held is None or held.message.topic != topic:
             try:
-                self._send(result, Receipt.parse(client.group, topic, handle))
+                self._send(at, Receipt.parse(client.group, topic, handle))
             except Rejection as e:
-                self._settle(result, e)
+                self._settle(at, e)
         elif held.lock.locked():
-            client.shared.jobs.start(self._send_after_renewal(result, held))
+            client.shared.jobs.start(self._send_after_renewal(at, held))
         else:
-            self._send(result, held.message)
+            self._send(at, held.message)
 
-    async def _send_after_renewal(
-        self, result: pb.AckMessageResultEntry, held: Held[Receipt]
-    ) -> None:
-        self._send(result, await held.current())
+    async def _send_after_renewal(self, at: int, held: Held[Receipt]) -> None:
+        self._send(at, await held.current())
 
-    def _send(self, result: pb.AckMessageResultEntry, receipt: Receipt) -> None:
+    def _send(self, at: int, receipt: Receipt) -> None:
         # Brokers confirm a late ack and ignore it. It is sent all the same, so that a wrong clock
         # on this machine cannot cause endless redelivery.
-        done = partial(self._on_outcome, result, receipt.lateness(wall_ms()))
+        done = partial(self._on_outcome, at, receipt.lateness(wall_ms()))
         header = receipt.handle.ack_request(receipt.group, receipt.topic)
-        upstream = self._client.shared.upstream
-        LeaderCall("ack", upstream, receipt.queue, _ACK, header, self._deadline_ms, done).start()
+        upstream = self.client.shared.upstream
+        LeaderCall("ack", upstream, receipt.queue, _ACK, header, self.deadline_ms, done).start()
 
-    def _on_outcome(
-        self, result: pb.AckMessageResultEntry, lateness: Rejection | None, outcome: Outcome
-    ) -> None:
+    def _on_outcome(self, at: int, lateness: Rejection | None, outcome: Outcome) -> None:
         if isinstance(outcome, ClientError):
-            self._settle(result, outcome)  # the latest receipt stays, for a retry
+            self._settle(at, outcome)  # the latest receipt stays, for a retry
         else:
-            self._client.renewals.remove(result.receipt_handle)
-            self._settle(result, lateness)
+            self.client.renewals.remove(self.request.entries[at][1])
+            self._settle(at, lateness)
 
-    def _settle(
-        self, result: pb.AckMessageResultEntry, error: ClientError | Rejection | None
-    ) -> None:
-        if error is None:
-            result.status.code = _OK
-        else:
-            set_error(result.status, error)
-        self._missing -= 1
-        if not self._missing:
-            summarize(self._response)
-            self._responder.respond(self._response)
+    def _settle(self, at: int, error: ClientError | Rejection | None) -> None:
+        entries = self.request.entries
+        self.errors[at] = error
+        if len(entries) == 1 and error is None:
+            self.responder.finish((wire.acknowledged(*entries[0]),), _OK)
+        elif len(self.errors) == len(entries):
+            response = pb.AckMessageResponse()
+            for n, (message_id, handle) in enumerate(entries):
+                status = response.entries.add(message_id=message_id, receipt_handle=handle).status
+                status.code = _OK
+                if failure := self.errors[n]:
+                    set_error(status, failure)
+            summarize(response)
+            self.responder.respond(response)
 
 
 async def change_invisible_duration(

@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.requests import Request, parse
+from ledgermq.proxy.requests import Request, parse, read_ack
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.needs import Need
@@ -18,6 +18,7 @@ from .settlements import (
     ack_message,
     change_invisible_duration,
     forward_to_dead_letters,
+    needs_to_ack,
     needs_to_read,
 )
 from .telemetry import heartbeat, notify_client_termination
@@ -94,7 +95,14 @@ _ALL: Final = (
         needs_to_receive,
         is_long_poll=True,
     ),
-    _method(pb.AckMessageRequest, pb.AckMessageResponse, ack_message, needs_to_read),
+    Method(
+        "AckMessage",
+        lambda data, _: read_ack(data),
+        pb.AckMessageResponse,
+        ack_message,
+        needs_to_ack,
+        False,
+    ),
     _method(
         pb.ChangeInvisibleDurationRequest,
         pb.ChangeInvisibleDurationResponse,

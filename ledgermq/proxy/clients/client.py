@@ -34,6 +34,7 @@ class Client(ABC):
         group: its consumer group; "" for a producer.
         keys: the keys of its account.
         streams: its Telemetry streams; the last one gets the requests of brokers.
+        has_failed: a background job of its own connections has failed, so it must be replaced.
     """
 
     def __init__(self, identity: Identity, group: str, keys: Credentials | None) -> None:
@@ -41,12 +42,8 @@ class Client(ABC):
         self.group = group
         self.keys = keys
         self.streams: list[Call] = []
+        self.has_failed = False
         self._last_call_ms = mono_ms()
-
-    @property
-    @abstractmethod
-    def has_failed(self) -> bool:
-        """Whether a background job of its connections has failed, so it must be replaced."""
 
     def touch(self) -> None:
         """Record that the client is alive."""

@@ -57,11 +57,6 @@ class Consumer(Client):
         self._last_renewal_ms = longest_renewal_ms(config)
         self._is_closed = False
 
-    @property
-    @override
-    def has_failed(self) -> bool:
-        return self.shared.has_failed
-
     def is_alive(self) -> bool:
         """Whether its heartbeats arrive; a client without a connection may still be working."""
         return mono_ms() - self._last_call_ms < _MISSED_HEARTBEAT_MS[bool(self.streams)]

@@ -72,15 +72,14 @@ class Producer(Client):
             keys=keys,
             producer_groups=lambda: self.topics,
             registry=registry,
+            on_failure=self._fail,
             identity=identity,
         )
         self.upstream = Upstream(self._instance)
         self._jobs = Tasks()
 
-    @property
-    @override
-    def has_failed(self) -> bool:
-        return not self._instance.healthy
+    def _fail(self) -> None:
+        self.has_failed = True
 
     @override
     def add_stream(self, stream: Call) -> None:

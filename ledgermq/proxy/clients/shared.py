@@ -36,6 +36,7 @@ class Shared:
         upstream: carries sends, pops and acks.
         bulk: carries the pops that are likely to get large responses.
         roster: registers the consumers.
+        has_failed: a background job has failed, so new connections must replace these.
         users: the number of clients that may use the connections, including closing ones.
         cancelled_ms: when a pop was last cancelled, on the clock of `mono_ms`.
         jobs: the requests that outlast their calls.
@@ -54,18 +55,24 @@ class Shared:
             on_route(route)
 
         self.keys = keys
-        connect = partial(Instance, "mqproxy", config.name_servers, tls=tls or False, keys=keys)
+        connect = partial(
+            Instance,
+            "mqproxy",
+            config.name_servers,
+            tls=tls or False,
+            keys=keys,
+            on_failure=self._fail,
+        )
         self.upstream = Upstream(connect(on_route=follow))
         # With an identity it has connections of its own.
         self.bulk = Upstream(connect(identity=Identity("mqproxy", "PYTHON")))
         self.roster = Roster(self.upstream, tls, handlers)
+        self.has_failed = False
         self.users = self.cancelled_ms = 0
         self.jobs = Tasks()
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether a background job has failed, so that new connections must replace these."""
-        return not (self.upstream.instance.healthy and self.bulk.instance.healthy)
+    def _fail(self) -> None:
+        self.has_failed = True
 
     async def close(self) -> None:
         """Close the connections; call it when all users are closed."""

@@ -1,55 +1,49 @@
 """The events that `Session` reports to its connection."""
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from .stream import Stream
 
 
-@dataclass(slots=True)
-class Opened:
-    """A call has started."""
+class Opened(Struct):
+    """A call has started; with `request`, its only message has arrived too."""
 
     stream: Stream
+    request: bytes | None = None
 
 
-@dataclass(slots=True)
-class Received:
+class Received(Struct):
     """A message is complete."""
 
     stream: Stream
     message: bytes
 
 
-@dataclass(slots=True)
-class RequestOver:
+class RequestOver(Struct):
     """The client sends no further message."""
 
     stream: Stream
 
 
-@dataclass(slots=True)
-class MemoryNeeded:
+class MemoryNeeded(Struct):
     """The rest of a long message waits until `Session.grant` lets the client send it."""
 
     stream: Stream
 
 
-@dataclass(slots=True)
-class Drained:
+class Drained(Struct):
     """The pending messages of a stream have been sent."""
 
     stream: Stream
 
 
-@dataclass(slots=True)
-class Ended:
+class Ended(Struct):
     """A call ended early: the client cancelled it, timed out, or violated the protocol."""
 
     stream: Stream
 
 
-@dataclass(slots=True)
-class Faulty:
+class Faulty(Struct):
     """The client violated the protocol; the text is logged after the client's address."""
 
     text: str

@@ -13,8 +13,10 @@ from hpack.table import HeaderTable
 
 from ledgermq.compiled import twin_in
 
-from . import huffman
+from . import huffman, whole_calls
 from .frames import ConnectionFault, ErrorCode, StreamFault
+from .limits import Limits
+from .whole_calls import WholeCall
 
 Field = tuple[str, str]
 Decoded = tuple[list[Field], int]
@@ -81,6 +83,15 @@ class HeaderDecoder:
         if self._malformed and any(field in fields for field in self._malformed):
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "sends a header that no request may have")
         return fields
+
+    def read_call(self, data: bytes, at: int, last_id: int, limits: Limits) -> WholeCall | None:
+        """Decode the header block of a whole call; see `whole_calls.read_call`."""
+        if self._malformed:
+            return None
+        free_bytes = self._max_table_bytes - self._table_bytes
+        if call := whole_calls.read_call(data, at, self._table, free_bytes, last_id, limits):
+            self._table_bytes = self._max_table_bytes - call.free_bytes
+        return call
 
     def _literal(self, block: bytes, at: int) -> tuple[Field, int]:
         """Decode a literal field; return it and the position after it."""

@@ -129,7 +129,7 @@ class GrpcProtocol(asyncio.Protocol):
     def _handle(self, events: list[Event]) -> None:
         for event in events:
             if isinstance(event, Opened):
-                self._calls.start(event.stream)
+                self._calls.start(event.stream, event.request)
             elif isinstance(event, Faulty):
                 self._on_fault(self.host, event.text)
             elif call := self._calls.by_stream.get(event.stream.id):

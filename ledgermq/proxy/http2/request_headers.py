@@ -9,7 +9,7 @@ from .frames import ErrorCode, StreamFault
 from .header_decoder import PSEUDO, Field
 
 _REQUIRED: Final = PSEUDO - {":authority"}
-_MS: Final = {"H": 3_600_000, "M": 60_000, "S": 1000, "m": 1, "u": 1e-3, "n": 1e-6}
+_NS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 1000, "n": 1}
 _MAX_DIGITS: Final = 8
 
 
@@ -70,6 +70,6 @@ def deadline_ms(headers: Mapping[str, str], now_ms: int) -> int | None:
 @lru_cache(maxsize=256)  # clients repeat a few values
 def _timeout_ms(text: str) -> int:
     digits, unit = text[:-1], text[-1:]
-    if unit not in _MS or not digits.isdecimal() or len(digits) > _MAX_DIGITS:
+    if unit not in _NS or not digits.isdecimal() or len(digits) > _MAX_DIGITS:
         raise _malformed("sends an invalid grpc-timeout")
-    return int(int(digits) * _MS[unit])
+    return int(digits) * _NS[unit] // 10**6

@@ -122,9 +122,7 @@ class GrpcCall(Call):
 
     @override
     def finish(self, messages: Sequence[bytes] = ()) -> None:
-        if messages:
-            self._calls.session.send(self.stream, *messages)
-        self._calls.end(self)
+        self._calls.finish(self, messages)
 
     # --- events of the connection -------------------------------------------------------------
 
@@ -204,8 +202,8 @@ class RunningCalls:
         self._cancelled: dict[asyncio.Task[None], GrpcCall] = {}
         self._is_stopping = False
 
-    def start(self, stream: Stream) -> None:
-        """Pass the call of a new stream to the handler."""
+    def start(self, stream: Stream, request: bytes | None) -> None:
+        """Pass the call of a new stream to the handler, with its only message if that is known."""
         if stream.id not in self.session.streams:  # it was reset in the same read
             return
         call = self.by_stream[stream.id] = GrpcCall(stream, self)
@@ -219,17 +217,33 @@ class RunningCalls:
                 self.serve(call)
             except Exception as e:  # noqa: BLE001 (`fail` logs it)
                 self.fail(call, e)
+        if request is not None and stream.id in self.by_stream:
+            call.put(request)
+            call.end_request()
 
-    def end(self, call: GrpcCall, status: GrpcStatus = GrpcStatus.OK, text: str = "") -> None:
-        """End a call after its messages, unless it has ended or was cancelled."""
-        if self.by_stream.pop(call.stream.id, None) is None:
-            return
+    def finish(self, call: GrpcCall, messages: Sequence[bytes]) -> None:
+        """End a call with its last messages, unless it has ended or was cancelled."""
+        if self._is_stopping and not call.stream.is_request_over:
+            for message in messages:
+                call.send(message)
+            self.end(call, _STOPPING.status, str(_STOPPING))
+        elif self._forget(call):
+            self.session.finish(call.stream, messages)
+
+    def end(self, call: GrpcCall, status: GrpcStatus, text: str) -> None:
+        """End a call with an error after its messages, unless it has ended or was cancelled."""
         if self._is_stopping and not call.stream.is_request_over:
             status, text = _STOPPING.status, str(_STOPPING)
+        if self._forget(call):
+            self.session.end(call.stream, status, text)
+
+    def _forget(self, call: GrpcCall) -> bool:
+        if self.by_stream.pop(call.stream.id, None) is None:
+            return False
         call.drop_callbacks()
         self.memory.use(-call.held_bytes)
-        self.session.end(call.stream, status, text)
         self.write_soon()
+        return True
 
     def fail(self, call: GrpcCall, error: Exception) -> None:
         """End a call whose handler has raised an exception."""

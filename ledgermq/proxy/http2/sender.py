@@ -5,8 +5,9 @@ from struct import Struct
 from typing import Final
 
 from . import frames
+from .call import GrpcStatus
 from .frames import ConnectionFault, ErrorCode, Fault, StreamFault
-from .response_headers import HEADERS
+from .response_headers import HEADERS, trailers
 from .stream import Stream
 
 # Whether a message is compressed, and its length.
@@ -14,6 +15,14 @@ _PREFIX: Final = Struct(">BI")
 # A dynamic table size update to 0 (RFC 7541 §6.3).
 _NO_TABLE: Final = b"\x20"
 _TOO_WIDE: Final = "opens a window to more than 2 GiB"
+_OK: Final = trailers(GrpcStatus.OK)
+# The frames of a whole response around its data. The two heads lack their stream id.
+_HEADERS_HEAD: Final = frames.frame(frames.HEADERS, frames.END_HEADERS, 0, HEADERS)[:5]
+_TRAILERS_HEAD: Final = frames.frame(
+    frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0, _OK
+)[:5]
+_WHOLE_HEAD: Final = Struct(f">5sI{len(HEADERS)}sIBI")
+_WHOLE_TAIL: Final = Struct(f">5sI{len(_OK)}s")
 
 
 class Sender:
@@ -55,7 +64,7 @@ class Sender:
         """Send messages, or queue them until a window opens."""
         if not stream.has_headers:
             self.begin(stream, HEADERS)
-        data = b"".join([_PREFIX.pack(0, len(message)) + message for message in messages])
+        data = _with_prefixes(messages)
         size = len(data)
         fits = size <= self._window and size <= stream.send_window and size <= self.max_payload
         if stream.pending or not fits:
@@ -64,6 +73,18 @@ class Sender:
         self._window -= size
         stream.send_window -= size
         self._output += frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id), data
+
+    def send_whole(self, stream: Stream, messages: Sequence[bytes]) -> bool:
+        """Send a whole successful response, if none of it is sent yet and it fits one frame."""
+        data = _with_prefixes(messages)
+        size, number = len(data), stream.id
+        fits = 0 < size <= min(self._window, stream.send_window, self.max_payload)
+        if stream.has_headers or self._table_update or not fits:
+            return False
+        self._window -= size
+        head = _WHOLE_HEAD.pack(_HEADERS_HEAD, number, HEADERS, size << 8, 0, number)
+        self._output += head, data, _WHOLE_TAIL.pack(_TRAILERS_HEAD, number, _OK)
+        return True
 
     def begin(self, stream: Stream, headers: bytes) -> None:
         """Send the first header block."""
@@ -86,9 +107,9 @@ class Sender:
         self.pending_bytes += len(data)
         self._flush(stream)
 
-    def end(self, stream: Stream, trailers: bytes) -> None:
+    def end(self, stream: Stream, block: bytes) -> None:
         """Send the trailers after the pending messages."""
-        stream.trailers = trailers if stream.has_headers else HEADERS + trailers
+        stream.trailers = block if stream.has_headers else HEADERS + block
         if not stream.pending:
             self._send_trailers(stream)
 
@@ -160,6 +181,12 @@ class Sender:
     def _send_trailers(self, stream: Stream) -> None:
         self._send_block(stream, frames.END_HEADERS | frames.END_STREAM, stream.trailers)
         self._on_end(stream)
+
+
+def _with_prefixes(messages: Sequence[bytes]) -> bytes:
+    if len(messages) == 1:
+        return _PREFIX.pack(0, len(messages[0])) + messages[0]
+    return b"".join([_PREFIX.pack(0, len(message)) + message for message in messages])
 
 
 def _fault(stream: Stream | None, code: ErrorCode, text: str) -> Fault:

@@ -4,6 +4,7 @@ It does no I/O and reads no clock.
 """
 
 from collections import deque
+from collections.abc import Sequence
 from struct import pack
 from typing import Final
 
@@ -15,7 +16,7 @@ from .frames import ConnectionFault, ErrorCode, StreamFault, wrong, wrong_size
 from .header_block import HeaderBlock, check_priority
 from .header_decoder import Field, HeaderDecoder
 from .limits import Allowance, Limits
-from .messages import MessageReader
+from .messages import PREFIX_BYTES, MessageReader
 from .receiver import STREAM_WINDOW, Receiver
 from .request_headers import check_trailers, content_length, deadline_ms, request_headers
 from .response_headers import NOT_GRPC, NOT_GRPC_TEXT, trailers
@@ -127,15 +128,27 @@ class Session:
             self._allowance.restore()
         return data
 
-    def send(self, stream: Stream, *messages: bytes) -> None:
-        """Send messages; without effect once the stream is closed, or its response has ended."""
+    def send(self, stream: Stream, message: bytes) -> None:
+        """Send a message; without effect once the stream is closed, or its response has ended."""
         if stream.id in self.streams and not stream.trailers:
-            self._sender.send(stream, messages)
+            self._sender.send(stream, (message,))
 
     def end(self, stream: Stream, status: GrpcStatus = GrpcStatus.OK, text: str = "") -> None:
         """End a call after its messages."""
         if stream.id in self.streams:
             self._sender.end(stream, trailers(status, text))
+
+    def finish(self, stream: Stream, messages: Sequence[bytes]) -> None:
+        """Send the last messages of a call, and end it with the status OK."""
+        if stream.id not in self.streams or stream.trailers:
+            return
+        if stream.is_request_over and self._sender.send_whole(stream, messages):
+            self._allowance.restore()
+            del self.streams[stream.id]
+            return
+        if messages:
+            self._sender.send(stream, messages)
+        self._sender.end(stream, trailers(GrpcStatus.OK))
 
     def abort(self, stream: Stream, error: GrpcError) -> None:
         """End a call and discard its pending messages."""
@@ -247,6 +260,9 @@ class Session:
         end, unpack_head = len(data), frames.HEAD.unpack_from
         while end - at >= frames.HEAD_BYTES:
             high, low, kind, flags, stream_id = unpack_head(data, at)
+            if kind == frames.HEADERS and (after := self._take_call(data, at)):
+                at = after
+                continue
             begin = at + frames.HEAD_BYTES
             size = high << 8 | low
             if size > frames.MAX_PAYLOAD_BYTES:
@@ -270,6 +286,24 @@ class Session:
             except StreamFault as e:
                 self._reset(stream_id, e)
         return at
+
+    def _take_call(self, data: bytes, at: int) -> int:
+        """Process a whole call in one step; return the position after it, or 0 for other frames."""
+        limits, now_ms = self._limits, self._now_ms
+        is_open = self._has_settings and not (self._is_stopping or self._block.is_open)
+        if not is_open or len(self.streams) >= limits.streams:
+            return 0
+        call = self._decoder.read_call(data, at, self._last_id, limits)
+        if call is None:
+            return 0
+        self._last_id = stream_id = call.stream_id
+        self._receiver.count(PREFIX_BYTES + len(call.message))
+        deadline = None if call.timeout_ms is None else now_ms + call.timeout_ms
+        window = self._sender.stream_window
+        stream = Stream(stream_id, call.headers, None, now_ms, 0, window, deadline, True)
+        self.streams[stream_id] = stream
+        self._events.append(Opened(stream, call.message))
+        return call.end
 
     def _reset(self, stream_id: int, fault: StreamFault) -> None:
         self._allowance.take(self._now_ms, "requests that are reset for a fault")

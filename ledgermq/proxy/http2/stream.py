@@ -1,19 +1,20 @@
 """The state of an HTTP/2 stream."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+
+from msgspec import Struct
 
 from .messages import MessageReader
 
 
-@dataclass(slots=True, eq=False)
-class Stream:
+class Stream(Struct, eq=False):
     """State of one stream.
 
     Attributes:
         id: the stream id.
         headers: the request headers.
-        reader: collects the client's messages; None: this is not a gRPC request.
+        reader: collects the client's messages; None: this is not a gRPC request, or it has
+            arrived whole.
         opened_ms: when the stream was opened.
         receive_window: the bytes that the client may still send.
         send_window: the bytes that the server may still send.
@@ -47,7 +48,7 @@ class Stream:
     missing_bytes: int = 0
     needs_memory: bool = False
     has_headers: bool = False
-    pending: list[memoryview] = field(default_factory=list)
+    pending: list[memoryview] = []
     stuck: tuple[int, int] = (0, 0)
     trailers: bytes = b""
 

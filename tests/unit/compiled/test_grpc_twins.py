@@ -7,15 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.proxy import messages
+from ledgermq.proxy import messages, requests
 from ledgermq.proxy.config import ProxyConfig
-from ledgermq.proxy.http2 import header_decoder
+from ledgermq.proxy.http2 import header_decoder, whole_calls
 from ledgermq.proxy.http2.frames import Fault
 from ledgermq.proxy.schema import pb
+from ledgermq.proxy.status import Rejection
 from ledgermq.remoting.message import MessageExt
 from tests.support.fuzz import scaled
+from tests.unit.proxy.http2 import client as h2
 
-from .test_twins import I32, I64, same
+from .test_twins import I32, I64, pair_of, same
 
 pytestmark = pytest.mark.compiled
 
@@ -105,6 +107,25 @@ def test_a_send_of_an_official_client_is_usual_and_no_part_of_it_is():
             check_send(damaged(data, [(at, 1, bytes([data[at] ^ 1 << bit]))]))
 
 
+ENTRY = st.fixed_dictionaries({}, optional={"message_id": TEXT, "receipt_handle": TEXT})
+NAMED = st.fixed_dictionaries({"name": TEXT}, optional={"resource_namespace": TEXT})
+
+
+@scaled(400)
+@given(NAMED, NAMED, mostly(st.tuples(ENTRY), st.lists(ENTRY, max_size=3)), DAMAGE)
+def test_acks(group, topic, entries, changes):
+    def outcome(read, data):
+        try:
+            return read(data)
+        except (Rejection, UnicodeDecodeError) as e:
+            return str(e)
+
+    whole = pb.AckMessageRequest(group=group, topic=topic, entries=entries).SerializeToString()
+    for data in (whole, damaged(whole, changes)):
+        pure, twin = (outcome(read, data) for read in pair_of(requests.read_ack))
+        assert twin == pure
+
+
 NAMES = "__SHARDINGKEY", "__BORNHOST", "TRACE_CONTEXT", "UNIQ_KEY", "TAGS", "POP_CK"
 RARE_NAMES = "TRAN_MSG", "TIMER_DELIVER_MS", "DELAY", "_SYS_MSG_PRIORITY_", "DLQ_ORIGIN_TOPIC"
 LONG = st.builds(str.__mul__, TEXT, st.sampled_from([1, 1, 1, 40, 2000]))
@@ -173,3 +194,54 @@ def test_the_blocks_of_many_calls_are_usual_while_the_table_evicts():
         found, free_bytes = header_decoder.decode_usual(encoder.encode(fields), table, free_bytes)
         assert found == fields
     assert len(table) < 130
+
+
+TIMEOUTS = "3S", "2999m", "2999999u", "99999999n", "0m", "1M", "1H", "123456789m", "m", "1x", "-1S"
+ODD = ("content-length", "9"), (":status", "200"), (":path", "/b"), ("te", "gzip"), ("a", "1")
+START = list(h2.FIELDS)
+CALLS = st.lists(
+    st.tuples(
+        mostly(st.just(START), st.permutations(START) | st.just(START[1:])),
+        st.lists(mostly(st.tuples(st.just("x-id"), PLAIN), st.sampled_from(ODD)), max_size=1),
+        st.lists(st.tuples(st.just("grpc-timeout"), st.sampled_from(TIMEOUTS)), max_size=1),
+        mostly(st.just(2), st.integers(-2, 3)),
+        st.booleans(),
+        st.binary(max_size=70),
+    ),
+    max_size=6,
+)
+
+
+def frames_of(calls):
+    encoder, stream = hpack.Encoder(), 1
+    for start, more, timeout, step, has_priority, body in calls:
+        stream = max(stream + step, 0)
+        block = bytes(5 * has_priority) + encoder.encode([*start, *more, *timeout])
+        yield h2.frame(h2.HEADERS, h2.WHOLE | 0x20 * has_priority, stream, block)
+        yield h2.frame(h2.DATA, h2.END, stream, h2.message(body))
+
+
+def served(data):
+    """Return all that a session and its calls know after these bytes."""
+    peer = h2.Peer(streams=4, message_bytes=60, header_fields=len(START) + 1)
+    peer.say(data)
+    calls = {n: (stream.headers, stream.deadline_ms) for n, stream in peer.calls.items()}
+    decoder = peer.session._decoder
+    return peer.came, peer.faults, peer.events, calls, decoder._table, decoder._table_bytes
+
+
+@scaled(600)
+@given(CALLS, st.just([]) | DAMAGE)
+def test_whole_calls(calls, changes):
+    data = damaged(b"".join(frames_of(calls)), changes)
+    with patch.object(whole_calls, "read_call", lambda *_: None):
+        expected = served(data)
+    assert served(data) == expected
+
+
+def test_a_call_of_an_official_client_is_whole_and_no_part_of_it_is():
+    data = b"".join(frames_of([(START, [], [("grpc-timeout", "2999999u")], 2, True, b"x")]))
+    decoder, limits = header_decoder.HeaderDecoder(), h2.Limits()
+    assert not any(decoder.read_call(data[:size], 0, 0, limits) for size in range(len(data)))
+    call = decoder.read_call(data, 0, 0, limits)
+    assert (call.stream_id, call.timeout_ms, call.message, call.end) == (3, 2999, b"x", len(data))

@@ -83,7 +83,7 @@ def test_every_twin_is_built() -> None:
         "start_leading", "unpack_units", "encode_found", "read_batch", "select_units",
         "split_records",
         "decode_properties", "join_properties", "unpack_messages",
-        "_decode_v4", "decode_usual", "encode_received", "read_usual_send",
+        "_decode_v4", "decode_usual", "encode_received", "read_ack", "read_call", "read_usual_send",
     }  # fmt: skip
 
 

@@ -199,8 +199,11 @@ class Peer:
 
     def _take(self, event: Event) -> None:
         match event:
-            case Opened(stream):
+            case Opened(stream, request):
                 self.calls[stream.id] = stream
+                if request is not None:
+                    self._take(Received(stream, request))
+                    self._take(RequestOver(stream))
             case Received(stream, body):
                 if self._takes:
                     self.session.release(stream, body)

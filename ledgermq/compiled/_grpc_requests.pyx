@@ -1,15 +1,15 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twin of `read_usual_send` in `proxy/messages.py`; messaging.proto has the field numbers.
+"""Twins of `read_usual_send` in `proxy/messages.py`, and of `read_ack` in `proxy/requests.py`.
 
-It returns None for a request that `outgoing` might reject, or that has a field of another kind of
-message, an unknown field, or a field twice.
+They leave a request to Python if that might reject it, or if it has a field of another kind of
+message, an unknown field, or a field twice. messaging.proto has the field numbers.
 """
 
 from ._bytes cimport int64_t, uint8_t, uint32_t, uint64_t
 from ._protobuf cimport LENGTH, VARINT, Field, read_field
 
 # Set by `twin_in`.
-Outgoing = UsualSend = reserved = None
+Outgoing = UsualSend = AckRequest = reserved = read_unusual_ack = None
 
 cdef enum:
     NORMAL = 1
@@ -32,11 +32,13 @@ cdef enum:
     GROUP = 17
     TRACE = 18
     FIELDS = 19
+    MAX_ACK_BYTES = 4096
 
 # The wire type of each field that a message may have: n for a number, b for bytes, r for repeated.
 cdef const char *REQUEST = b"-b"
 cdef const char *MESSAGE = b"-brbb"
 cdef const char *SYSTEM = b"-brbbnnbb----n---bb"
+cdef const char *ACK = b"-bbb"
 cdef const char *TEXTS = b"-bb"
 cdef const char *NUMBERS = b"-nn"
 cdef const char *NUMBER_AND_TEXT = b"-nb"
@@ -167,3 +169,24 @@ def read_usual_send(bytes data not None, config):
     body = message[BODY].start[:message[BODY].value]
     out = Outgoing(name, body, 0, 0, "".join(parts), message_id, group)
     return UsualSend(out, FIFO if group and system[TYPE].value == FIFO else NORMAL)
+
+
+def read_ack(bytes data not None):
+    cdef Field whole
+    cdef Field request[4]
+    cdef Field group[3]
+    cdef Field topic[3]
+    cdef Field entry[3]
+    whole.start, whole.value = data, len(data)
+    if (
+        len(data) <= MAX_ACK_BYTES
+        and _read(&whole, ACK, 4, request)
+        and request[3].value
+        and _read(&request[1], TEXTS, 3, group)
+        and _read(&request[2], TEXTS, 3, topic)
+        and _read(&request[3], TEXTS, 3, entry)
+    ):
+        texts = _text(&group[2]), _text(&topic[2]), _text(&entry[1]), _text(&entry[2])
+        if None not in texts:
+            return AckRequest(texts[0], texts[1], [texts[2:]])
+    return read_unusual_ack(data)
