@@ -176,11 +176,6 @@ class Node(BrokerNode):
         record.sys_flag = SysFlag.TRANSACTION_ROLLBACK
         return self.records.size(record), lambda offset: self.records.encode(record, 0, offset)
 
-    def stage_last_entries(self) -> None:
-        """Before a hand-over: append the notes and the offsets that wait for a later write."""
-        self.pending.flush_now()
-        self.flush_offsets()
-
     def on_role(self, role: Role, term: int, leader: NodeId | None) -> None:
         """Step down unless this node leads."""
         if role is Role.LEADER:

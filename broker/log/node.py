@@ -382,6 +382,11 @@ class BrokerNode(ABC):
         """Write changed consumer offsets now, not at the next interval."""
         self._offsets.flush()
 
+    def stage_last_entries(self) -> None:
+        """Before a hand-over: append the notes and the offsets that wait for a later write."""
+        self.pending.flush_now()
+        self.flush_offsets()
+
     def flush_offsets_of(self, group: str) -> None:
         """`flush_offsets` for one consumer group."""
         self._offsets.flush_group(group)
