@@ -505,10 +505,11 @@ async def test_highest_count_of_deliveries_does_not_stop_pops(tmp_path: Path) ->
         assert message.body == b"next"
 
 
+@pytest.mark.parametrize("fields", [{"invisibleTime": 9}, {}], ids=["change", "ack"])
 async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fields: dict[str, int]
 ) -> None:
-    """The note about a change waits, while the progress of the notes before it is stored."""
+    """The note of a request waits, while the progress of the notes before it is stored."""
     async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(2)
@@ -526,7 +527,7 @@ async def test_a_busy_broker_that_is_killed_loses_no_popped_message(
         second = asyncio.ensure_future(broker.ask(pop_request(maxMsgNums=1)))
         await until(lambda: runs)
         (message,) = decode_records(first.body)
-        change = asyncio.ensure_future(broker.ask(ack_request(first, message, invisibleTime=9)))
+        change = asyncio.ensure_future(broker.ask(ack_request(first, message, **fields)))
         await until(lambda: broker.app.delivery.popped._notes.waiting)
         runs[0]()  # the commit of the second pop
         assert (await second).code == 0
