@@ -81,11 +81,12 @@ async def _step(
 
 def _leader(client: Consumer, route: TopicRoute | None, broker_name: str) -> str | None:
     address = route.master(broker_name) if route else None
-    return (
-        None
-        if address is None or client.shared.upstream.instance.routes.is_suspect(address)
-        else address
-    )
+    instance = client.shared.upstream.instance
+    if address is None or instance.routes.is_silent(address):
+        return None
+    # A leader that refuses the sends of other clients, as with a full disk, is a suspect too.
+    is_lost = instance.routes.is_suspect(address) and instance.transport.peek(address) is None
+    return None if is_lost else address
 
 
 async def _others_have_messages(client: Consumer, own: PopMessageRequest, broker_name: str) -> bool:
