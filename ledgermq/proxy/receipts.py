@@ -22,6 +22,7 @@ from ledgermq.remoting.headers.pop import (
 from ledgermq.remoting.headers.send import SendBackRequest
 
 from .config import ProxyConfig
+from .requests import checked_field
 from .status import Code, Rejection
 
 log = get_logger(__name__)
@@ -55,7 +56,7 @@ class Receipt(NamedTuple):
         Raises:
             Rejection: the text is malformed.
         """
-        handle, _, offset = text.rpartition(" ")
+        handle, _, offset = checked_field("receipt handle", text).rpartition(" ")
         try:
             return cls(group, topic, PopHandle.parse(handle), int(offset))
         except ValueError:

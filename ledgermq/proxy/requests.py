@@ -15,6 +15,9 @@ Request = TypeVar("Request", bound=Message)
 _MAX_REQUEST_BYTES: Final = 1 << 20
 # Maximum number of messages in one send or acknowledgement.
 _MAX_ENTRIES: Final = 1024
+# JSON needs up to six bytes for a character, and a broker closes the connection, which clients
+# share, after a header of more than 1 MiB.
+_MAX_FIELD_CHARS: Final = 64 << 10
 
 
 def parse(kind: type[Request], data: bytes) -> Request:
@@ -37,6 +40,14 @@ def check_entries(entries: Sized) -> None:
     if not 0 < len(entries) <= _MAX_ENTRIES:
         reason = f"the request has {len(entries)} messages; send 1 to {_MAX_ENTRIES} per request"
         raise Rejection(Code.BAD_REQUEST, reason)
+
+
+def checked_field(name: str, text: str) -> str:
+    """Return a client's text for the header of a request to a broker; reject a long one."""
+    if len(text) > _MAX_FIELD_CHARS:
+        reason = f"the {name} has {len(text)} characters; the limit is {_MAX_FIELD_CHARS}"
+        raise Rejection(Code.BAD_REQUEST, reason)
+    return text
 
 
 def checked_invisible_ms(duration: pb.Time, min_ms: int, config: ProxyConfig) -> int:

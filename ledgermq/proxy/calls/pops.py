@@ -65,7 +65,7 @@ class Pop:
         self._client, self._header, self._broker_name = client, header, broker_name
         self._done = done
         self._pause: asyncio.TimerHandle | None = None
-        upstream = client.shared.bulk if client.is_bulky else client.shared.upstream
+        upstream = client.shared.for_pop(header.topic, is_bulky=client.is_bulky)
         queue = MessageQueue(header.topic, broker_name, header.queue_id)
         self._call: LeaderCall | None = LeaderCall(
             "receive", upstream, queue, _POP, header, deadline_ms, self._on_outcome
@@ -74,11 +74,21 @@ class Pop:
     def start(self) -> None:
         """Send the request."""
         assert self._call is not None
-        self._call.start()
+        if self._client.is_closed:
+            self._end()
+        else:
+            self._client.on_close.add(self._end)
+            self._call.start()
+
+    def _end(self) -> None:
+        # Java's simple consumer leaves its receive open when it shuts down.
+        self.cancel()
+        self._done(Rejection(Code.MESSAGE_NOT_FOUND, "the consumer has been closed"))
 
     def cancel(self) -> None:
         """Ask the broker to stop holding the pop, and release the messages that it has taken."""
         call, self._call = self._call, None
+        self._client.on_close.discard(self._end)
         if self._pause is not None:
             self._pause.cancel()
         if call is None:
@@ -98,9 +108,12 @@ class Pop:
 
     def _on_outcome(self, outcome: Outcome) -> None:
         self._call = None  # it refers to this pop
+        self._client.on_close.discard(self._end)
         header, found = self._header, list[Received]()
         if isinstance(outcome, RemotingCommand):
             self._client.is_bulky = len(outcome.body) > MAX_SHARED_RESPONSE_BYTES
+            if self._client.is_bulky:
+                self._client.shared.prepare_bulk(header.topic)
             try:
                 found = _decode(outcome, header, self._broker_name)
             except Rejection as e:

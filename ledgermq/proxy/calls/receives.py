@@ -15,7 +15,7 @@ from ledgermq.proxy.client_settings import max_attempts
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import encode_received
-from ledgermq.proxy.requests import checked_invisible_ms
+from ledgermq.proxy.requests import checked_field, checked_invisible_ms
 from ledgermq.proxy.schema import pb, set_ms, to_ms
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -201,11 +201,11 @@ def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription
     """Return a subscription from a client's filter expression.
 
     Raises:
-        Rejection: the expression names no tag.
+        Rejection: the expression names no tag, or is too long.
     """
     kind = SQL if expression.type == _SQL_FILTER else TAG
     try:
-        return Subscription(topic, expression.expression, wall_ms(), kind)
+        return Subscription(topic, checked_field("filter", expression.expression), wall_ms(), kind)
     except InvalidArgument as e:
         raise Rejection(Code.ILLEGAL_FILTER_EXPRESSION, str(e)) from e
 
@@ -245,6 +245,6 @@ def _pop_header(
         exp_type=subscription.kind,
         exp=subscription.expression,
         order=is_ordered,
-        attempt_id=request.attempt_id,
+        attempt_id=checked_field("attempt id", request.attempt_id),
         lmq_renewable=(request.auto_renew and config.enable_proxy_auto_renew) or None,
     )

@@ -11,7 +11,7 @@ from ledgermq.client.errors import ClientError
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.requests import check_entries, checked_invisible_ms
+from ledgermq.proxy.requests import check_entries, checked_field, checked_invisible_ms
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -125,9 +125,10 @@ async def forward_to_dead_letters(
     caller: Caller, request: pb.ForwardMessageToDeadLetterQueueRequest
 ) -> pb.ForwardMessageToDeadLetterQueueResponse:
     """Dead-letter a message that a FIFO consumer has failed to process."""
+    message_id = checked_field("message id", request.message_id)
     client = await caller.connected_consumer(request.group.name)
     async with _settling(client, request, request.receipt_handle) as receipt:
-        await receipt.dead_letter(client.calls, request.message_id, caller.left_ms)
+        await receipt.dead_letter(client.calls, message_id, caller.left_ms)
     return pb.ForwardMessageToDeadLetterQueueResponse()
 
 

@@ -1,7 +1,7 @@
 """A gRPC consumer: its subscriptions, and the messages that it is handling."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from ledgermq.base.clock import mono_ms, wall_ms
@@ -35,6 +35,8 @@ class Consumer(Client):
         is_bulky: the last response to its pops was large, so the next one must delay nobody else.
         created_ms: the time of its first call, in ms since 1970.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
+        on_close: ends each of its pops that waits for a response.
+        is_closed: it has been dropped, and must take no further message.
         renewals: the messages that a push consumer is handling.
     """
 
@@ -55,7 +57,8 @@ class Consumer(Client):
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
         self._last_renewal_ms = longest_renewal_ms(config)
-        self._is_closed = False
+        self.on_close: set[Callable[[], None]] = set()
+        self.is_closed = False
 
     @property
     @override
@@ -73,7 +76,7 @@ class Consumer(Client):
             old = self.subscriptions.get(s.topic)
             if old is None or (old.expression, old.kind) != (s.expression, s.kind):
                 new[s.topic] = s
-        if new and not self._is_closed:
+        if new and not self.is_closed:
             added = sum(topic not in self.subscriptions for topic in new)
             check_topic_count(len(self.subscriptions) + added)
             self.subscriptions |= new
@@ -81,7 +84,9 @@ class Consumer(Client):
 
     @override
     async def close(self, end: End) -> None:
-        self._is_closed = True
+        self.is_closed = True
+        for end_pop in list(self.on_close):
+            end_pop()
         unsettled = [held for held in self.renewals if held.is_handled]
         self.renewals.remove_all()
         receipts = [await held.current() for held in unsettled]

@@ -5,12 +5,14 @@ mqproxy signs each request with the keys of the account, so brokers check each c
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.net.tls.contexts import ClientTls
-from ledgermq.base.tasks import Tasks
+from ledgermq.base.tasks import Tasks, cancel_all
+from ledgermq.client.errors import ClientError
 from ledgermq.client.routing.instance import Identity, Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
@@ -26,6 +28,7 @@ MAX_SHARED_REQUEST_BYTES: Final = 64 << 10
 MAX_SHARED_RESPONSE_BYTES: Final = 256 << 10
 # A broker may still respond to a cancelled pop; the connections stay open this long to release it.
 _LATE_POP_MS: Final = 300
+_LOOKUP_MS: Final = 3000
 
 
 class Shared:
@@ -61,6 +64,22 @@ class Shared:
         self.roster = Roster(self.upstream, tls, handlers)
         self.users = self.cancelled_ms = 0
         self.jobs = Tasks()
+        self._preparing: asyncio.Task[None] | None = None
+
+    def for_pop(self, topic: str, *, is_bulky: bool) -> Upstream:
+        """Return the connections for a pop; never ones that would first need a name server."""
+        return self.bulk if is_bulky and self.bulk.ready_route(topic) else self.upstream
+
+    def prepare_bulk(self, topic: str) -> None:
+        """Have `bulk` look up a topic, unless it knows the route or looks up another one."""
+
+        async def look_up() -> None:
+            with suppress(ClientError):
+                await self.bulk.open(_LOOKUP_MS)
+                await self.bulk.route(topic, _LOOKUP_MS)
+
+        if not self.bulk.ready_route(topic) and (not self._preparing or self._preparing.done()):
+            self._preparing = self.bulk.instance.spawn("route lookup", look_up())
 
     @property
     def has_failed(self) -> bool:
@@ -70,6 +89,7 @@ class Shared:
     async def close(self) -> None:
         """Close the connections; call it when all users are closed."""
         await self.roster.close()
+        await cancel_all(self._preparing)
         await asyncio.sleep((self.cancelled_ms + _LATE_POP_MS - mono_ms()) / 1000)
         await asyncio.gather(*self.jobs)
         await asyncio.gather(self.upstream.close(), self.bulk.close())

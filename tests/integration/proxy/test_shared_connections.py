@@ -3,16 +3,20 @@
 import asyncio
 from functools import partial
 
+import pytest
+
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
+from tests.integration.proxy.test_settings import consumer
 from tests.support import until
 from tests.support.access import APP, READER, write_rules
+from tests.support.brokers import GROUP
 from tests.unit.proxy.endpoint import Endpoint, FakeCall, message
 from tests.unit.proxy.test_accounts import headers
 
-OK, FORBIDDEN, TRANSACTION = 20000, 40300, 4
+OK, BAD_REQUEST, FORBIDDEN, TRANSACTION = 20000, 40000, 40300, 4
 
 
 async def send(endpoint, client, topic="T", body=b"x", **more):
@@ -154,6 +158,8 @@ async def test_a_consumer_of_large_messages_pops_on_another_connection(tmp_path)
         pops = (await join(endpoint, {"large": "T", "small": "U"})).requests.waiting_pops
         await endpoint.send("T", bytes(300 << 10), message_id="large")
         assert len(await endpoint.receive("T", client="large")) == 1
+        bulk = endpoint.app._service._endpoint.clients.find("large", None)[0].shared.bulk
+        await until(lambda: bulk.ready_route("T"), what="the route")
         members = {"large": "T", "small": "U"}.items()
         receives = asyncio.gather(
             *(endpoint.receive(t, client=c, wait_ms=9000) for c, t in members)
@@ -164,3 +170,61 @@ async def test_a_consumer_of_large_messages_pops_on_another_connection(tmp_path)
         for topic in "TU":
             await endpoint.send(topic)
         assert [len(found) for found in await receives] == [1, 1]
+
+
+async def test_a_consumer_of_large_messages_needs_no_name_server(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        await join(endpoint, {"a": "T"})
+        await endpoint.send("T", bytes(300 << 10), message_id="large")
+        await endpoint.group.name_servers.pop().stop()
+        assert len(await endpoint.receive("T", client="a")) == 1
+        await endpoint.group.send("T", b"next")
+        got = await endpoint.receive("T", client="a", timeout_ms=2000)
+    assert [found.body for found in got] == [b"next"]
+
+
+@pytest.mark.parametrize("topics", ["T", "TU"])
+async def test_a_consumer_that_has_shut_down_takes_no_further_message(tmp_path, topics):
+    async with Endpoint(tmp_path) as endpoint:
+        for topic in topics:
+            await endpoint.create(topic)
+        pops = (await endpoint.group.leader()).requests.waiting_pops
+        with endpoint.telemetry(consumer(*topics)) as stream:
+            await stream.command()
+            await leader_with(endpoint, {"c1": "T"})
+            waiting = asyncio.ensure_future(endpoint.receive("T", wait_ms=9000))
+            await until(lambda: pops.count("GT", "T", -1), what="a held pop")
+            await endpoint.ask("NotifyClientTermination")
+            await endpoint.send("T")
+            assert await waiting == []
+        assert len(await endpoint.receive("T", client="next")) == 1
+
+
+LONG = "\x01" * 200_000  # six times as long in JSON
+HANDLE = f"0 1 1 0 0 {GROUP} 0 0 0"
+ABOUT = {"group": {"name": "GT"}, "topic": {"name": "T"}}
+QUEUE = {"topic": {"name": "T"}, "broker": {"name": GROUP}}
+RECEIVE = {"group": {"name": "GT"}, "message_queue": QUEUE, "auto_renew": True}
+
+
+@pytest.mark.parametrize(
+    ("name", "fields"),
+    [
+        ("ReceiveMessage", RECEIVE | {"filter_expression": {"expression": LONG}}),
+        ("ReceiveMessage", RECEIVE | {"attempt_id": LONG}),
+        ("AckMessage", ABOUT | {"entries": [{"receipt_handle": LONG + HANDLE}]}),
+        ("ChangeInvisibleDuration", ABOUT | {"receipt_handle": LONG + HANDLE}),
+        ("ForwardMessageToDeadLetterQueue", ABOUT | {"receipt_handle": HANDLE, "message_id": LONG}),
+    ],
+)
+async def test_an_oversized_request_does_not_close_the_shared_connection(tmp_path, name, fields):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        held = partial((await join(endpoint, {"a": "T"})).requests.waiting_pops.held, "GT", "T", -1)
+        waiting = asyncio.ensure_future(endpoint.receive("T", client="a", wait_ms=9000))
+        (pop,) = await until(held, what="a held pop")
+        answers = await endpoint.ask_all(name, timeout_ms=1000, **fields)
+        assert not pop.connection.closed
+        assert answers[0].status.code == BAD_REQUEST
+        waiting.cancel()
