@@ -20,6 +20,7 @@ from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.ha.replication import Replication
 from ledgermq.broker.standalone.engine import StandaloneEngine
+from ledgermq.broker.state.table_file import TableFile
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.host import Host
 from ledgermq.remoting.client import RemotingClient
@@ -245,7 +246,11 @@ async def kill_master(master: StandaloneEngine) -> None:
     master._stopped = True
     node.halt("crashed")
     node._offsets.clear()
+    # A save outlasts the task that waits for it.
+    files = [*node._tables._files, *vars(node._tables).values()]
+    saves = [file._saves for file in files if isinstance(file, TableFile)]
     tasks = [
+        *(task for save in saves for task in (save._running, save._next)),
         master._keeping,
         master._retention._task,
         master.index._task if master.index else None,

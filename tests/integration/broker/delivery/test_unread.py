@@ -14,7 +14,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.message import decode_records
 from tests.support import until
-from tests.support.brokers import Brokers
+from tests.support.brokers import LONG_LEASE, Brokers
 from tests.support.standalone import StandaloneBroker
 
 from .test_popped import ack_request, pop_all, pop_request
@@ -119,7 +119,7 @@ async def test_group_that_pops_in_order_receives_kept_messages_in_order(tmp_path
 
 async def test_a_second_retry_queue_waits_until_all_nodes_know_it(tmp_path, monkeypatch, caplog):
     """An older leader would neither read nor keep it."""
-    async with Brokers(tmp_path, nodes=3) as group:
+    async with Brokers(tmp_path, nodes=3, **LONG_LEASE) as group:
         leader, (follower, _) = await group.leader(), await group.followers()
         name = follower.config.dleger_self_id
         current = features.WORDS

@@ -15,10 +15,10 @@ from tests.support import until
 from tests.support.brokers import GROUP, HOST, Brokers, pull_all
 
 
-async def start_with(group: Brokers, name: str, count: int) -> BrokerApp:
+async def start_with(group: Brokers, name: str, count: int, **more: int) -> BrokerApp:
     """Start a node whose dLegerPeers has the first `count` nodes."""
     peers = dict(list(group.peers.items())[:count])
-    app = group.apps[name] = BrokerApp(replace(group.config(name), dleger_peers=peers))
+    app = group.apps[name] = BrokerApp(replace(group.config(name), dleger_peers=peers, **more))
     await app.start()
     return app
 
@@ -66,7 +66,9 @@ async def test_doctor_names_a_node_whose_file_is_from_before_the_growth(tmp_path
         for name in ("n0", "n1"):
             await group.crash(name)
         shutil.rmtree(tmp_path / "n0")
-        emptied = await start_with(group, "n0", 1)
+        # The greeting must arrive before its election, also on a busy machine.
+        patient = {"election_timeout_min_ms": 5000, "election_timeout_max_ms": 5100}
+        emptied = await start_with(group, "n0", 1, **patient)
         await until(lambda: emptied.log.core.needs_operator or emptied.log.core.leader)
         assert not emptied.log.is_leader
 
