@@ -1,5 +1,7 @@
 """Requests to the leader of a queue's group, whichever node that is."""
 
+from collections.abc import Callable
+
 from msgspec.structs import replace
 
 from ledgermq.base.clock import mono_ms
@@ -39,6 +41,7 @@ class LeaderCalls:
         timeout_ms: int,
         body: bytes = b"",
         on_late: OnLate | None = None,
+        on_attempt: Callable[[str, int], None] | None = None,
     ) -> RemotingCommand:
         """Send a request to the leader of the queue's group; if it is lost, to the next leader.
 
@@ -50,6 +53,7 @@ class LeaderCalls:
             body: its body.
             timeout_ms: for all attempts.
             on_late: see `Connection.request`.
+            on_attempt: gets the address and the opaque of each attempt, before it is sent.
 
         Raises:
             NoLeader, RequestFailed, BrokerRefused, TopicNotFound: see each.
@@ -66,6 +70,8 @@ class LeaderCalls:
             address = find(route, queue.broker_name)
             if address is not None:
                 command = request(code, header_after(header, waited_ms).to_ext(), body)
+                if on_attempt is not None:
+                    on_attempt(address, command.opaque)
                 outcome = await self._request(address, command, left_ms, on_late)
                 failure = classify_outcome(address, outcome)
                 if failure is None and isinstance(outcome, RemotingCommand):

@@ -32,7 +32,7 @@ class LeaderCall:
     """
 
     __slots__ = (
-        "_address", "_code", "_deadline_ms", "_done", "_header", "_on_late", "_queue", "_sent",
+        "_address", "_code", "_deadline_ms", "_done", "_header", "_on_late", "_opaque", "_queue",
         "_start_ms", "_task", "_upstream", "_what",
     )  # fmt: skip
 
@@ -49,8 +49,7 @@ class LeaderCall:
         self._what, self._upstream, self._queue = what, upstream, queue
         self._code, self._header, self._deadline_ms, self._done = code, header, deadline_ms, done
         self._start_ms = mono_ms()
-        self._address = ""
-        self._sent: tuple[Connection, int] | None = None
+        self._address, self._opaque = "", 0
         self._task: asyncio.Task[None] | None = None
         self._on_late: Callable[[RemotingCommand], None] | None = None
 
@@ -65,7 +64,7 @@ class LeaderCall:
         command = request(self._code, self._header.to_ext())
         if keys := instance.transport.keys:
             keys.sign(command)
-        self._address, self._sent = address, (connection, command.opaque)
+        self._note_attempt(address, command.opaque)
         encoded = frame.EncodedRequest(command.opaque, self._code, frame.encode(command))
         left_ms = max(self._deadline_ms - self._start_ms, 1)
         connection.call_encoded(encoded, left_ms, self._replied, reads_fields=True)
@@ -74,15 +73,18 @@ class LeaderCall:
         """Send no further attempt, and pass a reply that still arrives to `on_late`.
 
         Returns:
-            The connection and the opaque of the first attempt, if that waits for its reply.
+            The connection and the opaque of the last attempt, if that connection is open.
         """
         self._on_late = on_late
         if self._task is not None:
             self._task.cancel()
-        return self._sent
+        connection = self._upstream.instance.transport.peek(self._address)
+        return (connection, self._opaque) if connection else None
+
+    def _note_attempt(self, address: str, opaque: int) -> None:
+        self._address, self._opaque = address, opaque
 
     def _replied(self, outcome: RemotingCommand | Exception) -> None:
-        self._sent = None
         failure = classify_outcome(self._address, outcome)
         if failure is None and isinstance(outcome, RemotingCommand):
             (self._on_late or self._done)(outcome)
@@ -106,7 +108,13 @@ class LeaderCall:
                 await routes.wait_for_leader(queue.topic, queue.broker_name, self._left_ms())
             header = header_after(self._header, mono_ms() - self._start_ms)
             outcome: Outcome = await upstream.calls.ask(
-                self._what, queue, self._code, header, self._left_ms(), on_late=self._pass_late
+                self._what,
+                queue,
+                self._code,
+                header,
+                self._left_ms(),
+                on_late=self._pass_late,
+                on_attempt=self._note_attempt,
             )
         except ClientError as e:
             outcome = e

@@ -151,6 +151,18 @@ async def test_a_cancelled_receive_leaves_no_pop_that_would_take_a_message(tmp_p
         assert [got.system_properties.delivery_attempt for got in await receives[1]] == [1]
 
 
+async def test_a_cancelled_receive_also_ends_a_repeated_pop(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        held = partial((await join(endpoint, {"a": "T"})).requests.waiting_pops.held, "GT", "T", -1)
+        waiting = asyncio.ensure_future(endpoint.receive("T", client="a", wait_ms=9000))
+        (first,) = await until(held, what="a held pop")
+        first.connection.abort()
+        await until(lambda: [p for p in held() if p is not first], what="its repeat")
+        waiting.cancel()
+        await until(lambda: all(p is first for p in held()), 3, what="the end of the repeat")
+
+
 async def test_a_consumer_of_large_messages_pops_on_another_connection(tmp_path):
     async with Endpoint(tmp_path) as endpoint:
         for topic in "TU":
