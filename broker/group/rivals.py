@@ -12,7 +12,7 @@ from ledgermq.broker.services import BrokerService
 from ledgermq.dledger.errors import CallerError
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.dledger.server import LogServer
-from ledgermq.remoting.bodies.route import NODE, ROLE
+from ledgermq.remoting.bodies.route import NODE, ROLE, match_indexes
 
 
 def find_rival(
@@ -53,8 +53,12 @@ class RivalCheck(BrokerService):
             reason = "this node has --bootstrap"
         else:
             return
-        config = self._config
-        if rival := find_rival(config.dleger_self_id, members, await self._registrar.statuses()):
+        config, running = self._config, await self._registrar.statuses()
+        self_id = config.dleger_self_id
+        if log.core.is_copy and not log.config.bootstrap:
+            # The leader may have joined while this store was away.
+            members += (s[NODE] for s in running.values() if self_id in match_indexes(s))
+        if rival := find_rival(self_id, members, running):
             raise CallerError(
                 f"{reason}, but the group {config.broker_name} still works: {rival}. For a"
                 " rehearsal, set another namesrvAddr or brokerName. To replace that node or its"

@@ -1,9 +1,13 @@
 """Which running nodes keep a copied or restored store from starting."""
 
+from contextlib import nullcontext
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
-from ledgermq.broker.group.rivals import find_rival
-from ledgermq.remoting.bodies.route import NODE, ROLE
+from ledgermq.broker.group.rivals import RivalCheck, find_rival
+from ledgermq.dledger.errors import CallerError
+from ledgermq.remoting.bodies.route import MATCH_INDEXES, NODE, ROLE
 
 
 def running(**roles):
@@ -24,3 +28,25 @@ def running(**roles):
 )
 def test_only_a_working_group_is_a_rival(nodes, rival):
     assert find_rival("n0", ["n0", "n1", "n2"], nodes) == rival
+
+
+@pytest.mark.parametrize(
+    ("followers", "is_copy", "bootstrap", "starts"),
+    [
+        ("n0:-1 n1:9", True, False, True),
+        ("n1:9 n0:-1", True, False, True),
+        ("n1:9 an0:9", True, False, False),
+        ("n0:-1 n1:9", True, True, False),
+        ("n0:-1 n1:9", False, False, False),
+    ],
+)
+async def test_a_moved_store_may_follow_a_leader_that_joined_while_it_was_away(
+    followers, is_copy, bootstrap, starts
+):
+    log = Mock(replaces_old_stores=False)
+    log.members.now = ["n0", "n1", "n2"]
+    log.core.is_copy, log.core.is_restored, log.config.bootstrap = is_copy, not is_copy, bootstrap
+    leader = {"n3:10911": {NODE: "n3", ROLE: "LEADER", MATCH_INDEXES: followers}}
+    registrar = Mock(statuses=AsyncMock(return_value=leader))
+    with nullcontext() if starts else pytest.raises(CallerError, match="n3 leads it"):
+        await RivalCheck(Mock(dleger_self_id="n0"), log, registrar).prepare()
