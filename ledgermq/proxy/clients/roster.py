@@ -190,6 +190,10 @@ class Roster:
             entry.known_at |= entry.leaders
             beats = (self._send(consumer, entry.seat, address) for address in entry.leaders)
             is_done = all(await asyncio.gather(*beats))
+            if not entry.leaders:  # an election; a consumer that does not pop refreshes no route
+                for topic in filter(routes.cached, consumer.subscriptions):
+                    routes.refresh_in_background(topic)
+                    is_done = False
         except LedgerMQError as e:
             self._once.warning("gRPC consumers are not registered at the brokers yet: %s", e)
             is_done = False

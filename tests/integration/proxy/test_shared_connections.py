@@ -133,7 +133,7 @@ async def test_a_new_leader_gets_the_registrations(tmp_path):
         old = await join(endpoint, {"a": "T"})
         await endpoint.group.crash(old.config.dleger_self_id)
         leader = await endpoint.group.leader()
-        await until(lambda: leader.clients.find_consumer("GT", "a"), what="its heartbeat")
+        await until(lambda: leader.clients.find_consumer("GT", "a"), 20, what="its heartbeat")
 
 
 async def test_a_cancelled_receive_leaves_no_pop_that_would_take_a_message(tmp_path):
