@@ -56,7 +56,8 @@ class Greeting(NamedTuple):
         is_new: it asks to be filled and admitted.
         can_bind: its release binds a store before it admits it.
         version: term and index of its newest list.
-        stores: the voters' stores in that list, and its own if the list names it or its original.
+        stores: the voters' stores in that list. If the list names this store or its original, also
+            as a learner, both are included.
         originals: the stores from which it was copied, until a committed list names it.
     """
 

@@ -105,7 +105,7 @@ def own_greeting(s: RaftState) -> Greeting:
     self_id, stores = s.config.self_id, s.binding.stores
     named = {stores[voter] for voter in s.config.voters if voter in stores}
     if stores.get(self_id) in {s.store, *s.originals}:
-        named.add(s.store)
+        named |= {s.store, stores[self_id]}
     is_new = s.standing is not Standing.MEMBER or is_displaced(s, self_id)
     version = s.binding.term, s.binding.index
     originals = s.originals if is_new else frozenset()

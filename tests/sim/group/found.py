@@ -86,4 +86,6 @@ FOUND = [
     Found(0x35, "after all stores had moved, the archive started a new generation"),
     Found(0xCF, "simulation: a restarted node was expected to know what its last process knew"),
     Found(0x1E4, "simulation: an admission after a torn write ended the excuse for older damage"),
+    Found(0x180, "the copy of a learner took its own group for another one"),
+    Found(0x13F, "a first layout overwrote a new retention time, so the default time applied"),
 ]
