@@ -1,8 +1,10 @@
-"""Changes the stored layouts of a broker group, one at a time."""
+"""Changes the stored layouts and the settings of topics, one edit of a topic at a time."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
+from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -18,6 +20,7 @@ from ledgermq.remoting.bodies.registration import TopicConfig
 # Clients of RocketMQ request their routes every 30 s, with a timeout of 3 s.
 SETTLE_MS = 33_000
 
+T = TypeVar("T")
 _Edit = Callable[[TopicConfig], TopicConfig]
 _Put = Callable[[TopicConfig], Awaitable[None]]
 _OLD_ROUTES_MS = 60_000
@@ -33,7 +36,7 @@ class LayoutStore:
     def __init__(self, node: BrokerNode, broker_name: str) -> None:
         self.broker_name = broker_name
         self._node = node
-        self._lock = asyncio.Lock()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._deleted_ms: dict[str, int] = {}
 
     def deleted(self, topic: str) -> None:
@@ -50,23 +53,30 @@ class LayoutStore:
 
     async def edit_topic(self, topic: str, edit: _Edit) -> TopicLayout:
         """Replace a topic's settings by the result of `edit`; return the layout."""
-        # If the caller is cancelled, the next edit must still wait for this one's commit.
-        task = asyncio.create_task(self._edit(topic, edit, self._node.put_topic))
+        return await self._in_turn(topic, partial(self._edit, topic, edit, self._node.put_topic))
+
+    async def _in_turn(self, topic: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Run an edit when the earlier ones of its topic are applied, also of cancelled callers."""
+
+        async def locked() -> T:
+            async with self._locks.setdefault(topic, asyncio.Lock()):
+                return await work()
+
+        task = asyncio.create_task(locked())
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         return await asyncio.shield(task)
 
     async def _edit(self, topic: str, edit: _Edit, put: _Put) -> TopicLayout:
         node = self._node
-        async with self._lock:
-            if error := node.refuse_topic(topic):
-                raise error
-            known = node.metadata.topics[topic]
-            edited = edit(known)
-            if edited is not known:
-                if edited.layout and not known.layout:
-                    node.require(Feature.LAYOUTS)
-                await put(edited)
-            return layouts.layout_of(edited)
+        if error := node.refuse_topic(topic):
+            raise error
+        known = node.metadata.topics[topic]
+        edited = edit(known)
+        if edited is not known:
+            if edited.layout and not known.layout:
+                node.require(Feature.LAYOUTS)
+            await put(edited)
+        return layouts.layout_of(edited)
 
     async def edit(self, topic: str, edit: Callable[[TopicLayout], TopicLayout]) -> TopicLayout:
         """Replace a topic's layout, if it has one, by the result of `edit`."""
@@ -81,6 +91,11 @@ class LayoutStore:
 
         `queues` are the write queues of all groups that get these settings, if that is known.
         """
+        await self._in_turn(settings.topic_name, partial(self._put_settings, settings, put, queues))
+
+    async def _put_settings(
+        self, settings: TopicConfig, put: _Put, queues: Mapping[str, int]
+    ) -> None:
         name = settings.topic_name
         deleted_ms = self._deleted_ms.get(name)
         is_again = deleted_ms is not None and mono_ms() - deleted_ms < _OLD_ROUTES_MS
@@ -101,7 +116,7 @@ class LayoutStore:
         def edit(topic: TopicConfig) -> TopicConfig:
             return _with_groups(layouts.with_settings(settings, topic), queues, is_current=True)
 
-        await asyncio.shield(self._edit(name, edit, put))
+        await self._edit(name, edit, put)
 
     async def add_groups(self, topic: str, queues: Mapping[str, int]) -> TopicLayout:
         """Add broker groups to a topic's layout without a cut; see `layouts.with_groups`."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.layout.store import LayoutStore
+from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import layouts
 from ledgermq.remoting.bodies.layout import Cut, LayoutChange, Phase, TopicLayout
 from tests.sim.invariants import ViolationError
@@ -18,6 +19,11 @@ if TYPE_CHECKING:
 _ME = "me"
 # A topic's name, the index of its creation, and the number of a cut.
 _CutKey = tuple[str, int | None, int]
+
+
+def layout_store(group: "Group", node: BrokerNode) -> LayoutStore:
+    """Return the store through which all edits of a node's topics go."""
+    return group.layouts.setdefault(node, LayoutStore(node, _ME))
 
 
 class Cuts:
@@ -50,7 +56,7 @@ class Cuts:
 
     async def change(self, replica: "GroupEngine", topic: str, queues: int) -> None:
         """Change the number of queues by a cut, or finish the change of an earlier leader."""
-        stored = self._group.layouts.setdefault(replica.node, LayoutStore(replica.node, _ME))
+        stored = layout_store(self._group, replica.node)
         created = replica.metadata.creation_index(topic)
         layout = stored.get(topic) or TopicLayout()
         change = LayoutChange(topic=topic, number=layout.number, queues=layout.queues)

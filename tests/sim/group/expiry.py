@@ -23,6 +23,7 @@ from tests.sim.invariants import require
 from tests.sim.world import MS
 
 from .broker import HOUR_MS
+from .cuts import layout_store
 from .knowledge import Written
 from .marks import Mark
 from .subscriptions import SUBSCRIPTIONS
@@ -80,9 +81,8 @@ class Expiry:
                 await node.change(TimedTopicPut(config=config))
 
             # As the request's handler does; otherwise it would undo a layout change in progress.
-            layouts = self._group.layouts.get(node)
             with suppress(PeerError):
-                await (layouts.put_settings(settings, put, {}) if layouts else put(settings))
+                await layout_store(self._group, node).put_settings(settings, put, {})
 
     # --- rules --------------------------------------------------------------------------------
 
