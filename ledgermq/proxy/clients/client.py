@@ -62,7 +62,7 @@ class Client(ABC):
         self.streams.remove(stream)
         self.update_registration()
 
-    def update_registration(self) -> None:  # noqa: B027 (a consumer's does not depend on these)
+    def update_registration(self) -> None:  # noqa: B027 (only producers need it)
         """Follow a change of the client's streams or rights."""
 
     @abstractmethod

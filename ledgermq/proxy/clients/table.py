@@ -70,7 +70,7 @@ class Clients:
         """
         if isinstance(known := self._get(identity, "", keys), Producer):
             return known
-        shared = self._make_room(keys)
+        shared = self._admit(keys)
         new = Producer(identity, self._config, self._tls, keys, self._producer_handlers)
         self._producers.add(new)
         return self._add(new, shared)
@@ -83,7 +83,7 @@ class Clients:
         """
         if isinstance(known := self._get(identity, group, keys), Consumer):
             return known
-        shared = self._make_room(keys)
+        shared = self._admit(keys)
         new = Consumer(identity, group, self._config, shared, self._renewal_queue)
         return self._add(new, shared)
 
@@ -111,8 +111,8 @@ class Clients:
         client.touch()
         return client
 
-    def _make_room(self, keys: Credentials | None) -> Shared:
-        """Return the connections for a new client."""
+    def _admit(self, keys: Credentials | None) -> Shared:
+        """Count a new client, and return the connections of its account."""
         if (count := len(self._shared_of)) >= self._config.max_clients:
             reason = (
                 f"this mqproxy serves {count} clients already; raise maxClients, or start another"
