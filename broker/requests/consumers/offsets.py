@@ -39,7 +39,7 @@ def query_offset(
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
     offset = broker.node.query_offset(group, topic, queue_id)
     if broker.node.stale_offsets.is_stale(Holder(group), topic, queue_id):
-        offset = broker.reader.min_offset(topic, queue_id)
+        offset = broker.reader.known_first_offset(topic, queue_id)
     elif offset is None and header.set_zero_if_not_found is not False:
         is_young = broker.reader.min_offset(topic, queue_id) <= 0
         if is_young and broker.reader.first_in_memory(topic, queue_id):

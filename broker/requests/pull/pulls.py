@@ -136,7 +136,7 @@ class Pull:
     def _run_marked(self, holder: Holder) -> Rest:
         """Return a consumer with a stale offset to the beginning, or record that it is there."""
         broker, topic, queue_id = self._broker, self._header.topic, self._header.queue_id
-        stale, first = broker.node.stale_offsets, broker.reader.min_offset(topic, queue_id)
+        stale, first = broker.node.stale_offsets, broker.reader.known_first_offset(topic, queue_id)
         is_stale = stale.is_stale(holder, topic, queue_id)
         if is_stale and self._offset > first:
             end = broker.reader.max_offset(topic, queue_id)

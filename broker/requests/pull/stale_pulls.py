@@ -77,4 +77,5 @@ async def await_begin(broker: RequestContext, holder: Holder, topic: str, queue_
         is_marked = broker.node.stale_offsets.is_marked(holder, topic, queue_id)
         if not is_marked or broker.metadata.creation_index(topic) != created:
             return
-        broker.begin_queue(holder, topic, queue_id, broker.reader.min_offset(topic, queue_id))
+        first = broker.reader.known_first_offset(topic, queue_id)
+        broker.begin_queue(holder, topic, queue_id, first)

@@ -73,7 +73,7 @@ EARLY = [
 BEFORE_MOVES = [
     *EARLY,
     Found(0x6B5D, "two nodes that a candidate needed stood at the same moment"),
-    Found(0x37F, "each copy of a half message restarted the wait for its check"),
+    Found(0x37F, "copies of a half message delayed its check; a stale offset skipped the archive"),
     Found(0x254, "after a bootstrap the leader had no second clock, and stored its wrong time"),
     Found(0x284, "the same, in another run"),
     Found(0x42A, "a node without a member list took a former machine for a member that had moved"),

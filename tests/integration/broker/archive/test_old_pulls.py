@@ -405,3 +405,21 @@ async def test_readers_that_overflow_the_cache_do_not_download_a_run_for_each_pu
                 command = pull_request("T", offset, queue_id=queue_id, max_msg_nums=1)
                 assert numbers(decode_records((await group.ask(app, command)).body)) == [offset]
         assert group.store.got_bytes - before < 4 * len(queues) * count * size
+
+
+async def test_a_consumer_that_outlived_its_topic_begins_in_the_archive(tmp_path: Path) -> None:
+    queue = {"consumerGroup": "CG", "topic": "T", "queueId": "0"}
+    async with archived(tmp_path) as group:
+        await group.fill("T", 3)
+        app = await group.leader()
+        commit = request(Code.UPDATE_CONSUMER_OFFSET, queue | {"commitOffset": "2"})
+        assert (await group.ask(app, commit)).code == 0
+        await group.delete_topic("T")
+        await group.create_topic("T")
+        await group.fill("T", 40)
+        await group.archive()
+        assert app.reader.min_offset("T", 0) == 40
+        start = await group.ask(app, request(Code.QUERY_CONSUMER_OFFSET, queue))
+        moved = await group.ask(app, pull_request("T", 2))
+        assert (start.ext["offset"], moved.ext["nextBeginOffset"]) == ("0", "0")
+        assert numbers(await group.read(app)) == list(range(40))
