@@ -29,7 +29,7 @@ SECRETS = ["one", "one", "one", "zwö" * 30]
 REMOTES = ["10.0.0.1:5", "10.0.0.2:5"]
 TOPICS = ["a", "a", "a", "ab", "", "%RETRY%g", "%RETRY%g_a", TRACE_TOPIC]
 RESOURCES = ["*", "*", "Topic:a", "Topic:a*", "Group:g", "Group:h"]
-BATCHED = [310, 310, 320, 11, 11, 361, 200_051, 15]
+BATCHED = [310, 310, 320, 11, 11, 361, 200_050, 200_051, 15]
 TEXTS = ["", "0", "K\x01v\x02", 'a"\\/<\n', "é键\U0001f600"]
 # Replacements that make a header invalid, or let two parsers read different fields.
 DAMAGE = [

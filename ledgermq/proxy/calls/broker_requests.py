@@ -9,9 +9,8 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.consumer.renewal import Held
-from ledgermq.proxy.clients.consumer import Consumer
+from ledgermq.proxy.clients.consumer import Consumer, ConsumerHandlers
 from ledgermq.proxy.clients.producer import Producer, ProducerHandlers
-from ledgermq.proxy.clients.roster import ConsumerHandlers
 from ledgermq.proxy.messages import delivered
 from ledgermq.proxy.receipts import Receipt
 from ledgermq.proxy.schema import pb

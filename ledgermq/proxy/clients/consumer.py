@@ -1,7 +1,7 @@
 """A gRPC consumer: its subscriptions, and the messages that it is handling."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from ledgermq.base.clock import mono_ms, wall_ms
@@ -12,6 +12,8 @@ from ledgermq.client.routing.instance import Identity
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.receipts import RELEASE_MS, longest_renewal_ms, new_renewals, renew_last
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.connection import Connection, HandlerResult
 
 from .client import Client, End, check_topic_count
 from .shared import Shared
@@ -22,6 +24,9 @@ log = get_logger(__name__)
 _MISSED_HEARTBEAT_MS: Final = (15_000, 35_000)
 # The number of messages that the warning about a vanished consumer names.
 _MAX_NAMED: Final = 8
+
+# The handlers for brokers' requests to a consumer, by request code.
+ConsumerHandlers = Mapping[int, Callable[["Consumer", Connection, RemotingCommand], HandlerResult]]
 
 
 class Consumer(Client):
@@ -47,6 +52,7 @@ class Consumer(Client):
         config: ProxyConfig,
         shared: Shared,
         renewal_queue: RenewalQueue,
+        handlers: ConsumerHandlers,
     ) -> None:
         super().__init__(identity, group, shared.keys)
         self.shared = shared
@@ -59,6 +65,11 @@ class Consumer(Client):
         self._last_renewal_ms = longest_renewal_ms(config)
         self.on_close: set[Callable[[], None]] = set()
         self.is_closed = False
+        self._handlers = handlers
+
+    def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
+        """Handle a broker's request."""
+        return self._handlers[command.code](self, connection, command)
 
     def is_alive(self) -> bool:
         """Whether its heartbeats arrive; a client without a connection may still be working."""

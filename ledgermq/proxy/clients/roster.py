@@ -6,11 +6,10 @@ carry only heartbeats and the brokers' requests. One task serves all members.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError
@@ -20,6 +19,7 @@ from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import cancel_all, wait_up_to
 from ledgermq.client.errors import TopicNotFound
 from ledgermq.client.routing.instance import HEARTBEAT_S
+from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.client import RemotingClient
@@ -28,9 +28,6 @@ from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.headers.client import UnregisterClientRequest
 from ledgermq.remoting.registry import ProcessorRegistry
-
-if TYPE_CHECKING:
-    from .consumer import Consumer
 
 log = get_logger(__name__)
 
@@ -43,8 +40,17 @@ _UNREGISTER_MS: Final = 1000
 # Heartbeats that start in one pass; so a failover or a restart delays no pop for long.
 _MAX_STARTS: Final = 32
 
-# The handlers for brokers' requests to a consumer, by request code.
-ConsumerHandlers = Mapping[int, Callable[["Consumer", Connection, RemotingCommand], HandlerResult]]
+
+class Member(Protocol):
+    """A consumer, as the brokers know it."""
+
+    id: str
+    language: str
+    group: str
+    subscriptions: dict[str, Subscription]
+
+    def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
+        """Handle a broker's request."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,7 +58,7 @@ class _Seat:
     """One connection to each leader, with at most one member of each consumer group."""
 
     client: RemotingClient
-    members: dict[str, "Consumer"]
+    members: dict[str, Member]
 
 
 @dataclass(slots=True)
@@ -75,20 +81,19 @@ class _Entry:
 class Roster:
     """The consumers of one account; `upstream` has the routes of their topics."""
 
-    def __init__(
-        self, upstream: Upstream, tls: ClientTls | None, handlers: ConsumerHandlers
-    ) -> None:
+    def __init__(self, upstream: Upstream, tls: ClientTls | None, codes: Collection[int]) -> None:
+        """`codes`: the requests of brokers that the members serve."""
         self._upstream = upstream
         self._tls = tls
-        self._handlers = handlers
+        self._codes = codes
         self._seats: list[_Seat] = []
-        self._entries: dict[Consumer, _Entry] = {}
+        self._entries: dict[Member, _Entry] = {}
         self._has_new_routes = False
         self._changed = asyncio.Event()
         self._once = LogOnce(log, again_ms=60_000)
         self._task: asyncio.Task[None] | None = None
 
-    def register(self, consumer: "Consumer") -> None:
+    def register(self, consumer: Member) -> None:
         """Send a consumer's subscriptions to the leaders soon, and repeat that."""
         if consumer not in self._entries:
             free = (seat for seat in self._seats if consumer.group not in seat.members)
@@ -104,7 +109,7 @@ class Roster:
         self._has_new_routes = True
         self._changed.set()
 
-    async def unregister(self, consumer: "Consumer") -> None:
+    async def unregister(self, consumer: Member) -> None:
         """Remove a consumer at the brokers that can be reached."""
         entry = self._entries.pop(consumer, None)
         if entry is None:
@@ -132,12 +137,12 @@ class Roster:
         await cancel_all(self._task)
 
     def _add_seat(self) -> _Seat:
-        members: dict[str, Consumer] = {}
+        members: dict[str, Member] = {}
 
-        def serve(code: int, connection: Connection, command: RemotingCommand) -> HandlerResult:
+        def serve(connection: Connection, command: RemotingCommand) -> HandlerResult:
             group = command.ext.get("consumerGroup", "")
             if group in members:
-                return self._handlers[code](members[group], connection, command)
+                return members[group].serve(connection, command)
             refusal = response(ResponseCode.SYSTEM_ERROR, f"no client of group {group} is here")
             return None if command.is_oneway else refusal
 
@@ -148,8 +153,8 @@ class Roster:
             self._changed.set()
 
         registry, keys = ProcessorRegistry(), self._upstream.instance.transport.keys
-        for code in self._handlers:
-            registry.add(code, partial(serve, code))
+        for code in self._codes:
+            registry.add(code, serve)
         sign = keys.sign if keys else None
         client = RemotingClient(registry, on_close=on_close, tls=self._tls, sign=sign)
         self._seats.append(seat := _Seat(client, members))
@@ -175,11 +180,11 @@ class Roster:
         if len(due) > _MAX_STARTS:
             self._changed.set()
 
-    def _leaders_of(self, consumer: "Consumer") -> set[str]:
+    def _leaders_of(self, consumer: Member) -> set[str]:
         routes = filter(None, map(self._upstream.instance.routes.cached, consumer.subscriptions))
         return {address for route in routes for address in route.addresses(masters_only=True)}
 
-    async def _beat(self, consumer: "Consumer", entry: _Entry) -> None:
+    async def _beat(self, consumer: Member, entry: _Entry) -> None:
         try:
             await self._upstream.open(_TIMEOUT_MS)
             routes = self._upstream.instance.routes
@@ -204,7 +209,7 @@ class Roster:
         elif not entry.due_ms:
             self._changed.set()
 
-    async def _send(self, consumer: "Consumer", seat: _Seat, address: str) -> bool:
+    async def _send(self, consumer: Member, seat: _Seat, address: str) -> bool:
         """Send a heartbeat; return whether the broker has accepted it."""
         data = ConsumerData(
             group_name=consumer.group,

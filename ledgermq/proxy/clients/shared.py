@@ -4,7 +4,7 @@ mqproxy signs each request with the keys of the account, so brokers check each c
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -19,7 +19,7 @@ from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.credentials import Credentials
 
-from .roster import ConsumerHandlers, Roster
+from .roster import Roster
 
 # A larger request of a producer uses the client's own connection. On a shared one it would delay
 # other clients, and a broker would close that connection if the request exceeded its limits.
@@ -50,7 +50,7 @@ class Shared:
         config: ProxyConfig,
         tls: ClientTls | None,
         keys: Credentials | None,
-        handlers: ConsumerHandlers,
+        consumer_codes: Collection[int],
         on_route: Callable[[TopicRoute], None],
     ) -> None:
         def follow(route: TopicRoute) -> None:
@@ -69,7 +69,7 @@ class Shared:
         self.upstream = Upstream(connect(on_route=follow))
         # With an identity it has connections of its own.
         self.bulk = Upstream(connect(identity=Identity("mqproxy", "PYTHON")))
-        self.roster = Roster(self.upstream, tls, handlers)
+        self.roster = Roster(self.upstream, tls, consumer_codes)
         self.has_failed = False
         self.users = self.cancelled_ms = 0
         self.jobs = Tasks()

@@ -17,9 +17,8 @@ from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.credentials import Credentials
 
 from .client import Client, End
-from .consumer import Consumer
+from .consumer import Consumer, ConsumerHandlers
 from .producer import Producer, ProducerHandlers
-from .roster import ConsumerHandlers
 from .shared import MAX_SHARED_REQUEST_BYTES, Shared
 
 log = get_logger(__name__)
@@ -84,7 +83,9 @@ class Clients:
         if isinstance(known := self._get(identity, group, keys), Consumer):
             return known
         shared = self._admit(keys)
-        new = Consumer(identity, group, self._config, shared, self._renewal_queue)
+        new = Consumer(
+            identity, group, self._config, shared, self._renewal_queue, self._consumer_handlers
+        )
         return self._add(new, shared)
 
     def upstream_of_producer(
@@ -121,8 +122,8 @@ class Clients:
             raise Rejection(Code.TOO_MANY_REQUESTS, reason)
         shared = self._shared.get(keys)
         if shared is None or shared.has_failed:
-            handlers = self._consumer_handlers
-            shared = Shared(self._config, self._tls, keys, handlers, self._route_changed)
+            codes = self._consumer_handlers.keys()
+            shared = Shared(self._config, self._tls, keys, codes, self._route_changed)
             self._shared[keys] = shared
             self._open.add(shared)
         shared.users += 1
