@@ -94,6 +94,8 @@ cdef bint _add_own(const Field *message, list parts, config) except -1:
     cdef int64_t size = 0
     while p != end:
         p = read_field(p, end, &field)
+        if p == NULL:
+            return False
         if field.number != USER_PROPERTIES:
             continue
         if not _read(&field, TEXTS, 3, pair) or len(names) >= config.user_property_max_num:
@@ -115,6 +117,8 @@ cdef str _keys(const Field *system):
     cdef list keys = []
     while p != end:
         p = read_field(p, end, &field)
+        if p == NULL:
+            return None
         if field.number == KEYS and field.value:
             keys.append(_name(&field))
     return None if None in keys else " ".join(keys)
