@@ -16,6 +16,7 @@ from sortedcontainers import SortedKeyList
 from ledgermq.base.errors import PeerError
 from ledgermq.remoting.codes import ResponseCode
 
+from .keys.rows import RowChanges
 from .ordered_leases import OrderedLease
 
 # Source: maxInvisibleTimeMills of RocketMQ's proxy.
@@ -58,6 +59,8 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
             field and count every redelivery; 0.3.0 does so for a lease.
         former: start and pop time of the handle that the message had before a change of its
             invisible time. Older nodes skip this field, and ignore acks with that handle.
+        rows: for a group that is ordered by key; set only by `rows_note`. Older nodes skip this
+            field, and continue at the group's offset.
     """
 
     handle: Handle
@@ -68,6 +71,7 @@ class Popped(msgspec.Struct, array_like=True, tag="popped", eq=False):
     lease: OrderedLease | None = None
     failed: bool = True
     former: tuple[int, int] | None = None
+    rows: RowChanges | None = None
 
     def visible_ms(self, now_ms: int) -> int:
         """Return when the messages are redelivered, ms since 1970.
@@ -97,6 +101,11 @@ def lease_key(queue: GroupQueue) -> Handle:
 def lease_note(queue: GroupQueue, lease: OrderedLease, *, failed: bool) -> Popped:
     """Return the note of a new or changed lease; it replaces the queue's previous note."""
     return Popped(lease_key(queue), lease.visible_ms, [], _NO_POSITION, lease=lease, failed=failed)
+
+
+def rows_note(queue: GroupQueue, changes: RowChanges) -> Popped:
+    """Return the note that changes the rows of a queue; it makes no message invisible."""
+    return Popped(Handle(queue, -2, 0), 0, [], _NO_POSITION, rows=changes)
 
 
 @dataclass(slots=True, eq=False)
@@ -151,6 +160,11 @@ class InvisibleTable:
         """Return a handle that no invisible message has, with the earliest time from now on."""
         handles = (Handle(queue, start, pop_ms) for pop_ms in count(now_ms))
         return next(handle for handle in handles if handle not in self._pops)
+
+    @property
+    def size(self) -> int:
+        """The number of pops and leases."""
+        return len(self._pops)
 
     def count(self, queue: GroupQueue) -> int:
         """Number of messages of a queue that are invisible to the group."""

@@ -25,7 +25,7 @@ from .invisible import Invisible, InvisibleTable, Note, Popped
 
 _QUEUE: Final = (POP_TOPIC, 0)
 _NO_HOST: Final = bytes(8)
-# Limits of one append.
+# Limits of one append; each row of a key counts as a note.
 _MAX_NOTES: Final = 1000
 _MAX_COPY_BYTES: Final = 1 << 20
 # Attempts to append while the broker is busy, and the pause between them.
@@ -33,8 +33,18 @@ _TRIES, _PAUSE_S = 20, 0.05
 # So long, and up to this many notes, writes that are not urgent wait for another write of the log.
 _LINGER_S, _MAX_LINGERING = 0.004, 32
 
+# `old_pos` knows the position of every so many notes.
+_MARK_EVERY, _MAX_MARKS = 500, 4096
+
 _encoder: Final = msgspec.json.Encoder()
 _decoder: Final = msgspec.json.Decoder(list[Note])
+
+
+class NotePlace(NamedTuple):
+    """The queue offset and the log position of a message with notes."""
+
+    offset: int
+    pos: int
 
 
 class _Write(NamedTuple):
@@ -59,16 +69,24 @@ class _Append(NamedTuple):
         offset: queue offset of the message with their notes.
         needed: queue offset of the oldest note that a new leader needs after that commit; None if
             other writes were left waiting.
+        weight: the number of their notes and rows.
     """
 
     writes: list[_Write]
     offset: int
     needed: int | None
+    weight: int
 
 
 def read_notes(message: OutgoingRecord) -> list[Note]:
     """Decode the notes in a message of `POP_TOPIC`."""
     return _decoder.decode(message.body)
+
+
+def _weight(notes: Sequence[Note]) -> int:
+    """Return the number of notes; the rows of a note, which is alone in its write, count too."""
+    first = notes[0] if notes else None
+    return len(first.rows.rows) or 1 if isinstance(first, Popped) and first.rows else len(notes)
 
 
 class PopNotes:
@@ -77,6 +95,7 @@ class PopNotes:
     Attributes:
         waiting: the writes that no append has taken yet.
         uncommitted: the number of these writes and of those that wait for their commit.
+        oldest_rows: returns the queue offset of the oldest note that the rows of keys need.
     """
 
     def __init__(
@@ -112,6 +131,10 @@ class PopNotes:
         self._is_open = False
         self.waiting: list[_Write] = []
         self.uncommitted = 0
+        self.oldest_rows: Callable[[], int | None] = lambda: None
+        # The number of committed notes; and some earlier numbers, each with its log position.
+        self._total = 0
+        self._marks: deque[tuple[int, int]] = deque(maxlen=_MAX_MARKS)
         # The appends since `open` that wait for their commit, the oldest first.
         self._running: deque[_Append] = deque()
         self._pause = asyncio.Lock()
@@ -193,7 +216,7 @@ class PopNotes:
         self._linger, self._is_urgent = None, False
         if not self.waiting or self._retry is not None or self._pause.locked():
             return
-        writes = self._next_writes()
+        writes, weight = self._next_writes()
         copies = [copy for write in writes for copy in write.copies]
         notes = _encoder.encode([note for write in writes for note in write.notes])
         record = OutgoingRecord(*_QUEUE, notes, b"", 0, 0, self._now_ms(), _NO_HOST)
@@ -215,7 +238,7 @@ class PopNotes:
             self._append_after(0)
         elif needed is None:
             needed = self._running[0].offset if self._running else place.queue_offset
-        self._running.append(_Append(writes, place.queue_offset, needed))
+        self._running.append(_Append(writes, place.queue_offset, needed, weight))
 
     def _append_after(self, pause_s: float) -> None:
         def again() -> None:
@@ -224,16 +247,17 @@ class PopNotes:
 
         self._retry = asyncio.get_running_loop().call_later(pause_s, again)
 
-    def _next_writes(self) -> list[_Write]:
+    def _next_writes(self) -> tuple[list[_Write], int]:
+        """Return the writes of the next append, and their weight."""
         size = notes = count = 0
         for write in self.waiting[:_MAX_NOTES]:
             if write.copies:
                 size += sum(len(copy.body) for copy in write.copies)
-            notes += len(write.notes)
-            if count and (size > _MAX_COPY_BYTES or notes > _MAX_NOTES):
+            more = _weight(write.notes)
+            if count and (size > _MAX_COPY_BYTES or notes + more > _MAX_NOTES):
                 break
-            count += 1
-        return self.waiting[:count]
+            count, notes = count + 1, notes + more
+        return self.waiting[:count], notes
 
     def _appended(self, writes: list[_Write], outcome: AppendResult | PeerError) -> None:
         """Report the outcome of an append. After `close`, only the log tells which notes count."""
@@ -247,7 +271,8 @@ class PopNotes:
             settle(write.on_done, error)
 
     def _apply(self, append: _Append, pos: int) -> None:
-        writes, offset, needed = append
+        writes, offset, needed, weight = append
+        self._count(weight, pos)
         self.uncommitted -= len(writes)
         for invisible in [i for write in writes for i in write.again]:
             self._invisible.move_note(invisible, offset, pos)
@@ -256,12 +281,32 @@ class PopNotes:
         if not self.uncommitted:
             self.store_progress()
         elif needed is not None:
-            self._queues.store(_QUEUE, needed)
+            self._store(needed)
+
+    def _count(self, weight: int, pos: int) -> None:
+        self._total += weight
+        if not self._marks or self._total - self._marks[-1][0] >= _MARK_EVERY:
+            self._marks.append((self._total, pos))
+
+    def old_pos(self, behind: int) -> int:
+        """Return a log position that more than `behind` notes follow; 0 if none is known."""
+        marks = self._marks
+        while len(marks) > 1 and self._total - marks[1][0] > behind:
+            marks.popleft()
+        return marks[0][1] if marks and self._total - marks[0][0] > behind else 0
+
+    def end(self) -> NotePlace:
+        """Return a place at or before all notes that are not committed yet."""
+        return NotePlace(self._reader.max_offset(*_QUEUE), self._queues.end_pos())
 
     def store_progress(self) -> None:
         """Store the offset of the oldest note that is needed; all writes must be committed."""
         oldest = self._invisible.oldest_note
-        self._queues.store(_QUEUE, self._reader.max_offset(*_QUEUE) if oldest is None else oldest)
+        self._store(self._reader.max_offset(*_QUEUE) if oldest is None else oldest)
+
+    def _store(self, needed: int) -> None:
+        of_rows = self.oldest_rows()
+        self._queues.store(_QUEUE, needed if of_rows is None else min(needed, of_rows))
 
     async def write_again(self, pos: int) -> None:
         """Rewrite the notes before a log position, so that a new leader has less to read."""
@@ -275,8 +320,10 @@ class PopNotes:
     async def read(self) -> AsyncIterator[tuple[Note, int, int]]:
         """Yield the notes from the oldest needed one on, with queue offset and log position."""
         offset = max(self._queues.offset(_QUEUE), self._reader.min_offset(*_QUEUE))
+        self._marks.clear()
         while messages := await self._queues.read(_QUEUE, offset):
             for stored in messages:
                 for note in read_notes(stored.message):
+                    self._count(_weight((note,)), stored.pos)
                     yield note, stored.offset, stored.pos
             offset = messages[-1].offset + 1

@@ -5,7 +5,7 @@ another note. The table of invisible messages is in memory. A new leader rebuild
 starting at the oldest one that is still needed, so a failover loses no message.
 
 `redelivery.py` handles messages whose invisible time has expired. Messages of an ordered pop also
-have notes, but stay in their queue: see `ordered_leases.py`.
+have notes, but stay in their queue: see `ordered_leases.py` and `keys/`.
 """
 
 import asyncio
@@ -36,16 +36,17 @@ from .invisible import (
     lease_key,
     lease_note,
 )
+from .keys.leases import Ack, KeyLeases
 from .leader_service import LeaderService
 from .ordered_leases import OrderedLease, next_lease
-from .pop_notes import PopNotes
+from .pop_notes import NotePlace, PopNotes
 from .pop_offsets import PopOffsets
 from .redelivery import Redelivery
 
 _COUNTED_POS: Final = (POP_GROUP, POP_TOPIC, topics.LOG_POSITION_ID)
 _MAX_WRITES: Final = 10_000
 # A note this far from the end of the log is rewritten, so a new leader never has much to read.
-_OLD_BYTES: Final = 128 << 20
+_OLD_BYTES, _OLD_NOTES = 128 << 20, 2000
 _ROUND_MS: Final = 1000
 # How long `moving` waits for the end of a lease, and its polling interval.
 _LEASE_WAIT_S, _LEASE_POLL_S = 10.0, 0.05
@@ -60,6 +61,7 @@ class PoppedMessages(LeaderService):
     """The popped messages of one broker; serves requests on the ready leader, or on a master.
 
     Attributes:
+        keys: the leases of consumer groups that are ordered by key.
         on_lease_end: called when ordered pops of a consumer group may read a queue again.
         has_held_pop: returns whether a consumer group waits for new messages of a queue's topic.
         before_append: may pop and acknowledge before the notes of a loop iteration are appended.
@@ -117,6 +119,8 @@ class PoppedMessages(LeaderService):
             on_failure=self._interrupt,
             flush_soon=node.pending.flush_soon,
         )
+        self.keys = KeyLeases(self._notes, self._offsets, self.now_ms)
+        self._notes.oldest_rows = self.keys.oldest_note
         node.pending.before_write, node.pending.on_drop = self._append_notes, self._dropped
         self._redelivery = Redelivery(
             node, queues, self._invisible, self._notes, self._lease_ended, self._is_archived
@@ -144,6 +148,7 @@ class PoppedMessages(LeaderService):
         self.interruptions += 1
         self._is_ready.clear()
         self._offsets.drop_pending()
+        self.keys.clear()
         self._notes.close(reason)
 
     async def store_again(self, pos: int) -> None:
@@ -162,6 +167,7 @@ class PoppedMessages(LeaderService):
                 await self._redelivery.redeliver(local, reserve=True)
             if self._invisible.stored_before(pos):
                 await self._notes.write_again(pos)
+            await self.keys.write_again(pos)
             await self._settled()  # the copies of a concurrent round
         finally:
             self._removal_pos = 0
@@ -169,7 +175,7 @@ class PoppedMessages(LeaderService):
     async def first_offsets(self) -> list[tuple[GroupQueue, int]]:
         """Return the first offset of each pop and lease that is not acknowledged."""
         await self._settled()  # messages are not in the table while their note is pending
-        found = self._invisible.first_offsets()
+        found = [*self._invisible.first_offsets(), *self.keys.first_offsets()]
         await self._settled()  # the acks and copies of the messages that have left the table
         return found
 
@@ -192,6 +198,7 @@ class PoppedMessages(LeaderService):
             self._known_steps = self._steps.count
             self._round_ms += step_ms
             self._invisible.clock_set(step_ms)
+            self.keys.clock_set(step_ms)
             for queue, lease in list(self._leases.items()):
                 self._change_lease(queue, lease.clock_set(step_ms))
         return now_ms
@@ -357,13 +364,14 @@ class PoppedMessages(LeaderService):
 
     # --- acks ---------------------------------------------------------------------------------
 
-    def acknowledge(
-        self, acks: Collection[tuple[Handle, Collection[int]]], on_done: OnWritten
-    ) -> None:
+    def acknowledge(self, acks: Collection[Ack], on_done: OnWritten) -> None:
         """Acknowledge messages by their offsets; ignore those whose invisible time has expired."""
         if not self._is_ready.is_set():
             on_done(not_leader())
             return
+        count = len(acks)
+        if self.keys.size:
+            acks = self.keys.acknowledge(acks)
         ended = [self._end(handle, offsets) for handle, offsets in acks]
         ended += [
             self._invisible.end(successor, [offset])
@@ -374,7 +382,7 @@ class PoppedMessages(LeaderService):
         notes = [note for note in ended if note is not None]
         # Append even without notes. Only a commit proves that no later leader has made the pop,
         # and that the first of two equal acks is as durable as the second one claims.
-        may_linger = len(notes) == len(acks) and all(map(self._delays_nothing, notes))
+        may_linger = len(notes) == count and all(map(self._delays_nothing, notes))
         self._notes.write(notes, self._node.confirming(on_done), may_linger=may_linger)
         # The note of the next lease follows these in the log, so it need not wait for their commit.
         for note in notes:
@@ -401,7 +409,7 @@ class PoppedMessages(LeaderService):
 
     def has_failed(self, handle: Handle, offset: int) -> bool:
         """Whether a message's redelivery counts as a retry; if ordered, whether it has failed."""
-        if (lease := self._lease_of(handle)) is not None:
+        if (lease := self.keys.lease_of(handle, offset) or self._lease_of(handle)) is not None:
             return lease.has_failed  # a leader of 0.3.0 sets `Popped.failed` for every lease
         invisible = self._invisible.get(self._invisible.successor(handle, offset) or handle)
         return invisible is not None and invisible.note.failed
@@ -417,6 +425,10 @@ class PoppedMessages(LeaderService):
             The pop time (ms since 1970) and the invisible time of the message's new handle. None:
             the message is no longer invisible.
         """
+        if self.keys.lease_of(handle, offset) is not None:
+            visible_ms = self.now_ms() + invisible_ms
+            await self.keys.prolong(handle, offset, visible_ms, failed=failed)
+            return handle.pop_ms, visible_ms - handle.pop_ms
         lease = self._lease_of(handle)
         if lease is not None and offset in lease.waiting:
             changed = lease.prolonged(offset, self.now_ms() + invisible_ms, failed=failed)
@@ -457,16 +469,25 @@ class PoppedMessages(LeaderService):
         So all offsets are flushed first, with the log position up to which they include the notes.
         Notes that are not appended yet no longer advance these offsets.
         """
-        while self._tasks:
+        async with self.without_rows(concerns):
+            while self._tasks:
+                await self.ready()
+                if not any(map(concerns, self._offsets.unflushed)):
+                    break
+                async with self._notes.paused():
+                    if self._is_ready.is_set():
+                        self._overrule(set(filter(concerns, self._offsets.unflushed)))
+                        yield
+                        return
+            yield
+
+    @asynccontextmanager
+    async def without_rows(self, concerns: Callable[[GroupQueue], bool]) -> AsyncIterator[None]:
+        """A context in which the selected queues have no rows of keys; see `KeyLeases.dropping`."""
+        if self._tasks:
             await self.ready()
-            if not any(map(concerns, self._offsets.unflushed)):
-                break
-            async with self._notes.paused():
-                if self._is_ready.is_set():
-                    self._overrule({queue for queue in self._offsets.unflushed if concerns(queue)})
-                    yield
-                    return
-        yield
+        async with self.keys.dropping(concerns):
+            yield
 
     def _overrule(self, queues: Collection[GroupQueue]) -> None:
         for write in self._notes.waiting:
@@ -509,7 +530,8 @@ class PoppedMessages(LeaderService):
     def _schedule_round(self) -> None:
         """Start a round now if an invisible time expires before the next one."""
         next_ms = self._invisible.next_ms
-        if next_ms is not None and next_ms < self._round_ms:
+        is_due = next_ms is not None and next_ms < self._round_ms
+        if is_due or (self.keys.size and self._round_ms == math.inf):
             self._changed.set()
 
     async def _recover(self) -> None:
@@ -518,6 +540,7 @@ class PoppedMessages(LeaderService):
         self._invisible.clear()
         self._leases.clear()
         self._without_failure.clear()
+        self.keys.clear()
         counted_pos = self._node.metadata.offset(*_COUNTED_POS) or 0
         moved: dict[GroupQueue, int] = {}
         async for note, offset, pos in self._notes.read():
@@ -527,10 +550,14 @@ class PoppedMessages(LeaderService):
             if note.lease is not None:
                 note.lease = note.lease.taken_over(self.now_ms())
                 self._change_lease(note.handle.queue, note.lease, failed=note.failed)
-            self._invisible.add(note, offset, pos, self.now_ms())
+            if note.rows is not None:
+                self.keys.replay(note.handle.queue, note.rows, NotePlace(offset, pos))
+            else:
+                self._invisible.add(note, offset, pos, self.now_ms())
             if note.following is not None and pos >= counted_pos:
                 moved[note.handle.queue] = note.following
         self._offsets.recover(moved)
+        await self.keys.recover()
         if moved:
             self._notes.store_progress()
         self._notes.open()
@@ -539,7 +566,20 @@ class PoppedMessages(LeaderService):
         """Redeliver the expired messages, then wait until the next invisible time expires."""
         self._changed.clear()
         await self._redelivery.redeliver(self._invisible.due(self.now_ms()))
-        await self._notes.write_again(self._queues.end_pos() - _OLD_BYTES)
+        old_pos = self._old_pos()
+        await self._notes.write_again(old_pos)
+        await self.keys.write_again(old_pos)
+        self.keys.wake_full()
         now_ms, next_ms = self.now_ms(), self._invisible.next_ms
+        if next_ms is None and self.keys.size:
+            next_ms = now_ms + _ROUND_MS
         self._round_ms = math.inf if next_ms is None else min(next_ms, now_ms + _ROUND_MS)
         await self._wait_for_change(None if next_ms is None else self._round_ms - now_ms)
+
+    def _old_pos(self) -> int:
+        """Return the log position before which notes are rewritten.
+
+        The distance grows with the state, so that rewriting is a small part of all notes.
+        """
+        behind = _OLD_NOTES + 2 * self.keys.size + 4 * (self._invisible.size + len(self._invisible))
+        return max(self._queues.end_pos() - _OLD_BYTES, self._notes.old_pos(behind))

@@ -44,6 +44,7 @@ class DeliveryServices(BrokerService):
         rules: decide where delayed messages wait.
         delayed: delivers delayed messages.
         transactions: ends transactions.
+        pop_queues: reads queues, and appends pop notes.
         popped: tracks and redelivers popped messages.
         all: these services, and the one that takes over a Java broker's pops.
     """
@@ -88,7 +89,7 @@ class DeliveryServices(BrokerService):
             hold=self.rules.hold,
             send_check=send_check,
         )
-        pop_queues = queues(POP_GROUP, POP_TOPIC)
+        self.pop_queues = pop_queues = queues(POP_GROUP, POP_TOPIC)
         self.popped = PoppedMessages(
             node,
             pop_queues,

@@ -116,6 +116,7 @@ class RequestContext(BrokerService):
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
         delivery.popped.on_lease_end = self._lease_ended
+        delivery.popped.keys.on_ready = lambda queue, _keys: self._lease_ended(queue)
         delivery.popped.has_held_pop = self.waiting_pops.holds_any_queue
 
     def has_expired(self, record: bytes) -> bool:

@@ -4,7 +4,12 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ledgermq.base.errors import PeerError, shortened
-from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
+from ledgermq.remoting.bodies.group import (
+    BY_KEY,
+    ORDER_BY,
+    PRIORITY_FACTOR,
+    SubscriptionGroupConfig,
+)
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
     MESSAGE_TYPE,
@@ -114,8 +119,10 @@ def _topic_problem(name: str, value: str) -> str | None:
 
 
 def _group_problem(name: str, value: str) -> str | None:
+    if name == ORDER_BY:
+        return None if value in {BY_KEY, "queue"} else f"use {BY_KEY} or queue"
     if name != PRIORITY_FACTOR:
-        return f"a consumer group has no such attribute, only {PRIORITY_FACTOR}"
+        return f"a consumer group has no such attribute, only {ORDER_BY} and {PRIORITY_FACTOR}"
     is_valid = _is_number_up_to(value, _MAX_FACTOR)
     return None if is_valid else f"use a whole number from 0 to {_MAX_FACTOR}"
 

@@ -16,7 +16,7 @@ from ledgermq.dledger.rpc.greetings import STORES_WORD
 from ledgermq.remoting.codes import ResponseCode
 
 from .metadata import Metadata
-from .topics import is_retry
+from .topics import KEYS_USED, is_retry
 
 # Member id -> the words that the member has announced; None while it is not connected. An earlier
 # announcement does not count: the member may be down for a rollback.
@@ -62,6 +62,7 @@ class Feature(Enum):
     ARCHIVE = "archive", "an archive", lambda m: m.archive is not None
     RESERVE_TIME = "ttl", "retention times of topics", lambda m: bool(m.expiry.topics)
     STALE_MARKS = "stale", "marks of stale offsets", lambda m: bool(m.stale_marks.topics)
+    KEYS = "keys", "order by key", lambda m: m.offset(*KEYS_USED) is not None
 
     def __init__(self, word: str, title: str, is_in_use: Callable[[Metadata], bool]) -> None:
         self.word = word

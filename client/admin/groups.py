@@ -6,6 +6,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.consumer import GroupList, ResetOffsetBody
 from ledgermq.remoting.bodies.group import (
     ConsumerOffsetTable,
@@ -22,6 +23,7 @@ from ledgermq.remoting.headers.offset import (
     InvokeResetOffsetRequest,
     UpdateConsumerOffsetRequest,
 )
+from ledgermq.remoting.headers.pop import SkipKeyRequest, SkipKeyResponse
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
 from ledgermq.remoting.names import RETRY_PREFIX, TOOLS_GROUP, TRANSACTION_GROUP
@@ -206,6 +208,22 @@ async def reset_offsets(
     code, offline = RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, ResponseCode.CONSUMER_NOT_ONLINE
     moved = await session.find(address, code, ResetOffsetBody, reset, offline)
     return moved.offset_table if moved else None
+
+
+async def skip_first_of_key(
+    session: Session, group: str, topic: str, key: str
+) -> tuple[str, SkipKeyResponse]:
+    """Dead-letter the first unfinished message of a key; return its broker name and its place."""
+    header = SkipKeyRequest(consumer_group=group, topic=topic, key=key)
+    lacks_key = {ResponseCode.NO_MESSAGE, ResponseCode.REQUEST_CODE_NOT_SUPPORTED}
+    for name, address in (await session.leaders_of(topic)).items():
+        reply = await session.call_broker(address, RequestCode.SKIP_KEY, header, accept=lacks_key)
+        if reply.code == ResponseCode.SUCCESS:
+            return name, SkipKeyResponse.of(reply)
+    raise AdminError(
+        f"no message of the key {key!r} waits for the consumer group {group} in {topic}",
+        "The group must be ordered by key. mqadmin doctor names its stuck keys",
+    )
 
 
 async def clone_offsets(

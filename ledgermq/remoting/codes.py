@@ -147,6 +147,8 @@ class RequestCode(IntEnum):
         [pop_bodies.BatchAckRequest])
     CHANGE_MESSAGE_INVISIBLETIME = Row(200_053, LEADER_WITHOUT_LEASE, clients(who.of_popped),
         [pop.ChangeInvisibleTimeRequest], [pop.ChangeInvisibleTimeResponse])
+    SKIP_KEY = Row(77_050, LEADER, operators(on(Perm.UPDATE, "topic", groups=["consumerGroup"])),
+        [pop.SkipKeyRequest], [pop.SkipKeyResponse])
 
     # Clients and their shares of the queues. Each consumer asks any node, and all must get the same
     # list: a node that has just started lacks the heartbeats of some clients.

@@ -183,6 +183,23 @@ def assert_order(events: list[Event]) -> None:
     assert {group: sorted(found) for group, found in numbers.items()} == numbers
 
 
+@pytest.mark.parametrize("way", LANGUAGES)
+def test_a_failing_key_delays_no_other(cluster: Cluster, clients: Clients, way: str) -> None:
+    """Three keys share one queue, and the first message of one fails until it is a dead letter."""
+    session, topic = clients(way), f"keys_{way}"
+    create(cluster, topic, "FIFO", queues=1)
+    policy = '{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[4000]}}'
+    group = ["-g", f"G_{topic}", "-r", "1", "-p", policy, "--attributes", "+order.by=key"]
+    cluster.mqadmin("updateSubGroup", "-c", CLUSTER_NAME, *group)
+    session.run(f"send,as={topic}-send,topic={topic},kind=fifo,bodies=dead a b c d e f g h")
+    session.run(f"consume,as={topic},topic={topic},group=G_{topic}")
+    session.until(lambda: len(received(session, topic)) >= 10, 60, "the messages")
+    found = [(event["body"], event["attempt"]) for event in received(session, topic)]
+    assert found[7:] == [("dead", 2), ("c", 1), ("f", 1)]
+    assert_order(received(session, topic))
+    assert [message.body for message in stored(cluster, f"%DLQ%G_{topic}")] == [b"dead"]
+
+
 def test_a_message_does_not_come_again_while_its_listener_works(
     cluster: Cluster, clients: Clients
 ) -> None:

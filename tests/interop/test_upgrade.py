@@ -27,7 +27,7 @@ from tests.support import wait_until
 from tests.support.brokers import GROUP
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.releases import RELEASES, ReleaseLauncher, ReleaseMissingError
-from tests.support.requests import topic_request
+from tests.support.requests import group_request, topic_request
 from tests.support.users import SHOP, create_user
 
 pytestmark = pytest.mark.interop
@@ -39,6 +39,7 @@ FIRST_USES: dict[str, Callable[[], RemotingCommand]] = {
     "users and rules": partial(create_user, SHOP),
     "priorities": partial(topic_request, "Jobs", 4, attributes="+message.type=PRIORITY"),
     "retention times of topics": partial(topic_request, "Logs", 1, attributes="+reserve.time=1"),
+    "order by key": partial(group_request, "ledger", "+order.by=key"),
     "layout changes": lambda: request(
         RequestCode.PREPARE_LAYOUT, body=LayoutPlan(topic="Orders", queues={GROUP: 1}).encode()
     ),

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.pull import PullMessageRequest
@@ -28,6 +29,13 @@ def topic_request(
         attributes=attributes,
     )
     return request(RequestCode.UPDATE_AND_CREATE_TOPIC, header.to_ext())
+
+
+def group_request(group: str, changes: str = "") -> RemotingCommand:
+    """Request that creates a consumer group, or changes its attributes: `+name=value,-name`."""
+    attributes = dict(change.partition("=")[::2] for change in changes.split(",") if change)
+    body = SubscriptionGroupConfig(group_name=group, attributes=attributes).encode()
+    return request(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {}, body)
 
 
 def send_request(topic: str, body: bytes = b"x", queue_id: int = 0, **more: Any) -> RemotingCommand:

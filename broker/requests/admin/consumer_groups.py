@@ -3,7 +3,7 @@
 200, 201, 203, 204, 207, 208, 225, 300, 317, 328, 352, 77031.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.pop.key_settings import check_group, put_group_settings
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
@@ -27,6 +28,7 @@ from ledgermq.remoting.bodies.consumer import (
     ProducerTable,
 )
 from ledgermq.remoting.bodies.group import (
+    ORDER_BY,
     PRIORITY_FACTOR,
     SubscriptionGroupConfig,
     SubscriptionGroupList,
@@ -56,9 +58,11 @@ from .setting_lists import put_several
 _MAX_SETTINGS_BYTES: Final = 1 << 20
 
 
-def features_of(command: RemotingCommand) -> list[Feature]:
-    """Return the features that the settings of a consumer group use."""
-    return [Feature.PRIORITIES] if f'"+{PRIORITY_FACTOR}"'.encode() in command.body else []
+def features_of(command: RemotingCommand) -> Iterator[Feature]:
+    """Yield the features that the settings of a consumer group use."""
+    for name, feature in ((PRIORITY_FACTOR, Feature.PRIORITIES), (ORDER_BY, Feature.KEYS)):
+        if f'"+{name}"'.encode() in command.body:
+            yield feature
 
 
 @serves(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, uses=features_of)
@@ -67,7 +71,7 @@ async def put_group(
 ) -> RemotingCommand:
     """Create a consumer group or replace its settings."""
     settings = SubscriptionGroupConfig.decode(command.body)
-    await broker.node.put_group(_checked(broker, settings, len(command.body)))
+    await put_group_settings(broker, _checked(broker, settings, len(command.body)))
     return response(ResponseCode.SUCCESS)
 
 
@@ -83,7 +87,7 @@ async def put_groups(
 
     return await put_several(
         ((settings.group_name, partial(checked, settings)) for settings in groups),
-        broker.node.put_group,
+        partial(put_group_settings, broker),
         connection.limits.iteration,
     )
 
@@ -105,6 +109,7 @@ def _checked(
     settings.attributes = attributes.of_group(before, settings.attributes)
     if PRIORITY_FACTOR in settings.attributes.keys() - before.keys():
         broker.node.require(Feature.PRIORITIES)
+    check_group(broker, settings)
     return settings
 
 
@@ -158,7 +163,8 @@ async def delete_group(
     clean = header.clean_offset or header.remove_offset
     if clean:
         await broker.layouts.rewind_all(header.group_name)
-    async with broker.popped.overruled(lambda queue: clean and queue.group == header.group_name):
+    context = broker.popped.overruled if clean else broker.popped.without_rows
+    async with context(lambda queue: queue.group == header.group_name):
         await broker.node.delete_group(header.group_name, clean)
     return response(ResponseCode.SUCCESS)
 

@@ -9,6 +9,7 @@ from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.pop.key_settings import check_topic
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state import attributes
 from ledgermq.broker.state import topics as rules
@@ -125,6 +126,7 @@ def _checked(broker: RequestContext, topic: TopicConfig, changes: str) -> _Setti
     group = topic.attributes.get(KEEP_UNREAD_FOR)
     if group and (problem := rules.pop_problem(group, topic.topic_name, broker.metadata.topics)):
         raise PeerError(ResponseCode.INVALID_PARAMETER, f"{KEEP_UNREAD_FOR}: {problem}")
+    check_topic(broker, topic)
     is_timed = attributes.sets_reserve_time(changes) and topic.reserve_hours > 0
     if is_timed:
         _check_reserve_time(broker, topic)

@@ -173,6 +173,7 @@ def _batch_ack(ack: BatchAck) -> tuple[Handle, list[int]]:
     offsets = [
         ack.start_offset + 8 * i + bit
         for i, byte in enumerate(bits)
+        if byte
         for bit in range(8)
         if byte >> bit & 1
     ]

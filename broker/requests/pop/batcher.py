@@ -31,9 +31,10 @@ from ledgermq.remoting.request_tasks import error_reply
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .inline import Inline
-from .pops import Search, read_staged, take_staged, take_unread
+from .pops import read_staged, take_staged, take_unread
 from .response import encode_head
 from .rules import MAX_POLL_MS, deadline_of
+from .search import Search
 
 _POP: Final = int(RequestCode.POP_MESSAGE)
 _HOP: Final = HOP_FIELD.encode()
@@ -235,7 +236,7 @@ class _Pop(Struct, eq=False):
 
     def _hold(self, p: Search) -> None:
         header, self.codes = self.header, p.codes
-        self.takes_staged = p.codes is None and p.sql is None and not p.by_priority
+        self.takes_staged = p.codes is None and p.sql is None and not (p.by_priority or p.by_key)
         if not self.broker.waiting_pops.hold(
             header.consumer_group, header.topic, header.queue_id, self
         ):

@@ -26,6 +26,7 @@ from ledgermq.remoting.headers.pop import (
 )
 
 from .batcher import cancel_pop
+from .by_key import may_find
 from .rules import check_reader, deadline_of, waits_in_order
 from .waiting_pops import ANY_QUEUE
 
@@ -55,9 +56,10 @@ async def _run(
     if not broker.node.takes_appends:
         return _response(has_message=False)  # the client retries, and reaches the leader
     group, topic, queue_id = header.consumer_group, header.topic, header.queue_id
-    check_reader(broker.config, broker.metadata, group, topic, queue_id)
+    settings = check_reader(broker.config, broker.metadata, group, topic, queue_id)
     await broker.popped.ready()
-    if any(_has_message(broker, header, queue) for queue in _queues(broker, header)):
+    has_message = may_find if settings.is_ordered_by_key else _has_message
+    if any(has_message(broker, header, queue) for queue in _queues(broker, header)):
         if connection.closed:
             broker.waiting_notifications.wake_next(group, topic, max(queue_id, ANY_QUEUE))
         return _response(has_message=True)

@@ -4,10 +4,8 @@ These coroutines run `Inline`, so each asks for a task before it waits.
 """
 
 import asyncio
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator
 from functools import lru_cache, partial
-from itertools import accumulate, pairwise
 from random import random, randrange
 from typing import Final
 
@@ -17,78 +15,26 @@ from ledgermq.broker.delivery.retries import own_copies, retry_queues
 from ledgermq.broker.filter.sql import Filter, filter_of
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.pending_appends import StagedTopic
-from ledgermq.broker.log.stored_message import without_property
-from ledgermq.broker.queues.pulls import PullResult, bytes_of, keep_matches, sql_limits, stop_at
+from ledgermq.broker.queues.pulls import PullResult, keep_matches, sql_limits, stop_at
 from ledgermq.broker.queues.tags_codes import tag_codes
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import priority_factor
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import ResponseCode
-from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.pop import PopMessageRequest
-from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
+from ledgermq.remoting.message import decode_properties, peek_record
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
-from .inline import Inline
+from .by_key import check_by_key, take_by_key
 from .response import Taken
 from .rules import check_reader, waits_in_order
+from .search import Search, find, max_bytes, position, read_records, without_handles
 from .waiting_pops import ANY_QUEUE
 
 MAX_MESSAGES: Final = 32
 # This share of the pops reads the retry topic first. Source: popFromRetryProbability of RocketMQ.
 _RETRY_FIRST: Final = 0.2
-_HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
-
-
-@dataclass(slots=True)
-class Search:
-    """One attempt of a pop, and the messages that it has taken so far.
-
-    Attributes:
-        codes: tags codes that the consumer wants; None for all.
-        sql: its filter, if it is not one by tags.
-        pop_ms: ms since 1970; 0 while it has read no queue.
-        by_priority: the queues are priority levels, so each is read to its end before the next.
-        rest: number of messages that are left in the queues.
-        count: number of messages taken.
-        size: bytes of their records; an upper bound while they are staged.
-        parts: these messages, by queue.
-        read_to: queue offset up to which each queue was read.
-        uncommitted: number of its notes that wait for their commit.
-        error: why one of them has failed.
-        problem: why a queue could not be read from the archive.
-        has_waited: other work may have run since it has looked at a queue.
-    """
-
-    connection: Connection
-    header: PopMessageRequest
-    inline: Inline
-    codes: Collection[int] | None = None
-    sql: Filter | None = None
-    pop_ms: int = 0
-    by_priority: bool = False
-    rest: int = 0
-    count: int = 0
-    size: int = 0
-    parts: list[Taken] = field(default_factory=list)
-    read_to: dict[GroupQueue, int] = field(default_factory=dict)
-    uncommitted: int = 0
-    error: PeerError | None = None
-    problem: ArchiveReadError | None = None
-    has_waited: bool = False
-
-    async def will_wait(self) -> None:
-        """Prepare for a wait in the middle of the search."""
-        self.has_waited = True
-        await self.inline.needs_task()
-
-    def on_written(self, error: PeerError | None) -> None:
-        """Count the outcome of a note; after the last one, resume the pop."""
-        self.error = self.error or error
-        self.uncommitted -= 1
-        if not self.uncommitted:
-            self.inline.resume()
 
 
 def _check(broker: RequestContext, header: PopMessageRequest) -> SubscriptionGroupConfig:
@@ -123,6 +69,10 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         await p.inline.needs_task()
         await popped.ready()
         group = _check(broker, header)
+    if group.attributes and group.is_ordered_by_key and broker.config.in_group:
+        await check_by_key(broker, p)
+    elif header.lmq_per_key == 1:
+        header.max_msg_nums = 1  # a whole queue counts as one key
     if header.exp != "*" or header.exp_type not in {None, "TAG"}:
         enabled = broker.config.enable_property_filter
         p.sql = filter_of(header.exp or "", header.exp_type, sql_enabled=enabled)
@@ -133,9 +83,11 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
     queues = list(_levels(broker, header, group)) if p.by_priority else _queues(broker, header)
     p.pop_ms = popped.now_ms() if queues else 0
     for queue in queues:
-        if not await _take(broker, p, queue):
+        if p.by_key:
+            await take_by_key(broker, p, queue)
+        elif not await _take(broker, p, queue):
             end = broker.reader.max_offset(queue.topic, queue.queue_id)
-            p.rest += max(end - _position(broker, header, queue), 0)
+            p.rest += max(end - position(broker, header, queue), 0)
 
 
 def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
@@ -148,7 +100,7 @@ def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
     """
     header, popped = p.header, broker.popped
     # The sizes of single messages are not known.
-    if not popped.is_ready or topic.size > min(_max_bytes(broker), SMALL_BYTES):
+    if not popped.is_ready or topic.size > min(max_bytes(broker), SMALL_BYTES):
         return False
     for queue_id, staged in topic.offsets.items():
         queue = GroupQueue(header.consumer_group, header.topic, queue_id)
@@ -159,7 +111,7 @@ def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
         p.rest += staged.stop - first - len(offsets)
         if offsets:
             p.pop_ms, p.size = p.pop_ms or popped.now_ms(), topic.size
-            _keep(broker, p, Taken(queue, offsets, 0, b""), topic.pos, offsets[-1] + 1)
+            _keep(broker, p, Taken(queue, offsets, (), b""), topic.pos, offsets[-1] + 1)
     return p.rest > 0
 
 
@@ -180,9 +132,9 @@ async def read_staged(broker: RequestContext, p: Search) -> None:
     """Read the messages of `take_staged` after their commit; drop those that were removed since."""
     parts, p.parts, p.count, p.size = p.parts, [], 0, 0
     for queue, offsets, times, _ in parts:
-        found = await _find(broker, p, queue, offsets[0], len(offsets), SMALL_BYTES, None)
-        if found.offsets == offsets and (records := await _records(broker, p, queue, found)):
-            _add(p, Taken(queue, offsets, times, _without_handles(found, records)))
+        found = await find(broker, p, queue, offsets[0], len(offsets), SMALL_BYTES, None)
+        if found.offsets == offsets and (records := await read_records(broker, p, queue, found)):
+            p.add(Taken(queue, offsets, times, without_handles(found, records)))
 
 
 def _queues(broker: RequestContext, header: PopMessageRequest) -> list[GroupQueue]:
@@ -232,7 +184,7 @@ async def _take(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
     while _has_room(broker, p) and not popped.is_full(queue) and not p.connection.closed:
         if _waits(broker, p, queue):
             return True
-        offset = _position(broker, p.header, queue)
+        offset = position(broker, p.header, queue)
         if popped.is_at_end(queue, offset):
             return True
         if (p.count or p.problem) and broker.reader.is_archived(name, queue_id, offset):
@@ -267,30 +219,18 @@ def _keep_read(
     """Keep the messages that were read from an offset on, or move past those that did not match."""
     p.read_to[queue] = found.next_offset
     if found.units:
-        taken = Taken(queue, found.offsets, 0, _without_handles(found, records))
+        taken = Taken(queue, found.offsets, (), without_handles(found, records))
         _keep(broker, p, taken, found.units[0].physical_offset, found.next_offset)
         p.rest += max(found.max_offset - found.next_offset, 0)
     elif found.next_offset != offset:
-        _keep(broker, p, Taken(queue, (), 0, b""), 0, found.next_offset)
+        _keep(broker, p, Taken(queue, (), (), b""), 0, found.next_offset)
 
 
 def _has_room(broker: RequestContext, p: Search) -> bool:
     """Whether the pop may take messages of a further queue."""
     if p.by_priority and p.count and p.rest:
         return False  # more urgent messages are left, which were too large for this response
-    return p.count < p.header.max_msg_nums and p.size < _max_bytes(broker)
-
-
-def _position(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:
-    """Return the offset of the group's next pop; store the first one if the group has none.
-
-    A full pop does that too. Else a group would skip what arrives before it reaches the queue.
-    """
-    offset = broker.popped.position(queue)
-    if offset is None:
-        offset = _first_offset(broker, header, queue)
-        broker.node.commit_offset(*queue, offset)
-    return offset
+    return p.count < p.header.max_msg_nums and p.size < max_bytes(broker)
 
 
 def _waits(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
@@ -298,10 +238,6 @@ def _waits(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
     return p.header.order and waits_in_order(
         broker.popped, broker.metadata, broker.layouts, p.header, queue, p.read_to
     )
-
-
-def _max_bytes(broker: RequestContext) -> int:
-    return broker.config.max_transfer_bytes_in_memory
 
 
 def _keep(broker: RequestContext, p: Search, taken: Taken, pos: int, following: int) -> None:
@@ -313,26 +249,11 @@ def _keep(broker: RequestContext, p: Search, taken: Taken, pos: int, following: 
     p.uncommitted += 1
     if p.header.order and offsets:
         lease = broker.popped.pop_in_order(note, p.header.attempt_id, p.on_written)
-        taken = Taken(queue, offsets, lease.times, records)
+        taken = Taken(queue, offsets, (lease.times,), records)
     else:
         broker.popped.pop(note, following, p.on_written)
     if offsets:
-        _add(p, taken)
-
-
-def _add(p: Search, taken: Taken) -> None:
-    p.parts.append(taken)
-    p.count += len(taken.offsets)
-    p.size += len(taken.records)
-
-
-def _without_handles(found: PullResult, records: bytes) -> bytes:
-    """Remove the handles of earlier pops, which a consumer may have forwarded with a message."""
-    if _HANDLE not in records:
-        return records
-    ends = accumulate((unit.size for unit in found.units), initial=0)
-    each = (records[begin:end] for begin, end in pairwise(ends))
-    return b"".join(without_property(r, PropertyName.POP_CK) if _HANDLE in r else r for r in each)
+        p.add(taken)
 
 
 async def _read(
@@ -342,15 +263,15 @@ async def _read(
     is_retry = queue.topic != p.header.topic
     codes, sql = (None, None) if is_retry else (p.codes, p.sql)
     sql = own_copies(queue.topic, queue.group, broker.metadata.groups, sql)
-    limits = (p.header.max_msg_nums - p.count, _max_bytes(broker) - p.size)
+    limits = (p.header.max_msg_nums - p.count, max_bytes(broker) - p.size)
     count, size = sql_limits(sql.comparisons) if sql else limits
     if sql is not None:
         await p.will_wait()  # a filter may take long, so it must not delay a commit's responses
     while True:
-        found = await _find(broker, p, queue, offset, count, size, codes)
+        found = await find(broker, p, queue, offset, count, size, codes)
         if p.header.order and (limit := broker.layouts.limit(*queue)) is not None:
             stop_at(found, max(limit, offset))
-        records = await _records(broker, p, queue, found) if found.units else b""
+        records = await read_records(broker, p, queue, found) if found.units else b""
         if records is None:
             return None
         if records and sql is not None:
@@ -363,51 +284,5 @@ async def _read(
         await asyncio.sleep(0)  # other requests run in between
 
 
-async def _find(
-    broker: RequestContext,
-    p: Search,
-    queue: GroupQueue,
-    offset: int,
-    count: int,
-    size: int,
-    codes: Collection[int] | None,
-) -> PullResult:
-    reader, (_, topic, queue_id) = broker.reader, queue
-    found = reader.find(topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes)
-    if found is not None:
-        return found
-    await p.will_wait()
-    return await reader.find_later(
-        topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes
-    )
-
-
-async def _records(
-    broker: RequestContext, p: Search, queue: GroupQueue, found: PullResult
-) -> bytes | None:
-    """Read the records found; None: they were just removed."""
-    reader, (_, topic, queue_id) = broker.reader, queue
-    if (size := bytes_of(found.units)) > SMALL_BYTES:
-        await p.will_wait()
-        await p.connection.limits.answers.wait(size)
-    if records := reader.read_nowait(topic, queue_id, found):
-        return records
-    await p.will_wait()
-    return await reader.read(topic, queue_id, found)
-
-
 def _matches(sql: Filter, record: bytes) -> bool:
     return sql.matches(decode_properties(peek_record(record).properties))
-
-
-def _first_offset(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:
-    """Return where a new group starts. Source: PopMessageProcessor.getInitOffset of RocketMQ."""
-    _, topic, queue_id = queue
-    begin, end = (
-        broker.reader.known_first_offset(topic, queue_id),
-        broker.reader.max_offset(topic, queue_id),
-    )
-    from_begin = header.init_mode == 0 or topics.is_retry(topic)
-    if from_begin or (not begin and broker.reader.first_in_memory(topic, queue_id)):
-        return begin
-    return max(end - 1, 0)

@@ -18,13 +18,13 @@ class Taken(NamedTuple):
 
     Attributes:
         offsets: their queue offsets.
-        times: for an ordered pop, how often the first one was delivered before.
+        times: for an ordered pop, how often the first ones were delivered before; others never.
         records: their records; empty while they are not committed.
     """
 
     queue: GroupQueue
     offsets: Sequence[int]
-    times: int
+    times: Sequence[int]
     records: bytes
 
 
@@ -44,9 +44,11 @@ def encode_head(
         starts.append(f"{name} {offsets[0]}")
         all_offsets.append(f"{name} {','.join(map(str, offsets))}")
         size += len(records)
-        if header.order:
-            counts.append(f"{kind} qo{queue.queue_id}%{offsets[0]} {times}")
-            counts.append(f"{name} {times if len(offsets) == 1 else 0}")
+        if times:
+            for offset, count in zip(offsets, times, strict=False):
+                if count or offset == offsets[0]:
+                    counts.append(f"{kind} qo{queue.queue_id}%{offset} {count}")
+            counts.append(f"{name} {times[0] if len(offsets) == 1 else 0}")
     revive_qid = RENEWABLE if header.lmq_renewable else IN_ORDER if header.order else 0
     order = f',"orderCountInfo":"{";".join(counts)}"' if counts else ""
     remark = "FOUND" if parts else "NO_MESSAGE_IN_QUEUE"

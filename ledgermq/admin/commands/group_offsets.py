@@ -1,6 +1,6 @@
-"""`mqadmin resetOffsetByTime`, `skipAccumulatedMessage`, `cloneGroupOffset`: move groups.
+"""`mqadmin resetOffsetByTime`, `skipAccumulatedMessage`, `skipKey`, `cloneGroupOffset`.
 
-Flags and texts: the subcommands of the same names of RocketMQ 4.9.
+Flags and texts: the subcommands of the same names of RocketMQ 4.9, which has no `skipKey`.
 """
 
 from datetime import UTC, datetime
@@ -12,7 +12,7 @@ from ledgermq.admin import output
 from ledgermq.admin.command import CommonOptions, subcommand
 from ledgermq.admin.options import ROUTE_CLUSTER, TOPIC, timestamp
 from ledgermq.admin.output import Columns
-from ledgermq.client.admin.groups import clone_offsets, reset_offsets
+from ledgermq.client.admin.groups import clone_offsets, reset_offsets, skip_first_of_key
 from ledgermq.client.errors import AdminError
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
 
@@ -26,6 +26,10 @@ _FORCE = click.option(
 _OFFSETS = Columns(
     "%-40s  %-40s  %-40s",
     {"#brokerName": "brokerName", "#queueId": "queueId", "#offset": "offset"},
+)
+_SKIPPED = Columns(
+    "%-24s  %-8s  %-12s  %s",
+    {"#brokerName": "brokerName", "#queueId": "queueId", "#offset": "offset", "#msgId": "msgId"},
 )
 
 
@@ -99,6 +103,25 @@ async def skip_accumulated_message(
 ) -> None:
     """Like `resetOffsetByTime -s now`."""
     await _reset(common, group, topic, "latest", force=force)
+
+
+@subcommand(
+    "skipKey",
+    help_text="Move the first unfinished message of a key to the dead letters, so that the key's"
+    " later messages are delivered. The consumer group must be ordered by key.",
+    examples="mqadmin skipKey -n 127.0.0.1:9876 -g ledger -t Accounts -k account-7",
+    modifies=True,
+    question="Move the first message of the key {key} to the dead letters of {group}?",
+)
+@_GROUP
+@TOPIC
+@click.option("-k", "--key", required=True, help="The key, as doctor names it.")
+async def skip_key(common: CommonOptions, group: str, topic: str, key: str) -> None:
+    """Ask the leaders of the topic until one has the key."""
+    async with common.session() as session:
+        name, moved = await skip_first_of_key(session, group.strip(), topic.strip(), key)
+    rows = [(name, moved.queue_id, moved.offset, moved.msg_id)]
+    output.show(_SKIPPED.table(rows), as_json=common.as_json)
 
 
 async def _reset_queue(

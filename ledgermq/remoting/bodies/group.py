@@ -12,6 +12,8 @@ from .registration import DataVersion
 
 # An attribute of a consumer group: the percentage of its pops that go by priority.
 PRIORITY_FACTOR: Final = "priority.factor"
+# What an ordered pop of a consumer group leases: a whole "queue", or single keys.
+ORDER_BY, BY_KEY = "order.by", "key"
 
 
 class ExponentialRetryPolicy(Body):
@@ -66,6 +68,11 @@ class SubscriptionGroupConfig(Body):
     attributes: dict[str, str] = {}
     group_retry_policy: GroupRetryPolicy | None = None
     subscription_data_set: list[SimpleSubscriptionData] | None = None
+
+    @property
+    def is_ordered_by_key(self) -> bool:
+        """Whether its pops lease single keys."""
+        return self.attributes.get(ORDER_BY) == BY_KEY
 
 
 class SubscriptionGroupList(Body):

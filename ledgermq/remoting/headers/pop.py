@@ -24,6 +24,8 @@ class PopMessageRequest(Header):
         attempt_id: with `order`: a request that repeats it gets the same messages again.
         lmq_renewable: ledgermq; the consumer reports its failures, so the end of the invisible time
             is none. The handles stay valid through all changes.
+        lmq_per_key: ledgermq; the most messages of one key, which a consumer that asks for 1 may
+            handle in any order. None: 1 if the group is ordered by key, else no limit.
     """
 
     consumer_group: str
@@ -39,6 +41,23 @@ class PopMessageRequest(Header):
     order: bool = False
     attempt_id: str = ""
     lmq_renewable: bool | None = None
+    lmq_per_key: Int32 | None = None
+
+
+class SkipKeyRequest(Header):
+    """Code 77050, ledgermq: move the first unfinished message of a key to the dead letters."""
+
+    consumer_group: str
+    topic: str
+    key: str = ""
+
+
+class SkipKeyResponse(Header):
+    """Reply of 77050: where the message was, and its id."""
+
+    queue_id: Int32
+    offset: Int64
+    msg_id: str
 
 
 class PopMessageResponse(Header):

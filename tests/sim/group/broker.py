@@ -22,7 +22,9 @@ from ledgermq.remoting import command, outbox
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.names import HALF_TOPIC, SCHEDULE_TOPIC, WHEEL_TOPIC
 
+from .key_traffic import small_limits
 from .marks import Mark, Marks
+from .run_settings import has_keys
 
 if TYPE_CHECKING:
     from .group import Group
@@ -133,6 +135,7 @@ def simulated_globals(group: "Group") -> Iterator[None]:
         (app, "disk_used_ratio", lambda *_folders: member().measure_disk()),
         (command, "_next_opaque", count(1)),
         (outbox, "_in_iteration", {}),
+        *(small_limits(group.seed) if has_keys(group.seed) else ()),
     ]
     with ExitStack() as patches:
         for owner, name, simulated in replaced:

@@ -80,8 +80,8 @@ BEFORE_MOVES = [
     Found(0xC24, "a removed node returned after its group had replaced all stores"),
     Found(0xA8, "simulation: the operator did not empty a left-out store that was damaged too"),
 ]
-# Add a new seed here.
-FOUND = [
+# In the runs of these seeds no consumer group is ordered by key.
+BEFORE_KEYS = [
     *BEFORE_MOVES,
     Found(0x35, "after all stores had moved, the archive started a new generation"),
     Found(0xCF, "simulation: a restarted node was expected to know what its last process knew"),
@@ -89,3 +89,5 @@ FOUND = [
     Found(0x180, "the copy of a learner took its own group for another one"),
     Found(0x13F, "a first layout overwrote a new retention time, so the default time applied"),
 ]
+# Add a new seed here.
+FOUND = [*BEFORE_KEYS]

@@ -3,11 +3,12 @@
 from dataclasses import dataclass, replace
 from random import Random
 
-from .found import BEFORE_MOVES, EARLY
+from .found import BEFORE_KEYS, BEFORE_MOVES, EARLY
 
 KIB = 1 << 10
 _EARLY = {found.seed: found for found in EARLY}
 _BEFORE_MOVES = {found.seed for found in BEFORE_MOVES}
+_BEFORE_KEYS = {found.seed for found in BEFORE_KEYS}
 
 # Kinds of faults; those of one kind are more frequent in a run.
 TASTES = ("network", "disk", "process", "mixed", "operator")
@@ -84,6 +85,11 @@ def has_clients(seed: int) -> bool:
 def has_eager_consumers(seed: int) -> bool:
     """Return whether the consumers of a run pop without pauses: its last hex digit is 9."""
     return seed % 16 == 0x9
+
+
+def has_keys(seed: int) -> bool:
+    """Return whether a consumer group is ordered by key: in three of four runs with clients."""
+    return has_clients(seed) and seed // 16 % 4 > 0 and seed not in _BEFORE_KEYS
 
 
 def has_archive(seed: int) -> bool:

@@ -3,7 +3,7 @@
 import pytest
 
 from .run import run_seed
-from .run_settings import has_clients
+from .run_settings import has_clients, has_keys
 
 
 @pytest.mark.slow
@@ -11,3 +11,10 @@ from .run_settings import has_clients
 def test_clients_get_what_was_promised(seed: int) -> None:
     outcome = run_seed(seed)
     assert not outcome.violation, outcome.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [seed for seed in range(200) if has_keys(seed)], ids=hex)
+def test_keys_keep_their_order(seed: int) -> None:
+    """Only the runs with a group that is ordered by key, for its mutants."""
+    test_clients_get_what_was_promised(seed)

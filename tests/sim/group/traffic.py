@@ -15,11 +15,12 @@ from .administrator import Administrator
 from .client import Client
 from .consumer import Consumer
 from .intruder import create_users, intrude
+from .key_traffic import KeyTraffic
 from .marks import EXPECTED_SENDS
 from .outliver import Outliver
 from .producer import QUEUES, Producer
 from .puller import Puller
-from .run_settings import has_eager_consumers
+from .run_settings import has_eager_consumers, has_keys
 from .subscriptions import BACKLOG, DELETED_TOPIC, EXPIRING, SUBSCRIPTIONS, TOO_LONG, Subscription
 from .work import TOPICS
 
@@ -51,6 +52,7 @@ class Traffic:
         self._producer = Producer(group, group.deliveries, self._rng)
         self._subscriptions: list[Subscription] = []
         self._consumers: list[Consumer] = []
+        self._keys = KeyTraffic(group) if has_keys(group.seed) else None
         self._is_producing = True
 
     def start(self) -> None:
@@ -71,6 +73,8 @@ class Traffic:
         self._spawn(Administrator(self._group, self._rng).run())
         self._spawn(Outliver(self._group).run())
         self._spawn(self._send_heartbeats())
+        for task in self._keys.tasks() if self._keys else ():
+            self._spawn(task)
         if self._group.settings.signed:
             self._spawn(intrude(self._group, self._rng, pulled))
         # With a backlog, the broker would spend a forced removal on copies of the oldest files.
@@ -86,6 +90,8 @@ class Traffic:
         end_us = world.now_us + _DRAIN_US
         while group.deliveries.missing() and world.now_us < end_us:
             world.run(_LOOK_US)
+        if self._keys:
+            self._keys.finish()
         self._process.kill()
         group.is_crowded = False
         group.deliveries.check_end()
@@ -106,6 +112,8 @@ class Traffic:
     async def _set_up(self) -> None:
         if self._group.settings.signed:
             await create_users(self._admin)
+        if self._keys:
+            await self._keys.set_up()
         for subscription in SUBSCRIPTIONS:
             if await self._create(subscription):
                 self._subscriptions.append(subscription)

@@ -1,0 +1,83 @@
+"""A cache of the hash of each message's key, which finds a key's messages in a queue. No I/O.
+
+A block is a string with one character for each offset, because `str.find` is the fastest search for
+a 4-byte value that Python has. Hashes may collide, so the caller compares the key in each record.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from zlib import crc32
+
+MAX_BYTES: Final = 64 << 20
+_BLOCK: Final = 4096
+_MAX_BLOCKS: Final = MAX_BYTES // (4 * _BLOCK)
+_UNKNOWN: Final = "\xff"
+_FIRST_CODE, _MASK = 0x10000, 0xFFFFF
+
+# Topic, the index of the entry that created it, and queue id.
+Place = tuple[str, int | None, int]
+
+
+class Matches(NamedTuple):
+    """The result of a search.
+
+    Attributes:
+        offsets: the messages with the key's hash.
+        following: no other message before this offset has it.
+        is_cut: the search has ended because the hash at `following` is not in the cache.
+    """
+
+    offsets: list[int]
+    following: int
+    is_cut: bool = False
+
+
+def _code(key: str) -> str:
+    return chr(_FIRST_CODE + (crc32(key.encode()) & _MASK))
+
+
+class KeyHashes:
+    """The blocks of all queues, which consumer groups share; the least recently used ones go."""
+
+    def __init__(self) -> None:
+        self._blocks: OrderedDict[tuple[Place, int], str] = OrderedDict()
+
+    def add(self, place: Place, offset: int, keys: Sequence[str]) -> None:
+        """Store the keys of consecutive messages from `offset` on."""
+        codes = {key: _code(key) for key in set(keys)}
+        text = "".join(map(codes.__getitem__, keys))
+        while text:
+            number, at = divmod(offset, _BLOCK)
+            part, text = text[: _BLOCK - at], text[_BLOCK - at :]
+            block = self._blocks.pop((place, number), "").ljust(at, _UNKNOWN)
+            self._blocks[place, number] = block[:at] + part + block[at + len(part) :]
+            offset += len(part)
+        while len(self._blocks) > _MAX_BLOCKS:
+            self._blocks.popitem(last=False)
+
+    def find(self, place: Place, key: str, offsets: range, most: int) -> Matches:
+        """Search `offsets` for the first `most` messages of a key, and for the one after them."""
+        code, found, offset = _code(key), list[int](), offsets.start
+        while offset < offsets.stop:
+            number, at = divmod(offset, _BLOCK)
+            base = offset - at
+            if block := self._blocks.get((place, number), ""):
+                self._blocks.move_to_end((place, number))
+            stop = min(offsets.stop - base, _BLOCK)
+            match = block.find(code, at, stop)
+            end = stop if match < 0 else match
+            if (unknown := block.find(_UNKNOWN, at, end)) >= 0 or end > len(block):
+                known = unknown if unknown >= 0 else max(len(block), at)
+                return Matches(found, base + known, is_cut=True)
+            offset = base + end
+            if match >= 0:
+                if len(found) == most:
+                    break
+                found.append(offset)
+                offset += 1
+        return Matches(found, offset)
+
+    def clear(self) -> None:
+        """Free the memory."""
+        self._blocks.clear()

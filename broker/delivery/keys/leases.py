@@ -1,0 +1,300 @@
+"""The tables of all consumer groups that are ordered by key, and the pop notes that store them.
+
+Each change of a table becomes a note before other work runs. A new leader needs all notes since a
+table was created or last rewritten.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import takewhile
+from operator import attrgetter
+from typing import Final
+
+from msgspec.structs import replace
+from sortedcontainers import SortedKeyList
+
+from ledgermq.broker.delivery.invisible import GroupQueue, Handle, rows_note
+from ledgermq.broker.delivery.ordered_leases import OrderedLease
+from ledgermq.broker.delivery.pop_notes import NotePlace, PopNotes
+from ledgermq.broker.delivery.pop_offsets import PopOffsets
+from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
+from ledgermq.broker.log.pending_appends import awaited
+
+from .hashes import KeyHashes
+from .rows import Row, RowChanges
+from .table import KeyTable
+
+# Limits of the rows: of a consumer group in a topic, and of all groups.
+MAX_ROWS, MAX_ALL_ROWS = 100_000, 500_000
+# Rows that one step rewrites or recovers.
+_SLICE: Final = 500
+
+Ack = tuple[Handle, Collection[int]]
+
+
+def _ignore(_error: object) -> None:
+    """A note that fails starts a recovery, whoever waits for it."""
+
+
+@dataclass(slots=True, eq=False)
+class _Kept:
+    """A table that has rows.
+
+    Attributes:
+        since: all its rows have a note from this place on.
+        size: the number of its rows at its last note; 0 once it is no longer kept.
+        timer: runs at `timer_ms`, when a lease may have ended.
+    """
+
+    queue: GroupQueue
+    table: KeyTable
+    since: NotePlace
+    size: int = 0
+    timer: asyncio.TimerHandle | None = None
+    timer_ms: int = 0
+
+
+class KeyLeases:
+    """Stores the changes of the tables, ends their leases, and limits their rows.
+
+    Attributes:
+        hashes: finds the messages of the rows.
+        size: the number of all rows.
+        full: the queues whose cursor waits at the limit of rows.
+        on_ready: called when pops of a queue may find more: with keys that have become ready, or
+            without any if the cursor may move again.
+    """
+
+    def __init__(self, notes: PopNotes, offsets: PopOffsets, now_ms: Callable[[], int]) -> None:
+        self.hashes = KeyHashes()
+        self.size = 0
+        self.full: set[GroupQueue] = set()
+        self.on_ready: Callable[[GroupQueue, Sequence[str]], None] = lambda _queue, _keys: None
+        self._notes = notes
+        self._offsets = offsets
+        self._now_ms = now_ms
+        self._kept: dict[GroupQueue, _Kept] = {}
+        self._by_age: SortedKeyList[_Kept] = SortedKeyList(key=attrgetter("since"))
+        self._sizes: Counter[tuple[str, str]] = Counter()
+        # For each running `dropping`: the queues that it concerns, and those to report at its end.
+        self._dropping: dict[Callable[[GroupQueue], bool], dict[GroupQueue, None]] = {}
+        # During a recovery: the place of the first note of each queue, its last changes, its rows.
+        self._replayed: dict[GroupQueue, tuple[NotePlace, RowChanges, dict[str, Row]]] = {}
+
+    # --- reading ------------------------------------------------------------------------------
+
+    def table(self, queue: GroupQueue) -> KeyTable | None:
+        """Return the table of a queue; None: it has no rows, and its cursor is the offset."""
+        kept = self._kept.get(queue)
+        return None if kept is None else kept.table
+
+    def room(self, queue: GroupQueue) -> int:
+        """Return how many further rows a queue may get."""
+        return min(MAX_ROWS - self._sizes[queue[:2]], MAX_ALL_ROWS - self.size)
+
+    def is_paused(self, queue: GroupQueue) -> bool:
+        """Whether pops must skip a queue for now; `on_ready` follows."""
+        for concerns, skipped in self._dropping.items():
+            if concerns(queue):
+                skipped[queue] = None
+                return True
+        return False
+
+    def oldest_note(self) -> int | None:
+        """Return the queue offset of the oldest note that a new leader needs for the rows."""
+        return self._by_age[0].since.offset if self._by_age else None
+
+    def first_offsets(self) -> Iterator[tuple[GroupQueue, int]]:
+        """Yield the offset of each queue's first message that has a running lease."""
+        for queue, kept in self._kept.items():
+            if firsts := [kept.table.rows[key].first for key in kept.table.leased()]:
+                yield queue, min(firsts)
+
+    def lease_of(self, handle: Handle, offset: int) -> OrderedLease | None:
+        """Return the lease of an unacknowledged message; None: the handle is not its latest."""
+        table = self.table(handle.queue)
+        held = table and table.holder(offset, handle.pop_ms)
+        return held[1] if held else None
+
+    # --- changes ------------------------------------------------------------------------------
+
+    def store(
+        self,
+        queue: GroupQueue,
+        table: KeyTable,
+        on_done: OnWritten = _ignore,
+        copies: Sequence[OutgoingRecord] = (),
+    ) -> None:
+        """Append the changes of a table, after the `copies`; a new table is kept from now on."""
+        kept = self._kept.get(queue) or self._keep(queue, table, self._notes.end())
+        note = rows_note(queue, table.take_changes())
+        self._count(kept)
+        note.following = table.floor
+        self._offsets.advance(queue, note.following)
+        self._notes.write([note], on_done, copies, may_linger=on_done is _ignore)
+
+    async def stored(
+        self, queue: GroupQueue, table: KeyTable, copies: Sequence[OutgoingRecord] = ()
+    ) -> None:
+        """`store`, `announce`, and wait for the commit."""
+        done, on_done = awaited()
+        self.store(queue, table, on_done, copies)
+        self.announce(queue, table)
+        await done
+
+    def announce(self, queue: GroupQueue, table: KeyTable) -> None:
+        """Report the keys that have become ready, unless a pop has taken them since."""
+        freed, table.freed = table.freed, []
+        if keys := [key for key in freed if key in table.ready]:
+            self.on_ready(queue, keys)
+
+    def acknowledge(self, acks: Collection[Ack]) -> list[Ack]:
+        """Apply the acks of leased keys, and return the others."""
+        changed: dict[GroupQueue, KeyTable] = {}
+        others: list[Ack] = []
+        for handle, offsets in acks:
+            table = self.table(handle.queue)
+            if table is not None and table.acknowledge(handle.pop_ms, offsets):
+                changed[handle.queue] = table
+            else:
+                others.append((handle, offsets))
+        for queue, table in changed.items():
+            self.store(queue, table)
+        for queue, table in changed.items():
+            self.announce(queue, table)
+        return others
+
+    async def prolong(self, handle: Handle, offset: int, visible_ms: int, *, failed: bool) -> None:
+        """Set the expiry of a message for which `lease_of` returns a lease."""
+        table = self._kept[handle.queue].table
+        held = table.holder(offset, handle.pop_ms)
+        assert held is not None
+        key, lease = held[0], held[1].prolonged(offset, visible_ms, failed=failed)
+        table.put(key, replace(table.rows[key], lease=lease, failed=failed))
+        await self.stored(handle.queue, table)
+
+    @asynccontextmanager
+    async def dropping(self, concerns: Callable[[GroupQueue], bool]) -> AsyncIterator[None]:
+        """A context in which some queues have no rows, and get none; their cursors return.
+
+        The rows go first: if the leader dies before it changes the offsets, messages only repeat.
+        """
+        skipped = self._dropping[concerns] = dict.fromkeys(filter(concerns, self._kept))
+        try:
+            for queue in skipped:
+                kept = self._kept[queue]
+                kept.table = KeyTable(kept.table.floor)
+                self.store(queue, kept.table)
+            if skipped:
+                await self._notes.written([])
+            yield
+        finally:
+            del self._dropping[concerns]
+            for queue in skipped:
+                self.on_ready(queue, ())
+
+    def clock_set(self, step_ms: int) -> None:
+        """Apply a clock step, so that the remaining times of all leases stay the same."""
+        for kept in self._kept.values():
+            kept.table.clock_set(step_ms)
+            kept.table.take_changes()  # a new leader has its own clock
+            kept.timer_ms += step_ms
+
+    def wake_full(self) -> None:
+        """Report the full queues that have room again."""
+        for queue in sorted(queue for queue in self.full if self.room(queue) > 0):
+            self.full.discard(queue)
+            self.on_ready(queue, ())
+
+    async def write_again(self, pos: int) -> None:
+        """Rewrite the tables that need a note before a log position."""
+        for kept in list(takewhile(lambda kept: kept.since.pos < pos, self._by_age)):
+            table, since = kept.table, self._notes.end()
+            keys = list(table.rows)
+            for start in range(0, len(keys), _SLICE):
+                if kept.size and kept.table is table:
+                    table.touch(keys[start : start + _SLICE])
+                    await self.stored(kept.queue, table)
+            if kept.size and kept.table is table:
+                self._by_age.remove(kept)
+                kept.since = since
+                self._by_age.add(kept)
+                if not self._notes.uncommitted:
+                    self._notes.store_progress()
+
+    def _keep(self, queue: GroupQueue, table: KeyTable, since: NotePlace) -> _Kept:
+        kept = self._kept[queue] = _Kept(queue, table, since)
+        self._by_age.add(kept)
+        return kept
+
+    def _count(self, kept: _Kept) -> None:
+        """Update the totals and the timer after a change; forget a table without rows."""
+        more, kept.size = len(kept.table.rows) - kept.size, len(kept.table.rows)
+        self.size += more
+        self._sizes[kept.queue[:2]] += more
+        if not self._sizes[kept.queue[:2]]:
+            del self._sizes[kept.queue[:2]]
+        if kept.size:
+            self._set_timer(kept)
+            return
+        del self._kept[kept.queue]
+        self._by_age.remove(kept)
+        _cancel_timer(kept)
+
+    def _set_timer(self, kept: _Kept) -> None:
+        next_ms = kept.table.next_ms
+        if next_ms is not None and (kept.timer is None or next_ms < kept.timer_ms):
+            _cancel_timer(kept)
+            delay_s, kept.timer_ms = (next_ms - self._now_ms()) / 1000, next_ms
+            kept.timer = asyncio.get_running_loop().call_later(delay_s, self._expire, kept)
+
+    def _expire(self, kept: _Kept) -> None:
+        kept.timer = None
+        kept.table.expire(self._now_ms())
+        self._set_timer(kept)
+        self.announce(kept.queue, kept.table)
+
+    # --- recovery -----------------------------------------------------------------------------
+
+    def clear(self) -> None:
+        """Forget all tables; the log has them."""
+        for kept in self._kept.values():
+            kept.size = 0
+            _cancel_timer(kept)
+        for part in (self._kept, self._by_age, self._sizes, self._replayed, self.full, self.hashes):
+            part.clear()
+        self.size = 0
+
+    def replay(self, queue: GroupQueue, changes: RowChanges, place: NotePlace) -> None:
+        """Apply a note of the log; `recover` follows the last one."""
+        since, _, rows = self._replayed.pop(queue, (place, changes, {}))
+        if changes.size:
+            self._replayed[queue] = since, changes, changes.replayed(rows)
+
+    async def recover(self) -> None:
+        """Build the tables of the replayed notes; the groups' offsets must be recovered.
+
+        A leader of an older release ignores rows. If one has moved the offset or dropped a needed
+        note, the rows are left out, and the group continues at its offset.
+        """
+        replayed, self._replayed = self._replayed, {}
+        for queue, (since, last, rows) in replayed.items():
+            table = KeyTable(last.cursor)
+            for count, (key, row) in enumerate(rows.items(), 1):
+                lease = row.lease and row.lease.taken_over(self._now_ms())
+                table.put(key, row if lease is row.lease else replace(row, lease=lease))
+                if not count % _SLICE:
+                    await asyncio.sleep(0)
+            if len(rows) == last.size and table.floor == self._offsets.get(queue):
+                table.take_changes()
+                table.freed.clear()
+                self._count(self._keep(queue, table, since))
+
+
+def _cancel_timer(kept: _Kept) -> None:
+    if kept.timer is not None:
+        kept.timer.cancel()
+        kept.timer = None

@@ -1,0 +1,69 @@
+"""The rows of keys, and the form in which a pop note stores them. No I/O."""
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from ledgermq.broker.delivery.ordered_leases import OrderedLease
+from ledgermq.remoting.message import PropertyName
+
+_MAX_KEY_CHARS: Final = 96
+_DIGEST_BYTES: Final = 16
+
+
+class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The unfinished messages of a key: those from `first` to `last`.
+
+    Attributes:
+        first: queue offset of the first one, or a lower one after the key's last finished message.
+        last: queue offset of the last one before the cursor.
+        count: their number. Only reports use it: expiry and acks out of order make it inexact.
+        stored_ms: store time of the last one, ms since 1970.
+        lease: the latest lease of the message at `first`; it may have expired.
+        failed: whether the end of that lease counts as a failure.
+    """
+
+    first: int
+    last: int
+    count: int
+    stored_ms: int
+    lease: OrderedLease | None = None
+    failed: bool = True
+
+
+class RowChanges(msgspec.Struct, array_like=True):
+    """The part of a pop note that changes the rows of a queue. Rows are whole, so it may repeat.
+
+    Attributes:
+        size: the number of the queue's rows afterwards.
+        rows: by key; None: the key is finished.
+    """
+
+    cursor: int
+    size: int
+    rows: dict[str, Row | None]
+
+    def replayed(self, before: dict[str, Row]) -> dict[str, Row]:
+        """Return all rows after these changes; this may modify `before`."""
+        rows = {key: row for key, row in self.rows.items() if row is not None}
+        if len(rows) == self.size:
+            return rows
+        for key in self.rows:
+            before.pop(key, None)
+        before.update(rows)
+        return before
+
+
+def key_of(properties: Mapping[str, str]) -> str:
+    """Return the key of a message's row; all messages without a key have the empty one."""
+    return bounded(properties.get(PropertyName.SHARDING_KEY, ""))
+
+
+def bounded(text: str) -> str:
+    """Return a client's text for a row; the end of a long one becomes a digest."""
+    if len(text) <= _MAX_KEY_CHARS:
+        return text
+    digest = blake2b(text.encode(errors="replace"), digest_size=_DIGEST_BYTES).hexdigest()
+    return text[: _MAX_KEY_CHARS - len(digest)] + digest

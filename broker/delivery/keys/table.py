@@ -1,0 +1,203 @@
+"""The cursor and the rows of one consumer group in one queue. No I/O."""
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import islice, takewhile
+
+from msgspec.structs import replace
+from sortedcontainers import SortedList
+
+from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_lease
+
+from .rows import Row, RowChanges
+
+
+class KeyTable:
+    """Rows and their indexes. A key is *ready* if it has a row, and no lease that is running.
+
+    Attributes:
+        cursor: queue offset of the first message that no row has seen.
+        rows: by key; only the methods change them.
+        count: the sum of their counts.
+        ready: the ready keys in the order of their turns.
+        freed: the keys that have become ready; the owner empties it.
+    """
+
+    def __init__(self, cursor: int) -> None:
+        self.cursor = cursor
+        self.rows: dict[str, Row] = {}
+        self.count = 0
+        self.ready: OrderedDict[str, None] = OrderedDict()
+        self.freed: list[str] = []
+        self._by_first: SortedList[tuple[int, str]] = SortedList()
+        # The running leases, by their end.
+        self._running: SortedList[tuple[int, str]] = SortedList()
+        # The keys of all leases, by the offsets of their messages and by their attempt ids.
+        self._by_offset: dict[int, str] = {}
+        self._by_attempt: dict[str, dict[str, None]] = {}
+        self._changed: dict[str, Row | None] = {}
+
+    # --- reading ------------------------------------------------------------------------------
+
+    @property
+    def floor(self) -> int:
+        """The queue offset before which all messages are finished."""
+        return min(self._by_first[0][0], self.cursor) if self.rows else self.cursor
+
+    @property
+    def next_ms(self) -> int | None:
+        """When the next running lease ends, ms since 1970."""
+        return self._running[0][0] if self._running else None
+
+    def oldest(self) -> Iterator[str]:
+        """Yield the keys, from that with the oldest unfinished message on."""
+        return (key for _, key in self._by_first)
+
+    def leased(self) -> Iterator[str]:
+        """Yield the keys that are not ready."""
+        return (key for _, key in self._running)
+
+    def of_attempt(self, attempt: str) -> Collection[str]:
+        """Return the keys that a request with this id has leased; it gets them again."""
+        return self._by_attempt.get(attempt, ())
+
+    def holder(self, offset: int, pop_ms: int) -> tuple[str, OrderedLease] | None:
+        """Return key and lease of an unacknowledged message; None: this is not its latest pop."""
+        key = self._by_offset.get(offset)
+        if key is None or (lease := self.rows[key].lease) is None or lease.pop_ms != pop_ms:
+            return None
+        return key, lease
+
+    def take_changes(self) -> RowChanges:
+        """Return the changes since the last call, for a note."""
+        changed, self._changed = self._changed, {}
+        return RowChanges(self.cursor, len(self.rows), changed)
+
+    # --- changes ------------------------------------------------------------------------------
+
+    def scan(self, messages: Iterable[tuple[int, str, int]], end: int, room: int) -> None:
+        """Move the cursor to `end`, or to the first message that needs more than `room` new rows.
+
+        Args:
+            messages: queue offset, key and store time of those from the cursor to `end` that the
+                consumer group wants.
+        """
+        found: dict[str, list[int]] = {}
+        for offset, key, stored_ms in messages:
+            if (seen := found.get(key)) is not None:
+                seen[1:] = offset, seen[2] + 1, stored_ms
+                continue
+            if key not in self.rows and (room := room - 1) < 0:
+                end = offset
+                break
+            found[key] = [offset, offset, 1, stored_ms]
+        self.cursor = end
+        for key, (first, last, count, stored_ms) in found.items():
+            row = self.rows.get(key) or Row(first, last, 0, stored_ms)
+            lease = row.lease
+            if lease is not None and lease.end > row.last:
+                lease = replace(lease, end=first)  # saves the search for it
+            self.put(key, Row(row.first, last, row.count + count, stored_ms, lease, row.failed))
+
+    def lease(
+        self,
+        key: str,
+        offsets: Sequence[int],
+        following: int,
+        *,
+        pop_ms: int,
+        visible_ms: int,
+        attempt: str,
+        failed: bool,
+    ) -> OrderedLease:
+        """Lease a key's next messages; it has no further ones before the offset `following`."""
+        row = self.rows[key]
+        lease = next_lease(row.lease, pop_ms, offsets, visible_ms, attempt, failed=row.failed)
+        lease = replace(lease, end=following)
+        self.put(key, Row(offsets[0], row.last, row.count, row.stored_ms, lease, failed))
+        return lease
+
+    def acknowledge(self, pop_ms: int, offsets: Collection[int]) -> bool:
+        """Finish the messages that this pop holds; return whether there are any."""
+        held = dict(filter(None, (self.holder(offset, pop_ms) for offset in offsets)))
+        for key, before in held.items():
+            row, after = self.rows[key], before.acknowledged(offsets)
+            count = max(row.count - len(before.waiting) + len(after.waiting), 1)
+            lease = after if after.waiting else None
+            self.put(key, Row(after.first, row.last, count, row.stored_ms, lease, row.failed))
+        return bool(held)
+
+    def skip(self, key: str, first: int, finished: int = 0) -> None:
+        """Let a key continue at a higher offset, at the end of the turns; this ends its lease."""
+        row = self.rows[key]
+        self.ready.pop(key, None)
+        self.put(key, Row(first, row.last, max(row.count - finished, 1), row.stored_ms))
+
+    def trim(self, begin: int, most: int) -> bool:
+        """Let up to `most` ready keys skip what the queue has lost; return whether any has."""
+        old = takewhile(lambda entry: entry[0] < begin, self._by_first)
+        keys = [key for _, key in islice(old, most) if key in self.ready]
+        for key in keys:
+            self.skip(key, begin)
+        return bool(keys)
+
+    def expire(self, now_ms: int) -> None:
+        """Make the keys ready whose leases have ended."""
+        while self._running and self._running[0][0] <= now_ms:
+            self._free(self._running.pop(0)[1])
+
+    def clock_set(self, step_ms: int) -> None:
+        """Apply a clock step, so that the remaining times of all leases stay the same."""
+        for key in list(self.leased()):
+            if (lease := self.rows[key].lease) is not None:
+                self.put(key, replace(self.rows[key], lease=lease.clock_set(step_ms)))
+
+    def touch(self, keys: Iterable[str]) -> None:
+        """Include these keys in the next changes, if they still have rows."""
+        self._changed.update((key, self.rows[key]) for key in keys if key in self.rows)
+
+    def put(self, key: str, row: Row | None) -> None:
+        """Replace the row of a key; it goes if it is None or has no messages."""
+        before = self.rows.get(key)
+        if row is not None and row.first > row.last:
+            row = None
+        self._changed[key] = row
+        if before is not None:
+            self.count -= before.count
+            if row is None or row.first != before.first:
+                self._by_first.remove((before.first, key))
+            if before.lease is not None and (row is None or row.lease is not before.lease):
+                self._forget_lease(key, before.lease)
+        if row is None:
+            self.rows.pop(key, None)
+            self.ready.pop(key, None)
+            return
+        self.rows[key] = row
+        self.count += row.count
+        if before is None or row.first != before.first:
+            self._by_first.add((row.first, key))
+        if row.lease is None:
+            self._free(key)
+        elif before is None or row.lease is not before.lease:
+            self._add_lease(key, row.lease)
+
+    def _free(self, key: str) -> None:
+        if key not in self.ready:
+            self.ready[key] = None
+            self.freed.append(key)
+
+    def _add_lease(self, key: str, lease: OrderedLease) -> None:
+        self.ready.pop(key, None)
+        self._running.add((lease.visible_ms, key))
+        self._by_offset.update(dict.fromkeys(lease.waiting, key))
+        if lease.attempt:
+            self._by_attempt.setdefault(lease.attempt, {})[key] = None
+
+    def _forget_lease(self, key: str, lease: OrderedLease) -> None:
+        self._running.discard((lease.visible_ms, key))
+        for offset in lease.waiting:
+            del self._by_offset[offset]
+        if lease.attempt:
+            del self._by_attempt[lease.attempt][key]
+            if not self._by_attempt[lease.attempt]:
+                del self._by_attempt[lease.attempt]

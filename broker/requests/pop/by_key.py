@@ -1,0 +1,271 @@
+"""Takes the messages of a pop whose consumer group is ordered by key; see `delivery/keys/`.
+
+In each queue, a pop moves the cursor by one read, and then leases the next messages of ready keys.
+If it finds nothing while such work is left, it runs again after other requests. Any read may wait,
+so the pop changes a table only after its reads, and only where the table is still the same.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from itertools import groupby, islice
+from typing import Final, NamedTuple
+
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.hashes import Matches
+from ledgermq.broker.delivery.keys.rows import Row, bounded
+from ledgermq.broker.delivery.keys.table import KeyTable
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.state.features import Feature
+from ledgermq.remoting.headers.pop import NotificationRequest
+
+from .key_reads import Span, place_of, read_span
+from .key_settings import enable, refusal
+from .response import Taken
+from .search import Search, max_bytes, position
+
+# The cursor waits while so many keys are ready.
+_ENOUGH_READY: Final = 1024
+# Limits of one read that only looks for keys.
+_SCAN_COUNT, _SCAN_BYTES = 512, 512 << 10
+# The offsets of a response are at most so far apart, because a batch ack has a bit for each.
+MAX_DISTANCE: Final = 100_000
+# Rows that one pop visits in a queue.
+_MAX_VISITS: Final = 64
+
+
+class _Turn(NamedTuple):
+    """A key whose turn it is, its row before the reads, and its next messages by their hashes."""
+
+    key: str
+    row: Row
+    matches: Matches
+
+
+async def check_by_key(broker: RequestContext, p: Search) -> None:
+    """Make a pop one by key, even if it asks for no order; reject it if that cannot work."""
+    header = p.header
+    if broker.metadata.topics[header.topic].has_priorities:
+        problem = f"topic {header.topic} has priorities, which would reorder its keys"
+        raise refusal(header.consumer_group, f"{problem}. Read it with another consumer group")
+    p.by_key = header.order = True
+    if not Feature.KEYS.is_in_use(broker.metadata):  # the group is from an imported store
+        await p.will_wait()
+        await enable(broker)
+
+
+def may_find(broker: RequestContext, header: NotificationRequest, queue: GroupQueue) -> bool:
+    """Whether a pop would find a ready key, or messages to scan."""
+    popped, table = broker.popped, broker.popped.keys.table(queue)
+    if table is not None and (table.ready or table.of_attempt(bounded(header.attempt_id))):
+        return True
+    cursor = table.cursor if table is not None else popped.position(queue) or 0
+    return cursor < _scan_end(broker, queue) and queue not in popped.keys.full
+
+
+async def take_by_key(broker: RequestContext, p: Search, queue: GroupQueue) -> None:
+    """Take the next messages of ready keys in a queue."""
+    keys = broker.popped.keys
+    if not _is_open(broker, p, queue):
+        return
+    cursor = _cursor(broker, p, queue)
+    if _has_room(broker, p):
+        await _scan(broker, p, queue, cursor)
+    if (table := keys.table(queue)) is not None and _has_room(broker, p):
+        await _lease(broker, p, queue, table)
+    if not _is_open(broker, p, queue):
+        return
+    left = 0 if queue in keys.full else max(_scan_end(broker, queue) - _cursor(broker, p, queue), 0)
+    if table is not None:
+        left += len(table.ready)
+        if table.freed:  # later, because the woken pops would wake further ones
+            asyncio.get_running_loop().call_soon(keys.announce, queue, table)
+    p.rest += left
+    p.has_waited |= left > 0
+
+
+def _is_open(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
+    """Whether the pop may change the table of a queue now."""
+    popped, group = broker.popped, broker.metadata.groups.get(queue.group)
+    if not popped.is_ready or group is None or not group.is_ordered_by_key:
+        p.has_waited = True
+        return False
+    # The group may have leased the whole queue before it got its attribute.
+    return not (p.connection.closed or popped.keys.is_paused(queue) or popped.waits(queue, ""))
+
+
+def _has_room(broker: RequestContext, p: Search) -> bool:
+    return p.count < p.header.max_msg_nums and p.size < max_bytes(broker)
+
+
+def _cursor(broker: RequestContext, p: Search, queue: GroupQueue) -> int:
+    table = broker.popped.keys.table(queue)
+    return position(broker, p.header, queue) if table is None else table.cursor
+
+
+def _scan_end(broker: RequestContext, queue: GroupQueue) -> int:
+    end, cut = broker.reader.max_offset(*queue[1:]), broker.layouts.limit(*queue)
+    return end if cut is None else min(end, cut)
+
+
+async def _read_keys(
+    broker: RequestContext, p: Search, queue: GroupQueue, offsets: range
+) -> Span | None:
+    """Read the first of these messages, and cache their hashes; None: the pop must not go on."""
+    place = place_of(broker, queue)
+    span = await read_span(broker, p, queue, offsets[:_SCAN_COUNT], _SCAN_BYTES)
+    if span is None or place != place_of(broker, queue) or not _is_open(broker, p, queue):
+        return None
+    broker.popped.keys.hashes.add(place, span.offsets.start, span.keys)
+    return span
+
+
+async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: int) -> None:
+    """Move the cursor by one read, unless the pop has enough to choose from."""
+    keys, end = broker.popped.keys, _scan_end(broker, queue)
+    table = keys.table(queue)
+    ready = 0 if table is None else len(table.ready)
+    is_slow = ready and broker.reader.is_archived(*queue[1:], cursor)
+    is_full = queue in keys.full and keys.room(queue) <= 0
+    if cursor > end >= broker.reader.max_offset(*queue[1:]) and table is None:
+        keys.store(queue, KeyTable(end))  # the offset is from before a restore
+    if cursor >= end or ready >= _ENOUGH_READY or is_slow or is_full:
+        return
+    span = await _read_keys(broker, p, queue, range(cursor, end))
+    if span is None or not _cursor(broker, p, queue) == cursor < span.offsets.stop:
+        return
+    table = keys.table(queue) or KeyTable(cursor)
+    table.scan(span.wanted, span.offsets.stop, keys.room(queue))
+    if table.cursor < span.offsets.stop:
+        keys.full.add(queue)
+    else:
+        keys.full.discard(queue)
+    if table.cursor != cursor:
+        keys.store(queue, table)
+
+
+async def _lease(broker: RequestContext, p: Search, queue: GroupQueue, table: KeyTable) -> None:
+    """Lease the next messages of the keys whose turn it is."""
+    keys, attempt = broker.popped.keys, bounded(p.header.attempt_id)
+    if not _is_open(broker, p, queue):
+        return
+    table.expire(broker.popped.now_ms())
+    if table.trim(broker.reader.known_first_offset(*queue[1:]), _MAX_VISITS):
+        keys.store(queue, table)
+    turns = _turns(broker, p, queue, table, attempt)
+    if cut := next((turn for turn in turns if turn.matches.is_cut), None):
+        await _read_keys(broker, p, queue, range(cut.matches.following, cut.row.last + 1))
+        turns = _turns(broker, p, queue, table, attempt)
+    messages = await _read_messages(broker, p, queue, turns)
+    if turns and keys.table(queue) is table and _is_open(broker, p, queue):
+        _keep(broker, p, queue, table, turns, messages)
+
+
+def _turns(
+    broker: RequestContext, p: Search, queue: GroupQueue, table: KeyTable, attempt: str
+) -> list[_Turn]:
+    """Choose the keys of a pop, and share its room among them."""
+    keys, room = table.of_attempt(attempt) or table.ready, p.header.max_msg_nums - p.count
+    share = max(min(p.header.lmq_per_key or 1, room // max(len(keys), 1)), 1)
+    place, turns = place_of(broker, queue), list[_Turn]()
+    allowed = range(table.cursor)
+    for key in islice(keys, _MAX_VISITS):
+        row = table.rows[key]
+        if row.first not in allowed:
+            continue
+        offsets = range(row.first, min(row.last + 1, row.first + MAX_DISTANCE, allowed.stop))
+        matches = Matches([], row.first, is_cut=True)
+        if len(offsets) > 1:
+            matches = broker.popped.keys.hashes.find(place, key, offsets, share)
+        if matches.following == row.first:  # the read tells whether it has the key
+            matches = Matches([row.first], row.first + 1, is_cut=len(offsets) > 1)
+        turns.append(_Turn(key, row, matches))
+        if found := matches.offsets:
+            low, high = found[-1] - MAX_DISTANCE + 1, found[0] + MAX_DISTANCE
+            allowed = range(max(allowed.start, low), min(allowed.stop, high))
+            if (room := room - len(found)) < share:
+                break
+    return turns
+
+
+# What a pop has read at an offset: key and record of a wanted message; else the next offset at
+# which there may be one.
+_Messages = dict[int, tuple[str, bytes] | int]
+
+
+async def _read_messages(
+    broker: RequestContext, p: Search, queue: GroupQueue, turns: Iterable[_Turn]
+) -> _Messages:
+    """Read the messages of the turns in their order, as far as the response has room."""
+    messages: _Messages = {}
+    room = max_bytes(broker) - p.size
+    for run in _runs({offset: None for turn in turns for offset in turn.matches.offsets}):
+        if room <= 0 or (messages and broker.reader.is_archived(*queue[1:], run.start)):
+            continue
+        if span := await read_span(broker, p, queue, run, room):
+            read = range(run.start, min(run.stop, span.offsets.stop))
+            messages.update((offset, max(offset + 1, span.offsets.start)) for offset in read)
+            messages.update((offset, (key, span.record(offset))) for offset, key, _ in span.wanted)
+            room -= len(span.records)
+    return messages
+
+
+def _runs(offsets: Iterable[int]) -> Iterator[range]:
+    """Join consecutive offsets."""
+    for _, run in groupby(enumerate(offsets), lambda pair: pair[1] - pair[0]):
+        numbers = [offset for _, offset in run]
+        yield range(numbers[0], numbers[-1] + 1)
+
+
+def _own(turn: _Turn, messages: _Messages) -> tuple[dict[int, bytes], int]:
+    """Return a key's records up to the first that was not read, and where the key continues."""
+    records, following = dict[int, bytes](), turn.matches.following
+    for offset in turn.matches.offsets:
+        message = messages.get(offset)
+        if message is None:
+            return records, offset
+        if isinstance(message, int):
+            following = max(following, message)
+        elif message[0] == turn.key:
+            records[offset] = message[1]
+    return records, following
+
+
+def _keep(
+    broker: RequestContext,
+    p: Search,
+    queue: GroupQueue,
+    table: KeyTable,
+    turns: Iterable[_Turn],
+    messages: _Messages,
+) -> None:
+    """Lease the messages that were read, and add them to the response."""
+    header, attempt = p.header, bounded(p.header.attempt_id)
+    visible_ms = min(p.pop_ms, broker.popped.now_ms()) + header.invisible_time
+    records: dict[int, bytes] = {}
+    times: dict[int, int] = {}
+    for turn in turns:
+        key, row = turn.key, table.rows.get(turn.key)
+        is_free = key in table.ready or key in table.of_attempt(attempt)
+        if row is None or row.first != turn.row.first or not is_free:
+            continue  # another pop has taken it meanwhile
+        own, following = _own(turn, messages)
+        if own:
+            records |= own
+            times[min(own)] = table.lease(
+                key,
+                list(own),
+                following,
+                pop_ms=p.pop_ms,
+                visible_ms=visible_ms,
+                attempt=attempt,
+                failed=not header.lmq_renewable,
+            ).times
+        elif following > row.first:
+            table.skip(key, following)
+        elif p.problem is not None and key in table.ready:
+            table.ready.move_to_end(key)  # keys in the local log must not wait for the archive
+    p.uncommitted += 1
+    broker.popped.keys.store(queue, table, p.on_written)
+    if offsets := sorted(records):
+        counts = [times.get(offset, 0) for offset in offsets]
+        p.add(Taken(queue, offsets, counts, b"".join([records[offset] for offset in offsets])))

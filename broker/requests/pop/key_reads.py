@@ -1,0 +1,73 @@
+"""Reads consecutive messages with their keys, for a pop by key."""
+
+from typing import NamedTuple
+
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.hashes import Place
+from ledgermq.broker.delivery.keys.rows import key_of
+from ledgermq.broker.delivery.retries import own_copies
+from ledgermq.broker.log.history import ArchiveReadError
+from ledgermq.broker.queues.pulls import sql_limits
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.remoting.message import decode_properties, peek_record
+
+from .search import Search, find, read_records, without_handles
+
+
+class Span(NamedTuple):
+    """Consecutive messages of a queue.
+
+    Attributes:
+        offsets: their queue offsets. Those between the requested one and these no longer exist.
+        wanted: queue offset, key and store time of those that pass the pop's filter.
+        records: of all messages, concatenated.
+        ends: where each record ends there, after a leading 0.
+    """
+
+    offsets: range
+    keys: list[str]
+    wanted: list[tuple[int, str, int]]
+    records: bytes
+    ends: list[int]
+
+    def record(self, offset: int) -> bytes:
+        """Return the record of a message."""
+        at = offset - self.offsets.start
+        return self.records[self.ends[at] : self.ends[at + 1]]
+
+
+def place_of(broker: RequestContext, queue: GroupQueue) -> Place:
+    """Return the name of a queue in the cache of hashes."""
+    return queue.topic, broker.metadata.creation_index(queue.topic), queue.queue_id
+
+
+async def read_span(
+    broker: RequestContext, p: Search, queue: GroupQueue, offsets: range, size: int
+) -> Span | None:
+    """Read the first of these messages, up to `size` bytes; None: the pop cannot read them now."""
+    if (p.count or p.problem) and broker.reader.is_archived(*queue[1:], offsets.start):
+        return None  # a pop waits for the archive once, and only while it has no messages
+    is_retry = queue.topic != p.header.topic
+    codes, sql = (None, None) if is_retry else (p.codes, p.sql)
+    sql, count = own_copies(queue.topic, queue.group, broker.metadata.groups, sql), len(offsets)
+    if sql is not None:
+        count = min(count, sql_limits(sql.comparisons)[0])
+        await p.will_wait()  # a filter may take long, so it must not delay a commit's responses
+    try:
+        found = await find(broker, p, queue, offsets.start, count, size, None)
+        records = await read_records(broker, p, queue, found) if found.units else b""
+    except ArchiveReadError as e:
+        p.problem = e
+        return None
+    if records is None:
+        return None
+    read = range(found.next_offset - len(found.units), found.next_offset)
+    span = Span(read, [], [], without_handles(found, records), [0])
+    for offset, unit in zip(read, found.units, strict=True):
+        peek = peek_record(span.records, span.ends[-1])
+        properties = decode_properties(peek.properties)
+        span.ends.append(span.ends[-1] + peek.size)
+        span.keys.append(key := key_of(properties))
+        if (codes is None or unit.tags_code in codes) and (sql is None or sql.matches(properties)):
+            span.wanted.append((offset, key, peek.store_timestamp_ms))
+    return span

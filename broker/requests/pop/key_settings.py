@@ -1,0 +1,75 @@
+"""The settings of consumer groups and topics that concern order by key."""
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.state.features import Feature
+from ledgermq.broker.state.topics import KEYS_USED
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
+from ledgermq.remoting.codes import ResponseCode
+
+
+def refusal(group: str, problem: str) -> PeerError:
+    """Return the error for what a consumer group that is ordered by key cannot do."""
+    return PeerError(
+        ResponseCode.INVALID_PARAMETER, f"consumer group {group} with order by key: {problem}"
+    )
+
+
+def check_group(broker: RequestContext, settings: SubscriptionGroupConfig) -> None:
+    """Reject new settings of a consumer group that cannot work."""
+    name = settings.group_name
+    if _is_by_key(broker, name) == settings.is_ordered_by_key:
+        return
+    if not settings.is_ordered_by_key:
+        if broker.clients.consumer_ids(name):
+            problem = "its consumers rely on the broker for the order. Stop them before this change"
+            raise refusal(name, problem)
+        return
+    if not broker.config.in_group:
+        problem = (
+            "a standalone broker orders only whole queues. Use a broker group; one node is enough"
+        )
+        raise refusal(name, problem)
+    for topic in broker.metadata.topics.values():
+        if topic.attributes.get(KEEP_UNREAD_FOR) == name:
+            raise _kept_unread(name, topic)
+
+
+def check_topic(broker: RequestContext, topic: TopicConfig) -> None:
+    """Reject new settings of a topic that cannot work."""
+    if _is_by_key(broker, group := topic.attributes.get(KEEP_UNREAD_FOR, "")):
+        raise _kept_unread(group, topic)
+
+
+async def put_group_settings(broker: RequestContext, settings: SubscriptionGroupConfig) -> None:
+    """Store checked settings; a group that is no longer ordered by key loses its rows."""
+    name = settings.group_name
+    if settings.is_ordered_by_key:
+        settings.consume_message_orderly = True
+        await enable(broker)
+    if settings.is_ordered_by_key or not _is_by_key(broker, name):
+        await broker.node.put_group(settings)
+        return
+    async with broker.popped.without_rows(lambda queue: queue.group == name):
+        await broker.node.put_group(settings)
+
+
+async def enable(broker: RequestContext) -> None:
+    """Record that the log may have rows from now on, if all members understand them."""
+    if broker.config.in_group and not Feature.KEYS.is_in_use(broker.metadata):
+        broker.node.require(Feature.KEYS)
+        await broker.node.put_offsets({KEYS_USED: 1})
+
+
+def _is_by_key(broker: RequestContext, group: str) -> bool:
+    known = broker.metadata.groups.get(group)
+    return known is not None and known.is_ordered_by_key
+
+
+def _kept_unread(group: str, topic: TopicConfig) -> PeerError:
+    return refusal(
+        group,
+        f"{KEEP_UNREAD_FOR} of topic {topic.topic_name} would move waiting messages away from their"
+        " keys. Remove that attribute, and keep the messages with an archive",
+    )

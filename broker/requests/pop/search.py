@@ -1,0 +1,158 @@
+"""One attempt of a pop, and its reads of a queue.
+
+These coroutines run `Inline`, so each asks for a task before it waits.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from itertools import accumulate, pairwise
+from typing import Final
+
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.filter.sql import Filter
+from ledgermq.broker.log.history import ArchiveReadError
+from ledgermq.broker.log.stored_message import without_property
+from ledgermq.broker.queues.pulls import PullResult, bytes_of
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.state import topics
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.pop import PopMessageRequest
+from ledgermq.remoting.message import PropertyName
+from ledgermq.remoting.shared_limits import SMALL_BYTES
+
+from .inline import Inline
+from .response import Taken
+
+_HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
+
+
+@dataclass(slots=True)
+class Search:
+    """One attempt of a pop, and the messages that it has taken so far.
+
+    Attributes:
+        codes: tags codes that the consumer wants; None for all.
+        sql: its filter, if it is not one by tags.
+        pop_ms: ms since 1970; 0 while it has read no queue.
+        by_priority: the queues are priority levels, so each is read to its end before the next.
+        by_key: its consumer group is ordered by key.
+        rest: number of messages that are left in the queues.
+        count: number of messages taken.
+        size: bytes of their records; an upper bound while they are staged.
+        parts: these messages, by queue.
+        read_to: queue offset up to which each queue was read.
+        uncommitted: number of its notes that wait for their commit.
+        error: why one of them has failed.
+        problem: why a queue could not be read from the archive.
+        has_waited: other work may have run since it has looked at a queue, or it has paused a scan.
+    """
+
+    connection: Connection
+    header: PopMessageRequest
+    inline: Inline
+    codes: Collection[int] | None = None
+    sql: Filter | None = None
+    pop_ms: int = 0
+    by_priority: bool = False
+    by_key: bool = False
+    rest: int = 0
+    count: int = 0
+    size: int = 0
+    parts: list[Taken] = field(default_factory=list)
+    read_to: dict[GroupQueue, int] = field(default_factory=dict)
+    uncommitted: int = 0
+    error: PeerError | None = None
+    problem: ArchiveReadError | None = None
+    has_waited: bool = False
+
+    async def will_wait(self) -> None:
+        """Prepare for a wait in the middle of the search."""
+        self.has_waited = True
+        await self.inline.needs_task()
+
+    def on_written(self, error: PeerError | None) -> None:
+        """Count the outcome of a note; after the last one, resume the pop."""
+        self.error = self.error or error
+        self.uncommitted -= 1
+        if not self.uncommitted:
+            self.inline.resume()
+
+    def add(self, taken: Taken) -> None:
+        """Add messages to the response."""
+        self.parts.append(taken)
+        self.count += len(taken.offsets)
+        self.size += len(taken.records)
+
+
+def max_bytes(broker: RequestContext) -> int:
+    """Return the size of records after which a pop takes no further message."""
+    return broker.config.max_transfer_bytes_in_memory
+
+
+def position(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:
+    """Return the offset of the group's next pop; store the first one if the group has none.
+
+    A full pop does that too. Else a group would skip what arrives before it reaches the queue.
+    """
+    offset = broker.popped.position(queue)
+    if offset is None:
+        offset = _first_offset(broker, header, queue)
+        broker.node.commit_offset(*queue, offset)
+    return offset
+
+
+def _first_offset(broker: RequestContext, header: PopMessageRequest, queue: GroupQueue) -> int:
+    """Return where a new group starts. Source: PopMessageProcessor.getInitOffset of RocketMQ."""
+    _, topic, queue_id = queue
+    begin, end = (
+        broker.reader.known_first_offset(topic, queue_id),
+        broker.reader.max_offset(topic, queue_id),
+    )
+    from_begin = header.init_mode == 0 or topics.is_retry(topic)
+    if from_begin or (not begin and broker.reader.first_in_memory(topic, queue_id)):
+        return begin
+    return max(end - 1, 0)
+
+
+async def find(
+    broker: RequestContext,
+    p: Search,
+    queue: GroupQueue,
+    offset: int,
+    count: int,
+    size: int,
+    codes: Collection[int] | None,
+) -> PullResult:
+    """Select the next messages of a queue; see `MessageReader.find`."""
+    reader, (_, topic, queue_id) = broker.reader, queue
+    found = reader.find(topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes)
+    if found is not None:
+        return found
+    await p.will_wait()
+    return await reader.find_later(
+        topic, queue_id, offset, max_count=count, max_bytes=size, codes=codes
+    )
+
+
+async def read_records(
+    broker: RequestContext, p: Search, queue: GroupQueue, found: PullResult
+) -> bytes | None:
+    """Read the records found; None: they were just removed."""
+    reader, (_, topic, queue_id) = broker.reader, queue
+    if (size := bytes_of(found.units)) > SMALL_BYTES:
+        await p.will_wait()
+        await p.connection.limits.answers.wait(size)
+    if records := reader.read_nowait(topic, queue_id, found):
+        return records
+    await p.will_wait()
+    return await reader.read(topic, queue_id, found)
+
+
+def without_handles(found: PullResult, records: bytes) -> bytes:
+    """Remove the handles of earlier pops, which a consumer may have forwarded with a message."""
+    if _HANDLE not in records:
+        return records
+    ends = accumulate((unit.size for unit in found.units), initial=0)
+    each = (records[begin:end] for begin, end in pairwise(ends))
+    return b"".join(without_property(r, PropertyName.POP_CK) if _HANDLE in r else r for r in each)

@@ -1,0 +1,166 @@
+"""A producer, three consumers and an operator of a consumer group that is ordered by key."""
+
+import asyncio
+from collections.abc import Coroutine, Iterator
+from itertools import count
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from ledgermq.broker.delivery import pop_notes, popped
+from ledgermq.broker.delivery.keys import hashes, leases
+from ledgermq.broker.requests.pop import by_key
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.message import PropertyName, decode_records, join_properties
+from tests.sim.invariants import require
+from tests.sim.world import MS, S
+from tests.support.requests import group_request, send_request, topic_request
+from tests.support.users import INNER
+
+from .client import Client
+from .key_rules import GROUP, QUEUES, TOPIC, KeyRules, Lease
+from .marks import Mark
+
+if TYPE_CHECKING:
+    from .group import Group
+
+# No consumer finishes a message of this key until the end of the run.
+_STUCK = "k0"
+_INVISIBLE_MS = (500, 2000, 2000, 6000)
+# Clocks drift, so a lease may be shorter by this.
+_DRIFT_MS = 400
+_DRAIN_US, _LOOK_US = 15 * S, 250 * MS
+
+
+def _has_few_rows(seed: int) -> bool:
+    return seed % 5 == 0
+
+
+def small_limits(seed: int) -> Iterator[tuple[object, str, int]]:
+    """Yield module, name and value of limits that the few messages of a run should reach."""
+    yield from ((popped, "_OLD_NOTES", 20), (pop_notes, "_MARK_EVERY", 5), (leases, "_SLICE", 2))
+    yield from ((by_key, "_SCAN_COUNT", 4), (hashes, "_BLOCK", 8), (hashes, "_MAX_BLOCKS", 6))
+    if seed % 3 == 0:
+        yield hashes, "_MASK", 1
+    if _has_few_rows(seed):
+        yield leases, "MAX_ROWS", 3
+
+
+class KeyTraffic:
+    """`KeyRules` checks what these clients get."""
+
+    def __init__(self, group: "Group") -> None:
+        self._group = group
+        self._rng = Random(group.seed ^ 0x6B657973)
+        self._client = Client(group, self._rng, INNER)
+        self._rules = KeyRules(group)
+        self._is_calm = False
+        self._stuck = _STUCK
+
+    async def set_up(self) -> None:
+        """Create the topic and the consumer group."""
+        for command in (topic_request(TOPIC, QUEUES), group_request(GROUP, "+order.by=key")):
+            while (await self._ask(command)).code != ResponseCode.SUCCESS:
+                continue
+
+    def tasks(self) -> list[Coroutine[Any, Any, None]]:
+        """Return the work of the clients."""
+        consumers = [self._consume() for _ in range(3)]
+        return [self._produce(), self._watch_clocks(), self._reset(), *consumers]
+
+    def finish(self) -> None:
+        """Check that all keys but the stuck one are finished, and then that one too."""
+        world, self._is_calm = self._group.world, True
+        for stuck in ("",) if _has_few_rows(self._group.seed) else (_STUCK, ""):
+            self._stuck, end_us = stuck, world.now_us + _DRAIN_US
+            while (left := self._missing()) and world.now_us < end_us:
+                world.run(_LOOK_US)
+            require(not left, "keys_do_not_stall", f"{left[:5]} wait beside {self._stuck!r}")
+        self._rules.check_offsets()
+
+    def _missing(self) -> list[object]:
+        return [message for message in self._rules.missing() if message[0] != self._stuck]
+
+    async def _ask(self, command: RemotingCommand) -> RemotingCommand:
+        return await self._client.call(command.code, command.ext, command.body)
+
+    async def _watch_clocks(self) -> None:
+        while True:
+            self._rules.watch_clocks()
+            await asyncio.sleep(0.05)
+
+    async def _produce(self) -> None:
+        keys, numbers = self._rng.choice((3, 6, 20)), count()
+        while not self._is_calm:
+            sends = []
+            for key in self._rng.choices(range(keys), k=self._rng.choice((1, 2, 6))):
+                body = b"keyed %d" % next(numbers)
+                self._group.promises.sent(body)
+                properties = join_properties({PropertyName.SHARDING_KEY: f"k{key}"})
+                sends.append(send_request(TOPIC, body, key % QUEUES, properties=properties))
+            await asyncio.gather(*map(self._ask, sends))
+            await asyncio.sleep(self._rng.expovariate(2))
+
+    async def _reset(self) -> None:
+        fields = {"group": GROUP, "topic": TOPIC, "timestamp": "0", "isForce": "true"}
+        while True:
+            await asyncio.sleep(self._rng.expovariate(1 / 30))
+            if self._is_calm:
+                return
+            self._rules.may_reset, asked_us = True, self._group.world.now_us
+            reply = await self._ask(request(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields))
+            if reply.code == ResponseCode.SUCCESS:
+                self._rules.reset(asked_us)
+
+    async def _consume(self) -> None:
+        while True:
+            await asyncio.sleep(0.02 if self._is_calm else self._rng.uniform(0, 1))
+            invisible_ms = 1000 if self._is_calm else self._rng.choice(_INVISIBLE_MS)
+            header = PopMessageRequest(
+                consumer_group=GROUP,
+                topic=TOPIC,
+                queue_id=self._rng.choice((-1, -1, 0, 1)),
+                max_msg_nums=32 if self._is_calm else self._rng.choice((1, 4, 32)),
+                invisible_time=invisible_ms,
+                poll_time=self._rng.choice((0, 500)),
+                lmq_per_key=32 if self._is_calm else self._rng.choice((1, 4)),
+            )
+            asked_us = self._group.world.now_us
+            reply = await self._client.call(RequestCode.POP_MESSAGE, header.to_ext())
+            if reply.code == ResponseCode.SUCCESS:
+                found = _leases(reply, asked_us, asked_us + (invisible_ms - _DRIFT_MS) * MS)
+                for lease in found:
+                    self._rules.received(lease)
+                self._group.marks[Mark.KEYS_LEASED] += len(found)
+                pop_ms = PopMessageResponse.of(reply).pop_time
+                await asyncio.gather(*(self._process(lease, pop_ms) for lease in found))
+
+    async def _process(self, lease: Lease, pop_ms: int) -> None:
+        """Acknowledge the messages of a key, some late or out of order, until one fails."""
+        is_prefix = self._is_calm or self._rng.random() < 0.9
+        for offset in lease.offsets if is_prefix else lease.offsets[::-1]:
+            fields = {"consumerGroup": GROUP, "topic": TOPIC, "queueId": str(lease.queue_id)}
+            fields |= {"offset": str(offset), "extraInfo": f"{offset} {pop_ms}"}
+            chance = 1 if self._is_calm else self._rng.random()
+            if chance < 0.05:
+                lease.until_us = 0
+                fields["invisibleTime"] = "200"
+                await self._client.call(RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)
+            if chance < 0.1 or lease.key == self._stuck:
+                return
+            if chance < 0.2:
+                await asyncio.sleep(self._rng.uniform(0, 1.5))
+            self._rules.processed(lease, offset)
+            reply = await self._client.call(RequestCode.ACK_MESSAGE, fields)
+            is_prefix &= reply.code == ResponseCode.SUCCESS
+            if is_prefix:
+                self._rules.confirmed(lease, offset)
+
+
+def _leases(reply: RemotingCommand, asked_us: int, until_us: int) -> list[Lease]:
+    found: dict[tuple[int, str], list[int]] = {}
+    for message in decode_records(reply.body):
+        key = message.properties[PropertyName.SHARDING_KEY]
+        found.setdefault((message.queue_id, key), []).append(message.queue_offset)
+    return [Lease(*at, offsets, asked_us, until_us, set(offsets)) for at, offsets in found.items()]

@@ -1,0 +1,64 @@
+"""The rows of keys and the cache of their hashes, against plain lists."""
+
+from random import Random
+
+import msgspec
+import pytest
+
+from ledgermq.broker.delivery.keys import hashes
+from ledgermq.broker.delivery.keys.hashes import KeyHashes
+from ledgermq.broker.delivery.keys.rows import RowChanges, bounded
+from ledgermq.broker.delivery.keys.table import KeyTable
+
+PLACE = ("T", 1, 0)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_search_finds_every_known_message_and_passes_no_unknown_one(seed, monkeypatch) -> None:
+    monkeypatch.setattr(hashes, "_BLOCK", 8)
+    rng, cache, known = Random(seed), KeyHashes(), set[int]()
+    keys = rng.choices("abcd", k=60)
+    for _ in range(100):
+        if rng.random() < 0.15:
+            start = rng.randrange(60)
+            cache.add(PLACE, start, added := keys[start : start + rng.randrange(20)])
+            known.update(range(start, start + len(added)))
+        offsets = range(*sorted(rng.sample(range(61), 2)))
+        found, following, is_cut = cache.find(PLACE, "a", offsets, 3)
+        passed = range(offsets.start, following)
+        assert known.issuperset(passed)
+        assert found == [offset for offset in passed if keys[offset] == "a"]
+        assert is_cut == (following in offsets and following not in known)
+        assert is_cut or following == offsets.stop or (len(found), keys[following]) == (3, "a")
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_rows_are_the_unfinished_messages_and_notes_repeat_them(seed: int) -> None:
+    rng, table, replayed = Random(seed), KeyTable(0), {}
+    keys, done = rng.choices("abcdef", k=80), set[int]()
+    for now in range(300):
+        end = min(table.cursor + rng.randrange(4), len(keys))
+        table.scan([(o, keys[o], 0) for o in range(table.cursor, end)], end, 4 - len(table.rows))
+        table.expire(now)
+        left = [offset for offset in range(table.cursor) if offset not in done]
+        assert set(table.rows) == {keys[offset] for offset in left}
+        assert set(table.rows) == {*table.ready, *table.leased()}
+        assert (table.count, len(table.rows) <= 4) == (len(left), True)
+        assert table.floor <= min(left, default=table.cursor)
+        for key in list(table.ready)[:1]:
+            own = [offset for offset in left if keys[offset] == key][:2]
+            lease = {"pop_ms": now, "visible_ms": now + 9, "attempt": "x", "failed": True}
+            table.lease(key, own, own[-1] + 1, **lease)
+            assert not table.acknowledge(now - 1, own)
+            done.update(acked := own[: rng.randrange(3)])
+            assert table.acknowledge(now, acked) == bool(acked)
+        note = msgspec.json.decode(msgspec.json.encode(table.take_changes()), type=RowChanges)
+        assert (replayed := note.replayed(replayed)) == table.rows
+    assert (table.floor, table.rows, table.of_attempt("x")) == (len(keys), {}, ())
+
+
+def test_long_keys_are_short_and_stay_different() -> None:
+    one, other = (bounded("k" * 30_000 + end) for end in "12")
+    assert one != other
+    assert len(one) < 100
+    assert bounded(one) == one  # an operator names a key as reports show it
