@@ -41,7 +41,8 @@ def consumer_settings(
     """Return a consumer's settings, completed with the settings of mqproxy and of its group."""
     result = _copy(requested)
     subscription, policy = result.subscription, result.backoff_policy
-    subscription.fifo = group.consume_message_orderly
+    # A FIFO consumer of Java handles a response in sequence, so one key would delay the others.
+    subscription.fifo = group.consume_message_orderly and not group.is_ordered_by_key
     subscription.receive_batch_size = config.grpc_client_consumer_long_polling_batch_size
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     set_ms(subscription.long_polling_timeout, wait_ms)

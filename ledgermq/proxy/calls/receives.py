@@ -84,6 +84,8 @@ class _Receive:
         self._subscription = _subscribe(client, queue.topic.name, request.filter_expression)
         client.is_ordered = is_ordered
         self._header = _pop_header(caller, request, self._subscription, is_ordered=is_ordered)
+        if settings.is_ordered_by_key:  # a push consumer handles all messages in parallel
+            self._header.lmq_per_key = 1 if request.auto_renew else self._header.max_msg_nums
         self._broker_name, self._is_push = queue.broker.name, request.auto_renew
         self._attempts = max_attempts(settings)
 
