@@ -7,6 +7,8 @@ from datetime import datetime
 from math import ceil
 from typing import Any
 
+from msgspec import Struct
+
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.remoting.message import (
     BatchItem,
@@ -43,7 +45,7 @@ _TIMER_PROPERTIES = frozenset({"TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIV
 _BATCH_PROPERTIES = encode_properties({PropertyName.WAIT: "true"})
 
 
-class Outgoing:
+class Outgoing(Struct, eq=False, gc=False):
     """A checked message (or batch) in the form in which a request carries it.
 
     Attributes:
@@ -53,25 +55,13 @@ class Outgoing:
         key: determines the queue; "" for any.
     """
 
-    __slots__ = ("body", "flag", "key", "msg_id", "properties", "sys_flag", "topic")
-
-    def __init__(
-        self,
-        topic: str,
-        body: bytes,
-        flag: int,
-        sys_flag: int,
-        properties: str,
-        msg_id: str,
-        key: str = "",
-    ) -> None:
-        self.topic = topic
-        self.body = body
-        self.flag = flag
-        self.sys_flag = sys_flag
-        self.properties = properties
-        self.msg_id = msg_id
-        self.key = key
+    topic: str
+    body: bytes
+    flag: int
+    sys_flag: int
+    properties: str
+    msg_id: str
+    key: str = ""
 
 
 def make_message(

@@ -220,6 +220,11 @@ class Metadata(State):
             for topic, queues in topics.items()
         )
 
+    @property
+    def settings_version(self) -> str:
+        """The value of the field `SETTINGS_VERSION`."""
+        return f"{self.stamp_ms}.{self.applied_term}.{self.topic_version}.{self.group_version}"
+
     def version_of(self, counter: int) -> DataVersion:
         """The version of a table, from one of the three counters."""
         # Without a clock, so that all replicas export the same bytes.

@@ -1,9 +1,12 @@
 """How brokers know a popped message: the property POP_CK, and the replies that it comes from."""
 
+from base64 import b64encode
+from collections.abc import Sequence
 from typing import NamedTuple, Self
 
 import msgspec
 
+from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
@@ -89,6 +92,44 @@ class PopHandle(NamedTuple):
         )
 
 
+def batch_ack_body(group: str, topic: str, handles: Sequence[PopHandle]) -> bytes:
+    """Return the request that acknowledges messages of one topic at one broker."""
+    # For each pop and queue: a bit for each message, at its distance from the first one.
+    pops: dict[tuple[str, int, int, int, str, str, int], int] = {}
+    for handle in handles:
+        pop = handle[:-1]
+        pops[pop] = pops.get(pop, 0) | 1 << handle.offset - int(handle.start)
+    acks = [
+        BatchAck(
+            consumer_group=group,
+            topic=topic,
+            retry=retry,
+            start_offset=int(start),
+            queue_id=queue_id,
+            revive_queue_id=revive_queue_id,
+            pop_time=pop_time,
+            invisible_time=invisible_time,
+            bits=b64encode(bits.to_bytes(bits.bit_length() // 8 + 1, "little")).decode(),
+        )
+        for (
+            start,
+            pop_time,
+            invisible_time,
+            revive_queue_id,
+            retry,
+            _,
+            queue_id,
+        ), bits in pops.items()
+    ]
+    return BatchAckRequest(broker_name=handles[0].broker_name, acks=acks).encode()
+
+
+def start_offsets(header: PopMessageResponse) -> dict[tuple[str, int], str]:
+    """Return `PopHandle.start` by `retry` and queue id; ValueError if the header is malformed."""
+    rows = (row.split(" ") for row in header.start_offset_info.split(";") if row)
+    return {(retry, int(queue_id)): start for retry, queue_id, start in rows}
+
+
 def decode_popped(
     reply: RemotingCommand, broker_name: str, topic: str
 ) -> list[tuple[MessageExt, PopHandle]]:
@@ -98,8 +139,7 @@ def decode_popped(
         PeerError, ValueError, KeyError: the reply is malformed.
     """
     header = PopMessageResponse.of(reply)
-    rows = (row.split(" ") for row in header.start_offset_info.split(";") if row)
-    starts = {(retry, int(queue_id)): start for retry, queue_id, start in rows}
+    starts = start_offsets(header)
     found: list[tuple[MessageExt, PopHandle]] = []
     for message in decode_records(reply.body):
         retry = str(int(message.topic.startswith(RETRY_PREFIX)))

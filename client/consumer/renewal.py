@@ -8,9 +8,10 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
+
+from msgspec import Struct
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import BrokerRefused, ClientError
@@ -42,8 +43,7 @@ class Schedule(NamedTuple):
     max_ms: int | None = None
 
 
-@dataclass(slots=True)
-class Held(Generic[M]):
+class Held(Struct, Generic[M]):
     """A message that the program is handling. Times are on the clock of `mono_ms`.
 
     Attributes:
@@ -52,7 +52,6 @@ class Held(Generic[M]):
         received_ms: when it was popped.
         visible_ms: when its invisible time ends.
         renewals: the number of successful renewals.
-        lock: held during a request that uses the pop handle.
         is_queued: its renewal is waiting or running.
         has_arrived: the program is known to have it; else it is not renewed.
         is_done: the program has finished with it, so no further renewal starts.
@@ -63,10 +62,16 @@ class Held(Generic[M]):
     received_ms: int = 0
     visible_ms: int = 0
     renewals: int = 0
-    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     is_queued: bool = False
     has_arrived: bool = True
     is_done: bool = False
+    _lock: asyncio.Lock | None = None
+
+    @property
+    def lock(self) -> asyncio.Lock:
+        """Held during a request that uses the pop handle; most messages never need it."""
+        self._lock = self._lock or asyncio.Lock()
+        return self._lock
 
     @property
     def is_handled(self) -> bool:

@@ -7,6 +7,7 @@ makes the first attempt in the caller's thread, and all further ones in the even
 
 import asyncio
 import random
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import chain, count, repeat
@@ -80,6 +81,14 @@ class Stored(NamedTuple):
         ]
 
 
+class Attempt(NamedTuple):
+    """A request to the leader at `address`, and its reply or error."""
+
+    queue: MessageQueue
+    address: str
+    outcome: RemotingCommand | Exception
+
+
 Outcome = Stored | ClientError
 # Takes the queue, the layout mark (0 for none), and whether the send may create its topic.
 BuildRequest = Callable[[MessageQueue, int, bool], EncodedRequest]
@@ -103,7 +112,9 @@ class Sender:
         self.closed = False
         self.keyed: dict[str, KeyedSends] = {}
         self.strict_topics: set[str] = set()
-        self._pickers: dict[str, QueuePicker] = {}
+        self._pickers = defaultdict[str, QueuePicker](
+            lambda: QueuePicker(random.randrange(1 << 16))
+        )
 
     def pick(
         self, route: TopicRoute, fixed: MessageQueue | None, avoid_broker: str | None
@@ -111,10 +122,11 @@ class Sender:
         """Return the queue for the next attempt; None if no group of the topic has a leader."""
         if fixed is not None:
             return fixed if route.master(fixed.broker_name) else None
-        picker = self._pickers.get(route.topic)
-        if picker is None:
-            picker = self._pickers[route.topic] = QueuePicker(random.randrange(1 << 16))
-        return picker.pick(route, avoid_broker, self.instance.routes.is_suspect)
+        return self._pickers[route.topic].pick(route, avoid_broker, self.instance.routes.is_suspect)
+
+    def pick_all(self, route: TopicRoute, count: int) -> list[MessageQueue]:
+        """Return the queues for the first attempts of sends; see `QueuePicker.pick_all`."""
+        return self._pickers[route.topic].pick_all(route, count, self.instance.routes.is_suspect)
 
     def close(self) -> None:
         """Fail all sends in flight and all later ones."""
@@ -227,6 +239,12 @@ class Delivery:
         else:
             self._write(connection, timeout_ms)
 
+    def start_after(self, first: Attempt) -> None:
+        """Start a send without a key whose first attempt the caller has made."""
+        if self._register():
+            self._queue, self._address = first.queue, first.address
+            self._replied(first.outcome)
+
     def start_blocking(self) -> Failure | None:
         """Make the first attempt on a borrowed link; unless it settles the send, call `resume`."""
         links = self._sender.instance.transport.links
@@ -278,14 +296,20 @@ class Delivery:
             )
         return True
 
+    def _register(self) -> bool:
+        """Add the send to those in flight; False: it has failed, because the producer is closed."""
+        sender = self._sender
+        sender.in_flight_sends.add(self)
+        if sender.closed:
+            name = sender.instance.transport.name
+            self.settle(ClientClosed(f"{name} is closed", "Create a new one and keep it open"))
+        return not sender.closed
+
     def _first_connection(self) -> Connection | None:
         """Register the send and choose a queue; return its leader's connection if that is ready."""
-        instance = self._sender.instance
-        self._sender.in_flight_sends.add(self)
-        if self._sender.closed:
-            name = instance.transport.name
-            self.settle(ClientClosed(f"{name} is closed", "Create a new one and keep it open"))
+        if not self._register():
             return None
+        instance = self._sender.instance
         route = instance.routes.cached(self._topic)
         queue = self._pick(route) if route else None
         address = route.master(queue.broker_name) if route and queue else None

@@ -170,3 +170,13 @@ class QueuePicker:
             fallback = fallback or queue
         self._next += 1
         return fallback
+
+    def pick_all(
+        self, route: TopicRoute, count: int, suspect: Callable[[str], bool]
+    ) -> list[MessageQueue]:
+        """`pick` the queues of several sends; none if no group has a leader."""
+        queues, masters = route.write_queues, map(route.master, route.brokers)
+        if queues and count > len(route.brokers) and all(m and not suspect(m) for m in masters):
+            first, self._next = self._next, self._next + count
+            return [queues[n % len(queues)] for n in range(first, self._next)]
+        return [queue for _ in range(count) if (queue := self.pick(route, None, suspect))]

@@ -1,15 +1,17 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twins of `read_usual_send` in `proxy/messages.py`, and of `read_ack` in `proxy/requests.py`.
+"""Twins of `read_usual_send` in `proxy/messages.py`, and of `read_usual_acks` in `proxy/requests.py`.
 
 They leave a request to Python if that might reject it, or if it has a field of another kind of
 message, an unknown field, or a field twice. messaging.proto has the field numbers.
 """
 
+from libc.string cimport memcmp
+
 from ._bytes cimport int64_t, uint8_t, uint32_t, uint64_t
 from ._protobuf cimport LENGTH, VARINT, Field, read_field
 
 # Set by `twin_in`.
-Outgoing = UsualSend = AckRequest = reserved = read_unusual_ack = None
+Outgoing = UsualSend = UsualAcks = reserved = None
 
 cdef enum:
     NORMAL = 1
@@ -175,22 +177,39 @@ def read_usual_send(bytes data not None, config):
     return UsualSend(out, FIFO if group and system[TYPE].value == FIFO else NORMAL)
 
 
-def read_ack(bytes data not None):
-    cdef Field whole
+cdef inline bint _is_equal(const Field *a, const Field *b) noexcept:
+    return a.value == b.value and memcmp(a.start, b.start, a.value) == 0
+
+
+def read_usual_acks(requests):
+    cdef Field whole, first_group, first_topic
     cdef Field request[4]
     cdef Field group[3]
     cdef Field topic[3]
     cdef Field entry[3]
-    whole.start, whole.value = data, len(data)
-    if (
-        len(data) <= MAX_ACK_BYTES
-        and _read(&whole, ACK, 4, request)
-        and request[3].value
-        and _read(&request[1], TEXTS, 3, group)
-        and _read(&request[2], TEXTS, 3, topic)
-        and _read(&request[3], TEXTS, 3, entry)
-    ):
-        texts = _text(&group[2]), _text(&topic[2]), _text(&entry[1]), _text(&entry[2])
-        if None not in texts:
-            return AckRequest(texts[0], texts[1], [texts[2:]])
-    return read_unusual_ack(data)
+    cdef list message_ids = [], handles = []
+    cdef tuple kept = tuple(requests)  # the fields point into these
+    cdef bytes data
+    cdef str group_name = "", topic_name = ""
+    for data in kept:
+        whole.start, whole.value = data, len(data)
+        if not (
+            len(data) <= MAX_ACK_BYTES
+            and _read(&whole, ACK, 4, request)
+            and request[3].value
+            and _read(&request[1], TEXTS, 3, group)
+            and _read(&request[2], TEXTS, 3, topic)
+            and _read(&request[3], TEXTS, 3, entry)
+        ):
+            break
+        if not handles:
+            first_group, first_topic = group[2], topic[2]
+            group_name, topic_name = _text(&first_group), _text(&first_topic)
+        elif not (_is_equal(&group[2], &first_group) and _is_equal(&topic[2], &first_topic)):
+            break
+        message_id, handle = _text(&entry[1]), _text(&entry[2])
+        if group_name is None or topic_name is None or message_id is None or handle is None:
+            break
+        message_ids.append(message_id)
+        handles.append(handle)
+    return UsualAcks(group_name or "", topic_name or "", message_ids, handles)

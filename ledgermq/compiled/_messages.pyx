@@ -5,28 +5,13 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.unicode cimport PyUnicode_DecodeASCII
 
-from ._bytes cimport int32_t, int64_t, load32, load64, uint8_t, uint32_t
+from ._bytes cimport int32_t, int64_t, load32, load64, uint8_t
 from ._checksum cimport crc32
-from ._record cimport Record, read_record
-
-cdef enum:
-    # Positions in a record with IPv4 hosts.
-    MAGIC_AT = 4
-    CRC_AT = 8
-    FLAG_AT = 16
-    PHYSICAL_OFFSET_AT = 28
-    BORN_TIME_AT = 40
-    BORN_HOST_AT = 48
-    STORE_HOST_AT = 64
-    RECONSUME_TIMES_AT = 72
-    PREPARED_OFFSET_AT = 76
-    BODY_SIZE_AT = 84
-    BODY_AT = 88
-    HOST_BYTES = 8
-    COMPRESSED = 0x1
-    HOST_FLAGS = 0x30
-
-cdef uint32_t MAGIC_V1 = 0xDAA320A7
+from ._record cimport (
+    BODY_AT, BODY_SIZE_AT, BORN_HOST_AT, BORN_TIME_AT, COMPRESSED, CRC_AT, FLAG_AT, HOST_BYTES,
+    PHYSICAL_OFFSET_AT, PREPARED_OFFSET_AT, RECONSUME_TIMES_AT, STORE_HOST_AT, Record, is_v4,
+    read_record,
+)
 
 # Set by `twin_in`.
 MessageExt = decode_properties = host_text = topic_text = unpack_body = None
@@ -43,7 +28,7 @@ def _decode_v4(buf, Py_ssize_t at, *, bint check_crc):
         p = <const uint8_t *>view.buf + at
         if load32(p) > view.len - at or not read_record(p, load32(p), &record):
             return None
-        if load32(p + MAGIC_AT) != MAGIC_V1 or record.sys_flag & HOST_FLAGS:
+        if not is_v4(p, &record):
             return None
         if check_crc and (
             crc32(0, p + BODY_AT, load32(p + BODY_SIZE_AT)) & 0x7FFFFFFF != load32(p + CRC_AT)

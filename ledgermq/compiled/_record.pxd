@@ -2,12 +2,26 @@
 
 from libc.string cimport memcmp
 
-from ._bytes cimport int32_t, int64_t, uint8_t, uint32_t
+from ._bytes cimport int32_t, int64_t, load32, uint8_t, uint32_t
 
 cdef enum:
-    # Offset of the physical offset; size, magic, CRC, queue id, flag and queue offset precede it.
+    # Positions in every record.
+    MAGIC_AT = 4
+    CRC_AT = 8
+    FLAG_AT = 16
     PHYSICAL_OFFSET_AT = 28
+    BORN_TIME_AT = 40
+    BORN_HOST_AT = 48
+    # Positions in a record with IPv4 hosts, and the size of such a host.
+    STORE_HOST_AT = 64
+    RECONSUME_TIMES_AT = 72
+    PREPARED_OFFSET_AT = 76
+    BODY_SIZE_AT = 84
+    BODY_AT = 88
+    HOST_BYTES = 8
     # Bits of the system flag.
+    COMPRESSED = 0x1
+    HOST_FLAGS = 0x30
     TRANSACTION_MASK = 0xC
     PREPARED = 0x4
     ROLLBACK = 0xC
@@ -39,6 +53,11 @@ cdef Value last_value(Record *record, const char *name, uint32_t name_bytes, bin
 cdef uint32_t java_hash(
     const uint8_t *text, uint32_t size, uint32_t value, bint *is_ascii
 ) noexcept nogil
+
+
+cdef inline bint is_v4(const uint8_t *p, const Record *record) noexcept nogil:
+    """Whether the record at `p` has IPv4 hosts, and one byte for the length of its topic."""
+    return load32(p + MAGIC_AT) == 0xDAA320A7U and not record.sys_flag & HOST_FLAGS
 
 
 cdef inline bint is_internal(const Record *record) noexcept nogil:

@@ -48,6 +48,7 @@ class ProxyApp:
         self._service = Service(endpoint, self._accounts, self._counts)
         self._listener = GrpcServer(
             self._service.serve,
+            batch_handlers=self._service.batch_handlers,
             host=config.host,
             tls=server_tls(config.tls, protocols=("h2",)),
             balancers=config.balancers,

@@ -11,7 +11,6 @@ from ledgermq.remoting.acl.credentials import Credentials
 from .clients.consumer import Consumer
 from .clients.table import Clients
 from .config import ProxyConfig
-from .http2.call import Call
 from .metadata import Metadata
 from .upstream import Upstream
 
@@ -38,14 +37,12 @@ class Caller(Struct):
         endpoint: the mqproxy that serves it.
         identity: the id and the language that the client reports.
         keys: the keys of its account.
-        call: the gRPC call.
         deadline_ms: when the response is due, on the clock of `mono_ms`.
     """
 
     endpoint: Endpoint
     identity: Identity
     keys: Credentials | None
-    call: Call
     deadline_ms: int
 
     @property

@@ -5,7 +5,9 @@ import zlib
 from collections.abc import Sequence
 from functools import partial
 from hashlib import md5
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ledgermq.base.errors import CallerError, PeerError
 from ledgermq.client.outgoing import Outgoing
@@ -46,7 +48,7 @@ _RESERVED_NAMES: Final = """
     DLQ_ORIGIN_MESSAGE_ID __CRC32# __SHARDINGKEY TRACE_CONTEXT CHECK_IMMUNITY_TIME_IN_SECONDS
     TRANSACTION_CHECK_TIMES __transactionId__ _SYS_MSG_PRIORITY_
 """
-_RESERVED: Final = frozenset(_RESERVED_NAMES.split())
+RESERVED: Final = frozenset(_RESERVED_NAMES.split())
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
 
 
@@ -94,7 +96,7 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     return Outgoing(topic, body, 0, sys_flag, text, message_id, group)
 
 
-class UsualSend(NamedTuple):
+class UsualSend(Struct, gc=False):
     """A request with one valid normal or FIFO message; only its topic's name is not checked.
 
     Attributes:
@@ -106,7 +108,7 @@ class UsualSend(NamedTuple):
     kind: int
 
 
-@twin_in("_grpc_requests", Outgoing=Outgoing, UsualSend=UsualSend, reserved=_RESERVED)
+@twin_in("_grpc_requests", Outgoing=Outgoing, UsualSend=UsualSend, reserved=RESERVED)
 def read_usual_send(data: bytes, config: ProxyConfig) -> UsualSend | None:  # noqa: ARG001
     """Read an encoded `SendMessageRequest`; None for any other, and always in pure Python."""
     return None
@@ -144,7 +146,7 @@ def _user_properties(entries: Sequence[pb.Property], config: ProxyConfig) -> dic
         text = f"{size} bytes of properties; maxUserPropertySize={config.max_user_property_size}"
         raise Rejection(Code.PROPERTIES_TOO_LARGE, text)
     for name in properties:
-        if name in _RESERVED or not _is_clean(name):
+        if name in RESERVED or not _is_clean(name):
             text = f"the property name {name!r} is reserved, blank, or has control characters"
             raise Rejection(Code.ILLEGAL_MESSAGE_PROPERTY_KEY, text)
     return properties
@@ -212,7 +214,7 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.
     result = pb.Message(body=message.body)
     result.topic.name = message.topic
     for name, value in properties.items():
-        if name not in _RESERVED:
+        if name not in RESERVED:
             result.user_properties.add(key=name, value=value)
     system = result.system_properties
     system.keys.extend(message.keys)
@@ -245,18 +247,6 @@ def delivered(message: MessageExt, *, handle: str = "", attempt: int = 0) -> pb.
         origin = properties.get(PropertyName.DLQ_ORIGIN_MESSAGE_ID, "")
         system.dead_letter_queue.message_id = origin
     return result
-
-
-def _encode_received(message: MessageExt, handle: str, attempt: int, invisible_ms: int) -> bytes:
-    converted = delivered(message, handle=handle, attempt=attempt)
-    set_ms(converted.system_properties.invisible_duration, invisible_ms)
-    return pb.ReceiveMessageResponse(message=converted).SerializeToString()
-
-
-@twin_in("_grpc_received", reserved=_RESERVED, encode_unusual=_encode_received)
-def encode_received(message: MessageExt, handle: str, attempt: int, invisible_ms: int) -> bytes:
-    """Return the `ReceiveMessageResponse` with a popped message; see `delivered`."""
-    return _encode_received(message, handle, attempt, invisible_ms)
 
 
 def _type_of(properties: dict[str, str]) -> int:

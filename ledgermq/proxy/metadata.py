@@ -23,7 +23,7 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
-from ledgermq.remoting.bodies.registration import TopicConfig
+from ledgermq.remoting.bodies.registration import SETTINGS_VERSION, TopicConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
@@ -34,6 +34,7 @@ from ledgermq.remoting.names import SELF_TEST_TOPIC
 from .config import ProxyConfig
 from .group_settings import Reports, chosen, is_automatic, merged
 from .messages import DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION
+from .settings_versions import SettingsVersions, Source
 from .status import Code, Rejection
 from .upstream import Upstream
 
@@ -62,6 +63,8 @@ _ANSWERS: Final = frozenset(
 )
 # A change by an operator is noticed after this time.
 _CACHE_MS: Final = 5000
+# Settings that are used in this last part of that time are refreshed before a call has to wait.
+_AHEAD_MS: Final = 1000
 _MAX_CACHED: Final = 10_000
 # The timeout of each request; shorter than the default timeout of clients.
 _TIMEOUT_MS: Final = 2000
@@ -81,6 +84,7 @@ class _Known(Generic[T]):
     Attributes:
         value: its last known settings.
         until_ms: when they are due for a refresh, on the clock of `mono_ms`.
+        source: the leaders that have told it; None unless all have responded with a version.
         reports: of a consumer group: what each broker group has said.
         is_complete: of a consumer group: all broker groups have responded to the last refresh.
         problem: why the last refresh could not tell.
@@ -88,6 +92,7 @@ class _Known(Generic[T]):
 
     value: T | None = None
     until_ms: int = 0
+    source: Source | None = None
     reports: Reports = field(default_factory=dict)
     is_complete: bool = False
     problem: str = "no response yet"
@@ -106,8 +111,15 @@ class Metadata:
     def __init__(
         self, config: ProxyConfig, tls: ClientTls | None, keys: Credentials | None
     ) -> None:
+        self._versions = versions = SettingsVersions()
         self._upstream = Upstream(
-            Instance("mqproxy", config.name_servers, tls=tls or False, keys=keys)
+            Instance(
+                "mqproxy",
+                config.name_servers,
+                tls=tls or False,
+                keys=keys,
+                on_route=lambda _route: versions.routes_changed(mono_ms()),
+            )
         )
         self._cluster = config.rocketmq_cluster_name
         # By kind and name; the one that was refreshed last is the last.
@@ -133,6 +145,10 @@ class Metadata:
             routes.forget(topic)  # any client may create the topic now
         return route
 
+    def cached_route(self, topic: str) -> TopicRoute | None:
+        """Return the result of `route` if it is cached, and the topic exists."""
+        return self._upstream.ready_route(topic)
+
     # --- topics -------------------------------------------------------------------------------
 
     async def types(self, topic: str, timeout_ms: int) -> tuple[int, ...] | None:
@@ -149,7 +165,7 @@ class Metadata:
 
     def cached_types(self, topic: str) -> tuple[int, ...] | None:
         """Return the result of `types` if it is cached."""
-        return _current(self._known.get((_TOPIC, topic)))
+        return self._cached((_TOPIC, topic), partial(self._read_types, topic))
 
     async def _read_types(self, topic: str, known: _Known[tuple[int, ...]]) -> None:
         routes, header = self._upstream.instance.routes, TopicRequest(topic=topic)
@@ -190,9 +206,9 @@ class Metadata:
         read = partial(self._read_group, name, list(islice(topics, _MAX_TOPICS)), is_fresh)
         return await self._get((_GROUP, name), read, timeout_ms, is_fresh=is_fresh)
 
-    def cached_group(self, name: str) -> SubscriptionGroupConfig | None:
-        """Return the result of `group` if it is cached."""
-        return _current(self._known.get((_GROUP, name)))
+    def cached_group(self, name: str, topic: str) -> SubscriptionGroupConfig | None:
+        """Return the result of `group` for one topic, if it is cached."""
+        return self._cached((_GROUP, name), partial(self._read_group, name, (topic,), False))
 
     async def _read_group(
         self,
@@ -234,6 +250,33 @@ class Metadata:
 
     # --- refreshes ----------------------------------------------------------------------------
 
+    def _cached(
+        self, key: tuple[str, str], read: Callable[[_Known[T]], Awaitable[None]]
+    ) -> T | None:
+        """Return settings that are not due for a refresh; start it if they will be soon."""
+        known: _Known[T] | None = self._known.get(key)
+        if known is None:
+            return None
+        now_ms = mono_ms()
+        if known.until_ms - now_ms < _AHEAD_MS and known.source is not None:
+            confirmed_ms = self._versions.confirmed_ms(known.source)
+            known.until_ms = max(known.until_ms, confirmed_ms + _CACHE_MS)
+        if now_ms >= known.until_ms:
+            return None
+        if known.until_ms - now_ms < _AHEAD_MS:
+            self._refresh(key, known, read)
+        return known.value
+
+    def _refresh(
+        self, key: tuple[str, str], known: _Known[T], read: Callable[[_Known[T]], Awaitable[None]]
+    ) -> "asyncio.Task[None]":
+        """Start a refresh, unless one is running."""
+        self._known.pop(key, None)
+        self._known[key] = known
+        if len(self._known) > _MAX_CACHED:
+            del self._known[next(iter(self._known))]
+        return self._refreshes.running(key) or self._refreshes.start(key, _read(known, read))
+
     async def _get(
         self,
         key: tuple[str, str],
@@ -243,17 +286,12 @@ class Metadata:
         is_fresh: bool = False,
     ) -> T:
         """Return settings, after a refresh if one is due; concurrent callers share it."""
+        if not is_fresh and (value := self._cached(key, read)) is not None:
+            return value
         known: _Known[T] = self._known.get(key) or _Known()
-        if known.value is not None and mono_ms() < known.until_ms and not is_fresh:
-            return known.value
-        self._known.pop(key, None)
-        self._known[key] = known
-        if len(self._known) > _MAX_CACHED:
-            del self._known[next(iter(self._known))]
 
         def refreshed() -> Awaitable[None]:
-            running = self._refreshes.running(key)
-            return asyncio.shield(running or self._refreshes.start(key, _refresh(known, read)))
+            return asyncio.shield(self._refresh(key, known, read))
 
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_ms / 1000):
@@ -285,7 +323,7 @@ class Metadata:
         """
         names = {name for r in routes for name in r.brokers}
         names |= {queue.broker_name for r in routes for queue in r.keyed_queues}
-        replies = _Replies({}, {})
+        replies, versions, asked_ms = _Replies({}, {}), dict[str, str](), mono_ms()
 
         async def ask(name: str) -> None:
             address = next(filter(None, (route.master(name) for route in routes)), None)
@@ -297,6 +335,8 @@ class Metadata:
                 if reply.code not in _ANSWERS:
                     raise BrokerRefused(address, reply.code, reply.remark)
                 replies.answers[name] = reply
+                if version := reply.ext.get(SETTINGS_VERSION):
+                    versions[address] = version
                 if one_suffices and reply.code == ResponseCode.SUCCESS and limit.when() is None:
                     limit.reschedule(asyncio.get_running_loop().time() + _REFRESH_WAIT_S)
             except LedgerMQError as e:
@@ -305,6 +345,8 @@ class Metadata:
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as limit:
                 await asyncio.gather(*map(ask, names))
+        self._versions.add(source := Source(versions, asked_ms))
+        known.source = source if names and len(versions) == len(names) else None
         errors = replies.errors
         known.problem = "; ".join(f"{n}: {errors[n]}" for n in sorted(errors)) or "no broker runs"
         if errors and not replies.answers and all(map(_is_denial, errors.values())):
@@ -312,14 +354,11 @@ class Metadata:
         return replies
 
 
-def _current(known: _Known[T] | None) -> T | None:
-    return known.value if known and mono_ms() < known.until_ms else None
-
-
-async def _refresh(known: _Known[T], read: Callable[[_Known[T]], Awaitable[None]]) -> None:
+async def _read(known: _Known[T], read: Callable[[_Known[T]], Awaitable[None]]) -> None:
     try:
         await read(known)
     except (ClientError, Rejection) as e:
+        known.source = None
         if known.value is None:
             raise
         log.debug("the last known settings stay valid: %s", e)

@@ -18,16 +18,17 @@ class CallCounts:
         self._messages = dict.fromkeys(_DIRECTIONS, 0)
         self._seconds: defaultdict[str, float] = defaultdict(float)
 
-    def record(self, call: str, code: int, messages: int, seconds: float) -> None:
-        """Count a call.
+    def record(self, call: str, code: int, messages: int, seconds: float, calls: int = 1) -> None:
+        """Count a call, or several.
 
         Args:
             call: its name.
             code: the status of its response.
             messages: the number of messages that it has sent or received.
             seconds: from the request to the response.
+            calls: the number of such calls; `messages` and `seconds` are their sums.
         """
-        self._calls[call, code] += 1
+        self._calls[call, code] += calls
         self._seconds[call] += seconds
         if messages:
             self._messages[call] += messages

@@ -1,6 +1,6 @@
 """Parses the requests of gRPC clients, and limits their size. No I/O."""
 
-from collections.abc import Sized
+from collections.abc import Sequence, Sized
 from itertools import chain
 from typing import Final, TypeVar
 
@@ -47,7 +47,8 @@ class AckRequest(Struct, gc=False):
     entries: list[tuple[str, str]]
 
 
-def _read_ack(data: bytes) -> AckRequest:
+def read_ack(data: bytes) -> AckRequest:
+    """Parse an ack; see `parse`."""
     request = parse(pb.AckMessageRequest, data)
     entries = [(entry.message_id, entry.receipt_handle) for entry in request.entries]
     found = AckRequest(request.group.name, request.topic.name, entries)
@@ -57,10 +58,19 @@ def _read_ack(data: bytes) -> AckRequest:
     return found
 
 
-@twin_in("_grpc_requests", AckRequest=AckRequest, read_unusual_ack=_read_ack)
-def read_ack(data: bytes) -> AckRequest:
-    """Parse an ack; see `parse`."""
-    return _read_ack(data)
+class UsualAcks(Struct, gc=False):
+    """Requests of one consumer group and topic that acknowledge one message each."""
+
+    group: str
+    topic: str
+    message_ids: list[str]
+    handles: list[str]
+
+
+@twin_in("_grpc_requests", UsualAcks=UsualAcks)
+def read_usual_acks(requests: Sequence[bytes]) -> UsualAcks:  # noqa: ARG001
+    """Read the first encoded `AckMessageRequest`s, as far as they fit; pure Python reads none."""
+    return UsualAcks("", "", [], [])
 
 
 def check_entries(entries: Sized) -> None:

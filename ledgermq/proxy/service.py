@@ -1,18 +1,22 @@
 """Dispatches gRPC calls: authenticates the client, checks its permissions, starts the handler."""
 
+from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.client.routing.instance import Identity
+from ledgermq.remoting.acl.needs import Need
 
 from .accounts import Accounts
+from .calls.batch_responder import BatchResponder
 from .calls.responder import Responder
-from .calls.table import METHODS, TELEMETRY_PATH, Method
+from .calls.table import METHODS, TELEMETRY_PATH, Method, StartBatch
 from .calls.telemetry import telemetry
 from .context import Caller, Endpoint
-from .http2.call import Call, GrpcError, GrpcStatus
+from .http2.call import Batch, BatchHandlers, Call, GrpcError, GrpcStatus
 from .metrics import CallCounts
 from .names import check_group_name, check_topic_name
 from .schema import pb
@@ -29,12 +33,21 @@ _LANGUAGES: Final = frozenset({"JAVA", "CPP", "DOTNET", "PYTHON", "HTTP", "GO", 
 
 
 class Service:
-    """RocketMQ's gRPC service."""
+    """RocketMQ's gRPC service.
+
+    Attributes:
+        batch_handlers: the handlers of the methods that have a batched path.
+    """
 
     def __init__(self, endpoint: Endpoint, accounts: Accounts, counts: CallCounts) -> None:
         self._endpoint = endpoint
         self._accounts = accounts
         self._counts = counts
+        self.batch_handlers: BatchHandlers = {
+            path: partial(self._serve_batch, method, method.start_batch)
+            for path, method in METHODS.items()
+            if method.start_batch
+        }
 
     def serve(self, call: Call) -> None:
         """Handle a new call; see `Serve`."""
@@ -64,20 +77,34 @@ class Service:
             caller = self._identify(call)
             request = method.read(data, self._endpoint.config)
             needs = method.needs(request)
-            for need in needs:
-                (check_group_name if need.is_group else check_topic_name)(need.name)
-            self._accounts.check(caller.keys, call.remote, needs)
+            self._check(caller, call.remote, needs)
             if method.is_long_poll:
                 responder.on_end = self._accounts.watch(call, needs, responder.interrupt)
             method.start(caller, request, responder)
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             responder.fail(e)
 
+    def _serve_batch(self, method: Method, start: StartBatch, batch: Batch) -> None:
+        """Offer a batch to the batched path; each call that it leaves gets the usual handler."""
+        started = 0
+        with suppress(Rejection):
+            if self._accounts.is_ready_for(batch.headers):
+                caller = self._identify(batch)
+                responder = BatchResponder(batch, method.name, method.response, self._counts)
+                started = start(caller, responder, partial(self._check, caller, batch.remote))
+        for at in range(started, len(batch.requests)):
+            batch.start(at)
+
+    def _check(self, caller: Caller, remote: str, needs: Sequence[Need]) -> None:
+        for need in needs:
+            (check_group_name if need.is_group else check_topic_name)(need.name)
+        self._accounts.check(caller.keys, remote, needs)
+
     async def _telemetry(self, call: Call) -> None:
         try:
             await self._accounts.load(call.headers)
             with self._accounts.watching(call):
-                await telemetry(self._identify(call), self._accounts)
+                await telemetry(self._identify(call), call, self._accounts)
         except Rejection as e:
             log.info("Telemetry of %s rejected: %s", call.remote, e)
             command = pb.TelemetryCommand()
@@ -85,7 +112,7 @@ class Service:
             call.send(command.SerializeToString())
         call.finish()
 
-    def _identify(self, call: Call) -> Caller:
+    def _identify(self, call: Call | Batch) -> Caller:
         keys = self._accounts.identify(call.headers, call.remote)
         client_id = call.headers.get("x-mq-client-id", "")
         if not client_id:
@@ -93,4 +120,4 @@ class Service:
         language = call.headers.get("x-mq-language", "")
         identity = Identity(client_id, language if language in _LANGUAGES else "OTHER")
         deadline_ms = call.deadline_ms or mono_ms() + _DEFAULT_TIMEOUT_MS
-        return Caller(self._endpoint, identity, keys, call, deadline_ms - _MARGIN_MS)
+        return Caller(self._endpoint, identity, keys, deadline_ms - _MARGIN_MS)

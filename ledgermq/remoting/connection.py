@@ -85,6 +85,7 @@ class Connection(asyncio.Protocol):
         lost_ms: when it was lost, else None.
         unregistered: the client has unregistered, so it has read its responses.
         limits: the memory limits that all connections of its server share.
+        reply_path: the fast path for replies to `call_all`, unless the handlers have a fast path.
     """
 
     def __init__(
@@ -114,6 +115,7 @@ class Connection(asyncio.Protocol):
         self.unregistered = False
         self.opened_ms = self.last_activity_ms = mono_ms()
         self.limits = limits or SharedLimits.of()
+        self.reply_path: FastPath | None = None
         self._handlers = handlers
         self._sign = sign
         self._on_open = on_open
@@ -185,7 +187,7 @@ class Connection(asyncio.Protocol):
 
         What the fast path serves together counts as one, and responses do not count.
         """
-        fast_path, at = self._handlers.fast_path, 0
+        fast_path, at = self._handlers.fast_path or self.reply_path, 0
         try:
             while at < len(frames) and not self._ignores_input:
                 first = at

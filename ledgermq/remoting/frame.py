@@ -78,15 +78,21 @@ def encode_bodiless(code: int, opaque: int, fields: dict[str, str]) -> EncodedRe
 
 def json_frame(header: bytes, body: bytes) -> bytes:
     """Build one whole frame with a header that is already encoded as JSON; see `encode`."""
-    return b"".join(_parts(0, header, body))
+    size = len(header)
+    if size > MAX_HEADER_BYTES:
+        raise _too_long(size)
+    return b"".join((_pack_lengths(4 + size + len(body), size), header, body))
 
 
 def _parts(marker: int, header: bytes, body: bytes) -> tuple[bytes, ...]:
     size = len(header)
     if size > MAX_HEADER_BYTES:
-        raise FrameError(f"header of {size} bytes is over the limit of {MAX_HEADER_BYTES}")
-    prefix = (4 + size + len(body)).to_bytes(4) + (marker | size).to_bytes(4)
-    return prefix, header, body
+        raise _too_long(size)
+    return _pack_lengths(4 + size + len(body), marker | size), header, body
+
+
+def _too_long(size: int) -> FrameError:
+    return FrameError(f"header of {size} bytes is over the limit of {MAX_HEADER_BYTES}")
 
 
 def decode(frame: bytes, max_header_bytes: int = MAX_HEADER_BYTES) -> RemotingCommand:

@@ -34,6 +34,7 @@ from ledgermq.remoting.bodies.group import (
     SubscriptionGroupList,
     SubscriptionGroupTable,
 )
+from ledgermq.remoting.bodies.registration import SETTINGS_VERSION
 from ledgermq.remoting.bodies.stats import (
     BrokerConsumeStats,
     ConsumeStats,
@@ -177,7 +178,8 @@ def group_config(
     name = GroupRequest.of(command).group
     known = rules.find_group(broker.metadata.groups, name)
     settings = known or rules.new_group(name, broker.config)
-    return response(ResponseCode.SUCCESS, body=settings.encode())
+    ext = {SETTINGS_VERSION: broker.metadata.settings_version}
+    return response(ResponseCode.SUCCESS, ext=ext, body=settings.encode())
 
 
 @serves(RequestCode.GET_CONSUMER_CONNECTION_LIST)

@@ -22,6 +22,7 @@ from ledgermq.remoting.bodies.registration import (
     RESERVE_TIME,
     RESERVE_TIME_IN_EFFECT,
     RESTORING,
+    SETTINGS_VERSION,
     TopicConfig,
     TopicConfigList,
     TopicConfigSerializeWrapper,
@@ -232,8 +233,9 @@ def topic_config(
 ) -> RemotingCommand:
     """The settings of one topic."""
     topic = _existing(broker, TopicRequest.of(command).topic)
-    hours = broker.metadata.expiry.hours(topic.topic_name)
-    ext = {RESERVE_TIME_IN_EFFECT: str(hours)} if hours else None
+    ext = {SETTINGS_VERSION: broker.metadata.settings_version}
+    if hours := broker.metadata.expiry.hours(topic.topic_name):
+        ext[RESERVE_TIME_IN_EFFECT] = str(hours)
     return response(ResponseCode.SUCCESS, ext=ext, body=topic.encode())
 
 

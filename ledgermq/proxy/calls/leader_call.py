@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from typing import NamedTuple
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import ClientError
@@ -13,8 +14,41 @@ from ledgermq.remoting.command import RemotingCommand, next_opaque
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.frame import encode_bodiless
 from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.pending_calls import OnReply
 
 Outcome = RemotingCommand | ClientError
+
+
+class Leader(NamedTuple):
+    """The leader of a broker group, and the open connection to it."""
+
+    address: str
+    connection: Connection
+
+
+def ready_leader(upstream: Upstream, topic: str, broker_name: str) -> Leader | None:
+    """Return the leader in a topic's cached route; None if a request would have to wait for it."""
+    route = upstream.ready_route(topic)
+    address = route.master(broker_name) if route else None
+    connection = upstream.instance.transport.peek(address) if address else None
+    return Leader(address, connection) if address and connection else None
+
+
+def write_request(
+    upstream: Upstream,
+    connection: Connection,
+    code: int,
+    header: Header,
+    timeout_ms: int,
+    on_reply: OnReply,
+) -> int:
+    """Sign and write a request without a body; return its opaque."""
+    fields, opaque = header.to_ext(), next_opaque()
+    if keys := upstream.instance.transport.keys:
+        keys.sign_fields(fields, b"")
+    encoded = encode_bodiless(code, opaque, fields)
+    connection.call_encoded(encoded, timeout_ms, on_reply, reads_fields=True)
+    return opaque
 
 
 class LeaderCall:
@@ -55,19 +89,16 @@ class LeaderCall:
 
     def start(self) -> None:
         """Write the request at once if the leader's connection is open."""
-        instance, route = self._upstream.instance, self._upstream.ready_route(self._queue.topic)
-        address = route.master(self._queue.broker_name) if route else None
-        connection = instance.transport.peek(address) if address else None
-        if address is None or connection is None:
+        upstream, queue = self._upstream, self._queue
+        leader = ready_leader(upstream, queue.topic, queue.broker_name)
+        if leader is None:
             self._continue_in_task()
             return
-        fields, opaque = self._header.to_ext(), next_opaque()
-        if keys := instance.transport.keys:
-            keys.sign_fields(fields, b"")
-        self._note_attempt(address, opaque)
-        encoded = encode_bodiless(self._code, opaque, fields)
         left_ms = max(self._deadline_ms - self._start_ms, 1)
-        connection.call_encoded(encoded, left_ms, self._replied, reads_fields=True)
+        opaque = write_request(
+            upstream, leader.connection, self._code, self._header, left_ms, self._replied
+        )
+        self._note_attempt(leader.address, opaque)
 
     def cancel(self, on_late: Callable[[RemotingCommand], None]) -> tuple[Connection, int] | None:
         """Send no further attempt, and pass a reply that still arrives to `on_late`.

@@ -16,6 +16,7 @@ from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.errors import NoLeader
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.clients.consumer import Consumer
+from ledgermq.proxy.popped import Popped
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.pop import (
@@ -24,7 +25,7 @@ from ledgermq.remoting.headers.pop import (
     PopMessageRequest,
 )
 
-from .pops import Received, pop
+from .pops import pop
 
 _STEP_MS: Final = 1000
 # The time for a pop besides its wait for messages; it covers an election.
@@ -44,7 +45,7 @@ def has_one_source(client: Consumer, topic: str) -> bool:
 
 async def poll(
     client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
-) -> list[Received]:
+) -> Popped | None:
     """Like `pop`, but return nothing as soon as another source of the client has messages."""
     start_ms, upstream = mono_ms(), client.shared.upstream
     await upstream.open(timeout_ms)
@@ -58,25 +59,25 @@ async def poll(
         if found := await _step(client, step, broker_name, left_ms):
             return found
         if mono_ms() - start_ms >= header.poll_time:
-            return []
+            return None
         if await _others_have_messages(client, header, broker_name):
             await asyncio.sleep(_EARLY_END_S)
-            return []
+            return None
         step_ms = max(min(_STEP_MS, start_ms + header.poll_time - mono_ms()), 0)
 
 
 async def _step(
     client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
-) -> list[Received]:
+) -> Popped | None:
     """Pop once; a broker group without a leader counts as empty."""
     routes = client.shared.upstream.instance.routes
     if _leader(client, routes.cached(header.topic), broker_name) is None:
         await routes.wait_for_leader(header.topic, broker_name, max(header.poll_time, 1))
-        return []
+        return None
     try:
         return await pop(client, header, broker_name, min(timeout_ms, header.poll_time + _POP_MS))
     except NoLeader:
-        return []
+        return None
 
 
 def _leader(client: Consumer, route: TopicRoute | None, broker_name: str) -> str | None:

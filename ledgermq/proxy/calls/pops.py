@@ -2,23 +2,20 @@
 
 import asyncio
 from collections.abc import Callable
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
-from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.clients.shared import MAX_SHARED_RESPONSE_BYTES
-from ledgermq.proxy.receipts import RELEASE_MS, Receipt, renew_last
+from ledgermq.proxy.popped import Popped
+from ledgermq.proxy.receipts import RELEASE_MS, renew_last
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.headers.pop import CancelPopRequest, PopMessageRequest, PopMessageResponse
-from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.headers.pop import CancelPopRequest, PopMessageRequest
 
 from .leader_call import LeaderCall, Outcome
 
@@ -33,14 +30,6 @@ _NOTHING = frozenset(
 )
 
 
-class Received(NamedTuple):
-    """A popped message with its receipt and the number of this delivery."""
-
-    message: MessageExt
-    receipt: Receipt
-    attempt: int
-
-
 class Pop:
     """One pop at the leader of a broker group.
 
@@ -49,7 +38,7 @@ class Pop:
         header: the request.
         broker_name: the broker group.
         deadline_ms: for all attempts, on the clock of `mono_ms`.
-        done: gets the messages or the error, unless the pop is cancelled. It must not raise.
+        done: gets the messages, None or the error, unless the pop is cancelled. It must not raise.
     """
 
     __slots__ = ("_broker_name", "_call", "_client", "_done", "_header", "_pause")
@@ -60,7 +49,7 @@ class Pop:
         header: PopMessageRequest,
         broker_name: str,
         deadline_ms: int,
-        done: Callable[[list[Received] | Exception], None],
+        done: Callable[[Popped | Exception | None], None],
     ) -> None:
         self._client, self._header, self._broker_name = client, header, broker_name
         self._done = done
@@ -95,7 +84,7 @@ class Pop:
             return
         self._client.shared.cancelled_ms = mono_ms()
         header = self._header
-        if sent := call.cancel(partial(_release, self._client, header, self._broker_name)):
+        if sent := call.cancel(self._on_late):
             connection, opaque = sent
             withdrawal = CancelPopRequest(
                 consumer_group=header.consumer_group,
@@ -106,94 +95,52 @@ class Pop:
             command = request(RequestCode.POLLING_INFO, withdrawal.to_ext())
             connection.call(command, _CANCEL_MS, lambda _outcome: None)
 
+    def _on_late(self, reply: RemotingCommand) -> None:
+        if reply.code == ResponseCode.SUCCESS:
+            _release(self._client, Popped(reply, self._header, self._broker_name))
+
     def _on_outcome(self, outcome: Outcome) -> None:
         self._call = None  # it refers to this pop
         self._client.on_close.discard(self._end)
-        header, found = self._header, list[Received]()
+        header = self._header
         if isinstance(outcome, RemotingCommand):
             self._client.is_bulky = len(outcome.body) > MAX_SHARED_RESPONSE_BYTES
             if self._client.is_bulky:
                 self._client.shared.prepare_bulk(header.topic)
-            try:
-                found = _decode(outcome, header, self._broker_name)
-            except Rejection as e:
-                self._done(e)
-                return
+            self._done(Popped(outcome, header, self._broker_name) if outcome.body else None)
         elif not isinstance(outcome, BrokerRefused) or outcome.code not in _NOTHING:
             self._done(outcome)
-            return
         elif outcome.code == ResponseCode.POLLING_FULL:
             pause_s = min(header.poll_time, _FULL_PAUSE_MS) / 1000
-            self._pause = asyncio.get_running_loop().call_later(pause_s, self._done, found)
-            return
-        self._done(found)
+            self._pause = asyncio.get_running_loop().call_later(pause_s, self._done, None)
+        else:
+            self._done(None)
 
 
 async def pop(
     client: Consumer, header: PopMessageRequest, broker_name: str, timeout_ms: int
-) -> list[Received]:
+) -> Popped | None:
     """Run a `Pop`; cancelling the caller cancels it."""
-    outcomes: asyncio.Queue[list[Received] | Exception] = asyncio.Queue()
+    outcomes: asyncio.Queue[Popped | Exception | None] = asyncio.Queue()
     running = Pop(client, header, broker_name, mono_ms() + timeout_ms, outcomes.put_nowait)
     running.start()
     try:
         outcome = await outcomes.get()
     except asyncio.CancelledError:
         running.cancel()
-        if not outcomes.empty() and isinstance(late := outcomes.get_nowait(), list):
-            _release_found(client, late)
+        if not outcomes.empty() and isinstance(late := outcomes.get_nowait(), Popped):
+            _release(client, late)
         raise
     if isinstance(outcome, Exception):
         raise outcome
     return outcome
 
 
-def _release(
-    client: Consumer, header: PopMessageRequest, broker_name: str, reply: RemotingCommand
-) -> None:
-    if reply.code != ResponseCode.SUCCESS:
-        return
+def _release(client: Consumer, popped: Popped) -> None:
+    """Have the messages of a cancelled receive redelivered soon: the client never got them."""
     try:
-        _release_found(client, _decode(reply, header, broker_name))
+        receipts = [received.receipt for received in popped.decode()]
     except Rejection as e:
         log.debug("messages of a cancelled receive of %s were not released: %s", client.group, e)
-
-
-def _release_found(client: Consumer, found: list[Received]) -> None:
-    """Have the messages of a cancelled receive redelivered soon: the client never got them."""
-    receipts = [received.receipt for received in found]
-    client.shared.jobs.start(renew_last(client.calls, receipts, RELEASE_MS))
-
-
-def _decode(reply: RemotingCommand, header: PopMessageRequest, broker_name: str) -> list[Received]:
-    topic, group = header.topic, header.consumer_group
-    try:
-        found = decode_popped(reply, broker_name, topic)
-        counts = PopMessageResponse.of(reply).order_count_info if header.order else ""
-        before = _delivery_counts(counts or "") if header.order else None
-    except (PeerError, ValueError, KeyError) as e:
-        reason = f"the leader of {broker_name} sent an unreadable response: {e}"
-        raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e
-    return [
-        Received(
-            message,
-            Receipt(group, topic, handle, message.physical_offset),
-            1 + _delivered_before(message, handle, before),
-        )
-        for message, handle in found
-    ]
-
-
-def _delivery_counts(text: str) -> dict[tuple[str, str], int]:
-    """Return how often FIFO messages were delivered before; see `PopMessageResponse`."""
-    rows = (row.split(" ") for row in text.split(";") if row)
-    return {(retry, name): int(times) for retry, name, times in rows}
-
-
-def _delivered_before(
-    message: MessageExt, handle: PopHandle, before: dict[tuple[str, str], int] | None
-) -> int:
-    if before is None:
-        return message.reconsume_times
-    of_queue = before.get((handle.retry, str(message.queue_id)), 0)
-    return before.get((handle.retry, f"qo{message.queue_id}%{message.queue_offset}"), of_queue)
+    else:
+        client.shared.jobs.start(renew_last(client.calls, receipts, RELEASE_MS))

@@ -14,7 +14,8 @@ from ledgermq.client.subscription import ALL, SQL, TAG, Subscription
 from ledgermq.proxy.client_settings import max_attempts
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.messages import encode_received
+from ledgermq.proxy.http2.call import Call
+from ledgermq.proxy.popped import Encoded, Popped, Received, Wanted, encode
 from ledgermq.proxy.requests import checked_field, checked_invisible_ms
 from ledgermq.proxy.schema import pb, set_ms, to_ms
 from ledgermq.proxy.status import Code, Rejection
@@ -23,7 +24,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 
 from .polling import has_one_source, poll
-from .pops import Pop, Received
+from .pops import Pop
 from .responder import Responder
 
 log = get_logger(__name__)
@@ -51,13 +52,14 @@ def receive_message(
     caller: Caller, request: pb.ReceiveMessageRequest, responder: Responder
 ) -> None:
     """Pop messages, once the settings of the consumer group are known."""
-    metadata, group = caller.endpoint.metadata, request.group.name
+    metadata = caller.endpoint.metadata
+    group, topic = request.group.name, request.message_queue.topic.name
 
     async def look_up() -> None:
-        settings = await metadata.group(group, [request.message_queue.topic.name], caller.left_ms)
+        settings = await metadata.group(group, [topic], caller.left_ms)
         _Receive(caller, request, responder, settings).start()
 
-    if settings := metadata.cached_group(group):
+    if settings := metadata.cached_group(group, topic):
         _Receive(caller, request, responder, settings).start()
     else:
         responder.run(look_up)
@@ -67,8 +69,7 @@ class _Receive:
     """One call from its pop to its response."""
 
     __slots__ = (
-        "_attempts", "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder",
-        "_subscription",
+        "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder", "_wanted",
     )  # fmt: skip
 
     def __init__(
@@ -81,13 +82,15 @@ class _Receive:
         self._caller, self._responder = caller, responder
         self._client = client = caller.consumer(request.group.name)
         queue, is_ordered = request.message_queue, settings.consume_message_orderly
-        self._subscription = _subscribe(client, queue.topic.name, request.filter_expression)
+        subscription = _subscribe(client, queue.topic.name, request.filter_expression)
         client.is_ordered = is_ordered
-        self._header = _pop_header(caller, request, self._subscription, is_ordered=is_ordered)
+        call = responder.call
+        self._header = _pop_header(caller, call, request, subscription, is_ordered=is_ordered)
         if settings.is_ordered_by_key:  # a push consumer handles all messages in parallel
             self._header.lmq_per_key = 1 if request.auto_renew else self._header.max_msg_nums
         self._broker_name, self._is_push = queue.broker.name, request.auto_renew
-        self._attempts = max_attempts(settings)
+        wants = subscription.wants if subscription.tags else None
+        self._wanted = Wanted(max_attempts(settings), wants)
 
     def start(self) -> None:
         """Send the pop."""
@@ -103,23 +106,22 @@ class _Receive:
         left_ms = self._caller.left_ms
         self._on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
 
-    def _on_popped(self, found: list[Received] | Exception) -> None:
+    def _on_popped(self, popped: Popped | Exception | None) -> None:
         responder = self._responder
         responder.abandon = None
         try:
-            if isinstance(found, Exception):
-                responder.fail(found)
-            elif all(map(self._is_deliverable, found)):
-                self._deliver(found)
+            if isinstance(popped, Exception):
+                responder.fail(popped)
+            elif popped is None:
+                self._deliver(Encoded([], [], []))
+            elif encoded := popped.encode_if_usual(self._wanted):
+                self._deliver(encoded)
+            elif all(map(self._wanted.includes, found := popped.decode())):
+                self._deliver(encode(found, self._header.invisible_time))
             else:
                 responder.run(partial(self._settle_and_deliver, found))
         except Exception as e:  # noqa: BLE001 (it would close a connection that clients share)
             responder.fail(e)
-
-    def _is_deliverable(self, received: Received) -> bool:
-        message, _, attempt = received
-        is_wanted = self._subscription.wants(message.tag)  # brokers compare the tag's hash
-        return is_wanted and attempt <= self._attempts and not message.unpack_error
 
     async def _settle_and_deliver(self, found: Sequence[Received]) -> None:
         """Settle the popped messages that the client does not get, and deliver the others."""
@@ -130,11 +132,11 @@ class _Receive:
             message, receipt, attempt = received
             if message.queue_id in blocked_queues:
                 continue
-            if self._is_deliverable(received):
+            if self._wanted.includes(received):
                 wanted.append(received)
-            elif not self._subscription.wants(message.tag):
+            elif not self._wanted.has_tag(received):
                 await receipt.acknowledge(calls, caller.left_ms)
-            elif attempt > self._attempts:
+            elif attempt > self._wanted.attempts:
                 await receipt.dead_letter(calls, message.msg_id, caller.left_ms)
             else:
                 # It stays invisible, is retried, and ends in the dead letters with its body intact.
@@ -147,23 +149,18 @@ class _Receive:
                     if receipt.handle.retry != "0":
                         break  # a retry queue comes before all other queues
                     blocked_queues.add(message.queue_id)
-        self._deliver(wanted)
+        self._deliver(encode(wanted, header.invisible_time))
 
-    def _deliver(self, wanted: Sequence[Received]) -> None:
-        invisible_ms = self._header.invisible_time
-        handles = [received.receipt.text() for received in wanted]
-        messages = [
-            encode_received(message, handle, attempt, invisible_ms)
-            for (message, _, attempt), handle in zip(wanted, handles, strict=True)
-        ]
-        if wanted and self._header.lmq_renewable:
-            self._renew_after_arrival(wanted, handles)
+    def _deliver(self, encoded: Encoded) -> None:
+        messages = encoded.responses
+        if messages and self._header.lmq_renewable:
+            self._renew_after_arrival(encoded)
         end = pb.ReceiveMessageResponse()
         set_ms(end.delivery_timestamp, wall_ms())
-        first, code = (_FOUND, Code.OK) if wanted else (_NOT_FOUND, Code.MESSAGE_NOT_FOUND)
-        self._responder.finish([first, *messages, end.SerializeToString()], code, len(wanted))
+        first, code = (_FOUND, Code.OK) if messages else (_NOT_FOUND, Code.MESSAGE_NOT_FOUND)
+        self._responder.finish([first, *messages, end.SerializeToString()], code, len(messages))
 
-    def _renew_after_arrival(self, wanted: Sequence[Received], handles: Sequence[str]) -> None:
+    def _renew_after_arrival(self, encoded: Encoded) -> None:
         """Start to renew messages when the client confirms their response.
 
         A client cannot settle the messages of a lost response, so renewals would keep them hidden.
@@ -171,7 +168,7 @@ class _Receive:
         add = self._client.renewals.add
         messages = [
             add(handle, r, r.handle.broker_name, r.handle.invisible_time)
-            for (_, r, _), handle in zip(wanted, handles, strict=True)
+            for handle, r in zip(encoded.handles, encoded.receipts, strict=True)
         ]
 
         def set_arrived(has_arrived: bool) -> None:
@@ -179,7 +176,7 @@ class _Receive:
                 held.has_arrived = has_arrived
 
         set_arrived(False)
-        self._caller.call.confirm(partial(set_arrived, True))
+        self._responder.call.confirm(partial(set_arrived, True))
 
 
 def _is_first(received: Received, found: Sequence[Received]) -> bool:
@@ -214,6 +211,7 @@ def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription
 
 def _pop_header(
     caller: Caller,
+    call: Call,
     request: pb.ReceiveMessageRequest,
     subscription: Subscription,
     *,
@@ -228,7 +226,7 @@ def _pop_header(
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     if request.HasField("long_polling_timeout"):
         wait_ms = min(wait_ms, to_ms(request.long_polling_timeout))
-    if caller.call.is_crowded:
+    if call.is_crowded:
         wait_ms = min(wait_ms, _CROWDED_POLL_MS)
     # A FIFO push consumer polls all its queues at once. A simple consumer names them in turn,
     # and would wait at an empty queue while another one has messages.

@@ -1,11 +1,17 @@
 """Route calls: the queues of a topic, and the assignment of a push consumer."""
 
+from collections.abc import Sequence
+
 from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.metadata import ALL_TYPES
 from ledgermq.proxy.names import check_group_name, check_topic_name
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+
+from .responder import Responder
 
 _Request = pb.QueryRouteRequest | pb.QueryAssignmentRequest
 _BOTH = 4
@@ -38,28 +44,47 @@ async def query_route(caller: Caller, request: pb.QueryRouteRequest) -> pb.Query
     return response
 
 
-async def query_assignment(
-    caller: Caller, request: pb.QueryAssignmentRequest
-) -> pb.QueryAssignmentResponse:
-    """Return a push consumer's assignments: one per broker group; for FIFO, one per queue."""
-    topic, group = request.topic.name, request.group.name
+def query_assignment(
+    caller: Caller, request: pb.QueryAssignmentRequest, responder: Responder
+) -> None:
+    """Respond with a push consumer's assignments, for which it asks every few seconds."""
+    metadata, topic, group = caller.endpoint.metadata, request.topic.name, request.group.name
     check_topic_name(topic)
     check_group_name(group)
     for client in caller.endpoint.clients.find(caller.identity.client_id, caller.keys):
         client.touch()
-    metadata = caller.endpoint.metadata
-    route = await metadata.route(topic, caller.left_ms)
+
+    async def look_up() -> None:
+        queues = _read_queues(await metadata.route(topic, caller.left_ms))
+        settings = await metadata.group(group, [topic], caller.left_ms)
+        responder.respond(_assignments(request, queues, settings))
+
+    if (route := metadata.cached_route(topic)) and (known := metadata.cached_group(group, topic)):
+        responder.respond(_assignments(request, _read_queues(route), known))
+    else:
+        responder.run(look_up)
+
+
+def _read_queues(route: TopicRoute) -> Sequence[MessageQueue]:
     if route.provisional:
-        raise Rejection(Code.TOPIC_NOT_FOUND, f"topic {topic} does not exist")
+        raise Rejection(Code.TOPIC_NOT_FOUND, f"topic {route.topic} does not exist")
     if not route.read_queues:
-        raise Rejection(Code.FORBIDDEN, f"no queue of topic {topic} can be read")
-    queues = set(route.read_queues)
-    settings = await metadata.group(group, [topic], caller.left_ms)
+        raise Rejection(Code.FORBIDDEN, f"no queue of topic {route.topic} can be read")
+    return route.read_queues
+
+
+def _assignments(
+    request: pb.QueryAssignmentRequest,
+    queues: Sequence[MessageQueue],
+    settings: SubscriptionGroupConfig,
+) -> pb.QueryAssignmentResponse:
+    """Return one assignment per broker group; for a FIFO group, one per queue."""
     if not settings.consume_message_orderly:
-        queues = {queue._replace(queue_id=_ANY_QUEUE) for queue in queues}
+        names = {queue.broker_name for queue in queues}
+        queues = [MessageQueue(request.topic.name, name, _ANY_QUEUE) for name in names]
     _check_size(request, len(queues))
     response = pb.QueryAssignmentResponse()
-    for queue in sorted(queues):
+    for queue in sorted(set(queues)):
         entry = response.assignments.add().message_queue
         entry.permission = _BOTH
         _describe(entry, request, queue)

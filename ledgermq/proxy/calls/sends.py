@@ -11,7 +11,7 @@ from itertools import zip_longest
 from ledgermq.base.clock import wall_ms
 from ledgermq.client.errors import ClientError
 from ledgermq.client.outgoing import Outgoing
-from ledgermq.client.producer.delivery import Delivery, Outcome, Stored
+from ledgermq.client.producer.delivery import Attempt, Delivery, Outcome, Stored
 from ledgermq.client.producer.send_request import send_request
 from ledgermq.client.result import MessageQueue, SendStatus
 from ledgermq.client.routing.route_table import TopicRoute, jump_hash
@@ -63,28 +63,45 @@ def read_send(data: bytes, config: ProxyConfig) -> SendRequest:
 def needs_to_send(request: SendRequest) -> Sequence[Need]:
     """The permissions for `send_message`, which rejects messages of different topics."""
     if isinstance(request, UsualSend):
-        return (Need.topic(request.out.topic, Perm.PUB),)
-    messages = request.messages
-    return (Need.topic(messages[0].topic.name, Perm.PUB),) if messages else ()
+        return needs_of_topic(request.out.topic)
+    return needs_of_topic(request.messages[0].topic.name) if request.messages else ()
+
+
+def needs_of_topic(topic: str) -> Sequence[Need]:
+    """The permissions for sending to a topic."""
+    return (Need.topic(topic, Perm.PUB),)
 
 
 def send_message(caller: Caller, request: SendRequest, responder: Responder) -> None:
     """Send the messages one after the other; the response has a status for each."""
-    config, metadata = caller.endpoint.config, caller.endpoint.metadata
     if isinstance(request, UsualSend):
         outs, types = [request.out], {request.kind}
         size = len(request.out.body) + len(request.out.properties)
     else:
         check_entries(request.messages)
         # A slice is faster to iterate over than protobuf's container.
-        outs, types, size = _convert(request.messages[:], config)
-    topic, upstream = outs[0].topic, caller.producer(size)
-    checks_types = config.enable_topic_message_type_check
-    accepted = metadata.cached_types(topic) if checks_types else types
-    if upstream.ready_route(topic) and accepted and types.issubset(accepted):
+        outs, types, size = _convert(request.messages[:], caller.endpoint.config)
+    upstream = caller.producer(size)
+    if route_if_ready(caller, upstream, outs[0].topic, types):
         _Send(caller, responder, upstream, outs).send_next()
     else:
         responder.run(partial(_look_up_and_send, caller, responder, upstream, outs, types))
+
+
+def route_if_ready(
+    caller: Caller, upstream: Upstream, topic: str, types: set[int]
+) -> TopicRoute | None:
+    """Return a topic's cached route, if the topic is known to accept these types of messages."""
+    checks_types = caller.endpoint.config.enable_topic_message_type_check
+    accepted = caller.endpoint.metadata.cached_types(topic) if checks_types else types
+    return upstream.ready_route(topic) if accepted and types.issubset(accepted) else None
+
+
+def continue_send(
+    caller: Caller, upstream: Upstream, out: Outgoing, first: Attempt, responder: Responder
+) -> None:
+    """Continue the send of one message after the first attempt, which the batched path has made."""
+    _Send(caller, responder, upstream, [out]).send_next(first)
 
 
 async def _look_up_and_send(
@@ -153,8 +170,8 @@ class _Send:
         self._outs = outs
         self._stored: list[Stored] = []
 
-    def send_next(self) -> None:
-        """Send the next message; `_on_outcome` continues."""
+    def send_next(self, first: Attempt | None = None) -> None:
+        """Send the next message, unless its `first` attempt has; `_on_outcome` continues."""
         out = self._outs[len(self._stored)]
         build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
         delivery = Delivery(
@@ -168,7 +185,10 @@ class _Send:
         )
         self._responder.abandon = delivery.abandon
         try:
-            delivery.start()
+            if first is None:
+                delivery.start()
+            else:
+                delivery.start_after(first)
         except Exception:
             delivery.abandon()
             raise

@@ -14,7 +14,13 @@ from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.names import check_group_name, check_topic_name
 from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.requests import AckRequest, check_entries, checked_field, checked_invisible_ms
+from ledgermq.proxy.requests import (
+    AckRequest,
+    UsualAcks,
+    check_entries,
+    checked_field,
+    checked_invisible_ms,
+)
 from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -34,7 +40,7 @@ def needs_to_read(request: SettleRequest) -> Sequence[Need]:
     return _needs(request.topic.name, request.group.name)
 
 
-def needs_to_ack(request: AckRequest) -> Sequence[Need]:
+def needs_to_ack(request: AckRequest | UsualAcks) -> Sequence[Need]:
     """The permissions for `ack_message`."""
     return _needs(request.topic, request.group)
 

@@ -10,6 +10,9 @@ from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.needs import Need
 
+from .batch_responder import BatchResponder
+from .batched_acks import merge_acks
+from .batched_sends import send_batch
 from .receives import needs_to_receive, receive_message
 from .responder import Responder
 from .routes import query_assignment, query_route
@@ -28,6 +31,9 @@ _PREFIX: Final = "/apache.rocketmq.v2.MessagingService/"
 # The only method whose client streams; it is not in `METHODS`.
 TELEMETRY_PATH: Final = f"{_PREFIX}Telemetry"
 
+# The last argument checks names and permissions, and raises `Rejection`.
+StartBatch = Callable[[Caller, BatchResponder, Callable[[Sequence[Need]], None]], int]
+
 
 class Method(NamedTuple):
     """A method with a single request; `_method` checks that its functions accept that request.
@@ -39,6 +45,8 @@ class Method(NamedTuple):
         start: handles a request, and has the responder end the call, now or later.
         needs: returns the permissions that a request needs; the service validates their names.
         is_long_poll: a shutdown does not wait for such a call.
+        start_batch: its batched path. It handles the first calls of a batch, as far as they are
+            usual, and returns their number. It may raise `Rejection` before it has handled one.
     """
 
     name: str
@@ -46,7 +54,8 @@ class Method(NamedTuple):
     response: type[Response]
     start: Callable[[Caller, Any, Responder], None]
     needs: Callable[[Any], Sequence[Need]]
-    is_long_poll: bool
+    is_long_poll: bool = False
+    start_batch: StartBatch | None = None
 
 
 def _method(
@@ -77,8 +86,15 @@ def _in_task(
 
 _ALL: Final = (
     _method(pb.QueryRouteRequest, pb.QueryRouteResponse, _in_task(query_route)),
-    _method(pb.QueryAssignmentRequest, pb.QueryAssignmentResponse, _in_task(query_assignment)),
-    Method("SendMessage", read_send, pb.SendMessageResponse, send_message, needs_to_send, False),
+    _method(pb.QueryAssignmentRequest, pb.QueryAssignmentResponse, query_assignment),
+    Method(
+        "SendMessage",
+        read_send,
+        pb.SendMessageResponse,
+        send_message,
+        needs_to_send,
+        start_batch=send_batch,
+    ),
     _method(
         pb.EndTransactionRequest,
         pb.EndTransactionResponse,
@@ -101,7 +117,7 @@ _ALL: Final = (
         pb.AckMessageResponse,
         ack_message,
         needs_to_ack,
-        False,
+        start_batch=merge_acks,
     ),
     _method(
         pb.ChangeInvisibleDurationRequest,

@@ -33,9 +33,8 @@ _TIMEOUT_MS: Final = 10_000
 _RETRY_S: Final = 1.0
 
 
-async def telemetry(caller: Caller, accounts: Accounts) -> None:
+async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
     """Serve a client's long-lived stream: receive its settings, and relay requests of brokers."""
-    call = caller.call
     client: Client | None = None
     resending: asyncio.Task[None] | None = None
     try:

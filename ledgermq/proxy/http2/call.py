@@ -75,3 +75,30 @@ class Call(Protocol):
 
 # The handler of new calls. It must not block: it continues in `Call.on_request` or `Call.run`.
 Serve = Callable[[Call], None]
+
+
+class Batch(Protocol):
+    """Calls of one method with the same headers, whose only requests have arrived together.
+
+    They have no `Call`, and their handler does not notice a cancellation. It names each by its
+    position, and must either `finish` or `start` it.
+
+    Attributes:
+        headers, remote, deadline_ms: see `Call`.
+        requests: the request of each call.
+    """
+
+    headers: Mapping[str, str]
+    remote: str
+    deadline_ms: int | None
+    requests: Sequence[bytes]
+
+    def finish(self, responses: Mapping[int, bytes]) -> None:
+        """End calls with one message each, and the status OK."""
+
+    def start(self, at: int, serve: Serve | None = None) -> None:
+        """Give a call a `Call`, and pass that to `serve`; by default to the server's handler."""
+
+
+# The handlers of batches, by the path of their calls.
+BatchHandlers = Mapping[str, Callable[[Batch], None]]

@@ -29,6 +29,11 @@ class Confirmations:
     def __bool__(self) -> bool:
         return bool(self._waiting or self._pinged)
 
+    @property
+    def needs_ping(self) -> bool:
+        """Whether `ping` may return a frame."""
+        return bool(self._waiting) and not self._payload
+
     def add(self, stream: Stream, on_received: Callable[[], None]) -> None:
         """Await the confirmation of a stream's output; replaces an earlier wait without a PING."""
         self._waiting[stream.id] = stream, on_received
@@ -42,7 +47,7 @@ class Confirmations:
 
     def ping(self) -> bytes:
         """Return the PING frame that must follow the output so far; b"" if none is needed."""
-        if self._payload or not self._waiting:
+        if not self.needs_ping:
             return b""
         sent = [number for number, (stream, _) in self._waiting.items() if not stream.pending]
         if not sent:

@@ -6,10 +6,15 @@ from .stream import Stream
 
 
 class Opened(Struct):
-    """A call has started; with `request`, its only message has arrived too."""
+    """A call has started."""
 
     stream: Stream
-    request: bytes | None = None
+
+
+class OpenedWhole(Struct):
+    """Calls with the same headers have started, and the `request` of each has arrived."""
+
+    streams: list[Stream]
 
 
 class Received(Struct):
@@ -49,4 +54,4 @@ class Faulty(Struct):
     text: str
 
 
-Event = Opened | Received | RequestOver | MemoryNeeded | Drained | Ended | Faulty
+Event = Opened | OpenedWhole | Received | RequestOver | MemoryNeeded | Drained | Ended | Faulty

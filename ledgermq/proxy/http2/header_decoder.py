@@ -15,8 +15,7 @@ from ledgermq.compiled import twin_in
 
 from . import huffman, whole_calls
 from .frames import ConnectionFault, ErrorCode, StreamFault
-from .limits import Limits
-from .whole_calls import WholeCall
+from .whole_calls import NewStreams, WholeCalls
 
 Field = tuple[str, str]
 Decoded = tuple[list[Field], int]
@@ -84,14 +83,14 @@ class HeaderDecoder:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "sends a header that no request may have")
         return fields
 
-    def read_call(self, data: bytes, at: int, last_id: int, limits: Limits) -> WholeCall | None:
-        """Decode the header block of a whole call; see `whole_calls.read_call`."""
+    def read_calls(self, data: bytes, at: int, new: NewStreams) -> WholeCalls | None:
+        """Decode the header blocks of whole calls; see `whole_calls.read_calls`."""
         if self._malformed:
             return None
         free_bytes = self._max_table_bytes - self._table_bytes
-        if call := whole_calls.read_call(data, at, self._table, free_bytes, last_id, limits):
-            self._table_bytes = self._max_table_bytes - call.free_bytes
-        return call
+        if calls := whole_calls.read_calls(data, at, self._table, free_bytes, new):
+            self._table_bytes = self._max_table_bytes - calls.free_bytes
+        return calls
 
     def _literal(self, block: bytes, at: int) -> tuple[Field, int]:
         """Decode a literal field; return it and the position after it."""

@@ -78,7 +78,6 @@ class Allowance:
                 raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"sends too many {what}")
         self._left -= 1
 
-    def restore(self) -> None:
-        """Add the tokens for one response."""
-        if self._left < self._CAPACITY:
-            self._left += self._PER_RESPONSE
+    def restore(self, responses: int = 1) -> None:
+        """Add the tokens for responses."""
+        self._left = min(self._left + responses * self._PER_RESPONSE, self._CAPACITY)

@@ -9,8 +9,18 @@ from ledgermq.base.logger import get_logger
 from ledgermq.base.net.addresses import join_address
 from ledgermq.remoting.shared_limits import SharedLimits
 
-from .call import Call, GrpcError, GrpcStatus, Serve
-from .events import Drained, Ended, Event, Faulty, MemoryNeeded, Opened, Received, RequestOver
+from .call import BatchHandlers, Call, GrpcError, GrpcStatus, Serve
+from .events import (
+    Drained,
+    Ended,
+    Event,
+    Faulty,
+    MemoryNeeded,
+    Opened,
+    OpenedWhole,
+    Received,
+    RequestOver,
+)
 from .limits import CallMemory, Limits
 from .running_calls import GrpcCall, RunningCalls
 from .session import Session
@@ -20,6 +30,9 @@ log = get_logger(__name__)
 
 # With more unsent bytes, calls wait in `drain`, and no further requests are read.
 _HIGH_WATER_BYTES = 64 << 10
+# Clients send a PING after most responses. Its acknowledgement waits up to this long for another
+# response, which saves a write and the next PING.
+_PING_ACK_S = 0.1
 
 
 class GrpcProtocol(asyncio.Protocol):
@@ -32,6 +45,7 @@ class GrpcProtocol(asyncio.Protocol):
     def __init__(
         self,
         serve: Serve,
+        batch_handlers: BatchHandlers,
         limits: Limits,
         shared: SharedLimits,
         memory: CallMemory,
@@ -45,6 +59,7 @@ class GrpcProtocol(asyncio.Protocol):
 
         Args:
             serve: the handler of its calls.
+            batch_handlers: those of its batches.
             limits: the limits of this connection.
             shared: the limits of all connections together.
             memory: counts the requests of all running calls.
@@ -61,12 +76,13 @@ class GrpcProtocol(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._session = Session(limits, mono_ms())
-        self._will_write = False
+        self._will_write = self._will_ack = False
         # Cleared while the client does not read.
         self._writable = asyncio.Event()
         self._writable.set()
         self._calls = RunningCalls(
             serve,
+            batch_handlers,
             self._session,
             memory,
             self._writable,
@@ -128,14 +144,21 @@ class GrpcProtocol(asyncio.Protocol):
 
     def _handle(self, events: list[Event]) -> None:
         for event in events:
-            if isinstance(event, Opened):
-                self._calls.start(event.stream, event.request)
+            if isinstance(event, OpenedWhole):
+                self._calls.start_whole(event.streams)
+            elif isinstance(event, Opened):
+                self._calls.start(event.stream)
             elif isinstance(event, Faulty):
                 self._on_fault(self.host, event.text)
             elif call := self._calls.by_stream.get(event.stream.id):
                 self._pass(event, call)
         if self._session.has_output or self._holds_responses or self._finished:
             self._write_soon()
+        elif self._session.ping_acks and not self._will_ack:
+            self._will_ack = True
+            # The same times for all connections, so that the process wakes up once for them.
+            due_s = (self._loop.time() // _PING_ACK_S + 1) * _PING_ACK_S
+            self._loop.call_at(due_s, self._write_ping_acks)
 
     def _pass(self, event: Event, call: GrpcCall) -> None:
         if isinstance(event, Received):
@@ -165,7 +188,7 @@ class GrpcProtocol(asyncio.Protocol):
         def refuse(_call: Call) -> None:
             raise GrpcError(GrpcStatus.UNAUTHENTICATED, reason)
 
-        self._calls.serve = refuse
+        self._calls.serve, self._calls.batch_handlers = refuse, {}
 
     def check(self, now_ms: int) -> None:
         """Enforce the deadlines and timeouts of the connection."""
@@ -204,6 +227,11 @@ class GrpcProtocol(asyncio.Protocol):
         if not self._will_write:
             self._will_write = True
             self._loop.call_soon(self._write)
+
+    def _write_ping_acks(self) -> None:
+        self._will_ack = False
+        if self._session.ping_acks:
+            self._write()
 
     def _write(self) -> None:
         self._will_write = False

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 
-from .call import Call, GrpcError, GrpcStatus, Serve
+from .call import Batch, BatchHandlers, Call, GrpcError, GrpcStatus, Serve
 from .limits import CallMemory
 from .session import Session
 from .stream import Stream
@@ -165,12 +165,47 @@ class GrpcCall(Call):
         self.on_cancel = self._on_request = None
 
 
+class GrpcBatch(Batch):
+    """A batch on streams of a connection. The memory of a call is counted until it leaves."""
+
+    __slots__ = ("_calls", "_streams", "deadline_ms", "headers", "remote", "requests")
+
+    def __init__(self, streams: list[Stream], calls: "RunningCalls") -> None:
+        self.headers, self.deadline_ms = streams[0].headers, streams[0].deadline_ms
+        self.remote = calls.remote
+        self.requests = [stream.request or b"" for stream in streams]
+        self._calls = calls
+        # Those that are neither finished nor started, by position.
+        self._streams = dict(enumerate(streams))
+
+    def hold(self) -> bool:
+        """Count memory for the calls; return whether the server is within its limit."""
+        return self._calls.memory.use(_memory_of(self.requests))
+
+    @override
+    def finish(self, responses: Mapping[int, bytes]) -> None:
+        calls, streams = self._calls, list(map(self._streams.pop, responses))
+        calls.memory.use(-_memory_of(list(map(self.requests.__getitem__, responses))))
+        calls.session.finish_all(streams, list(responses.values()))
+        calls.write_soon()
+
+    @override
+    def start(self, at: int, serve: Serve | None = None) -> None:
+        self._calls.memory.use(-_memory_of((self.requests[at],)))
+        self._calls.start(self._streams.pop(at), serve)
+
+
+def _memory_of(requests: Sequence[bytes]) -> int:
+    return len(requests) * (_CALL_BYTES + _MESSAGE_BYTES) + sum(map(len, requests))
+
+
 class RunningCalls:
     """The calls of one connection that have started and not ended.
 
     Attributes:
-        by_stream: the calls, by stream id.
+        by_stream: the calls, by stream id; without those of batches.
         serve: the handler of new calls.
+        batch_handlers: get the calls of some methods instead, if their requests arrive whole.
         session: the state of the connection.
         memory: counts the requests of all connections.
         remote: "host:port" of the client.
@@ -181,6 +216,7 @@ class RunningCalls:
     def __init__(
         self,
         serve: Serve,
+        batch_handlers: BatchHandlers,
         session: Session,
         memory: CallMemory,
         writable: asyncio.Event,
@@ -192,6 +228,7 @@ class RunningCalls:
         """`max_cancelled`: new calls fail while so many cancelled tasks are still running."""
         self.by_stream: dict[int, GrpcCall] = {}
         self.serve = serve
+        self.batch_handlers = batch_handlers
         self.session = session
         self.memory = memory
         self.remote = remote
@@ -202,9 +239,22 @@ class RunningCalls:
         self._cancelled: dict[asyncio.Task[None], GrpcCall] = {}
         self._is_stopping = False
 
-    def start(self, stream: Stream, request: bytes | None) -> None:
-        """Pass the call of a new stream to the handler, with its only message if that is known."""
-        if stream.id not in self.session.streams:  # it was reset in the same read
+    def start_whole(self, streams: list[Stream]) -> None:
+        """Pass calls with the same headers to their handler, as a batch if it takes batches."""
+        serve = self.batch_handlers.get(streams[0].headers[":path"])
+        streams = [stream for stream in streams if stream.id in self.session.streams]
+        if serve is None or not streams:
+            for stream in streams:
+                self.start(stream)
+        elif (batch := GrpcBatch(streams, self)).hold():
+            serve(batch)
+        else:
+            for at in range(len(streams)):
+                batch.start(at)
+
+    def start(self, stream: Stream, serve: Serve | None = None) -> None:
+        """Pass the call of a stream to a handler, with its only message if that is known."""
+        if stream.id not in self.session.streams or stream.trailers:  # it was cancelled meanwhile
             return
         call = self.by_stream[stream.id] = GrpcCall(stream, self)
         if len(self._cancelled) >= self._max_cancelled:
@@ -214,11 +264,11 @@ class RunningCalls:
             self.abort(call, _NO_MEMORY)
         else:
             try:
-                self.serve(call)
+                (serve or self.serve)(call)
             except Exception as e:  # noqa: BLE001 (`fail` logs it)
                 self.fail(call, e)
-        if request is not None and stream.id in self.by_stream:
-            call.put(request)
+        if stream.request is not None and stream.id in self.by_stream:
+            call.put(stream.request)
             call.end_request()
 
     def finish(self, call: GrpcCall, messages: Sequence[bytes]) -> None:
@@ -286,3 +336,6 @@ class RunningCalls:
         """Finish a shutdown, or the loss of the connection: cancel all calls."""
         for call in list(self.by_stream.values()):
             self.abort(call, _STOPPING)
+        for stream in list(self.session.streams.values()):
+            if stream.request is not None and not stream.trailers:  # a call of a batch
+                self.session.abort(stream, _STOPPING)

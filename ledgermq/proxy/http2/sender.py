@@ -9,6 +9,7 @@ from .call import GrpcStatus
 from .frames import ConnectionFault, ErrorCode, Fault, StreamFault
 from .response_headers import HEADERS, trailers
 from .stream import Stream
+from .whole_calls import frame_responses
 
 # Whether a message is compressed, and its length.
 _PREFIX: Final = Struct(">BI")
@@ -85,6 +86,19 @@ class Sender:
         head = _WHOLE_HEAD.pack(_HEADERS_HEAD, number, HEADERS, size << 8, 0, number)
         self._output += head, data, _WHOLE_TAIL.pack(_TRAILERS_HEAD, number, _OK)
         return True
+
+    def send_responses(
+        self, streams: list[Stream], messages: list[bytes], open_streams: dict[int, Stream]
+    ) -> int:
+        """Send and close the first streams as `frame_responses` does; return their number."""
+        if self._table_update:
+            return 0
+        data, count, self._window = frame_responses(
+            streams, messages, open_streams, self._window, self.max_payload
+        )
+        if count:
+            self._output.append(data)
+        return count
 
     def begin(self, stream: Stream, headers: bytes) -> None:
         """Send the first header block."""

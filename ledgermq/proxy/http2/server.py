@@ -15,7 +15,7 @@ from ledgermq.remoting.acl.white_addresses import WhiteAddresses
 from ledgermq.remoting.client_gate import ClientGate
 from ledgermq.remoting.shared_limits import SharedLimits
 
-from .call import Serve
+from .call import BatchHandlers, Serve
 from .limits import CallMemory, Limits
 from .protocol import GrpcProtocol
 
@@ -39,6 +39,7 @@ class GrpcServer:
         self,
         serve: Serve,
         *,
+        batch_handlers: BatchHandlers | None = None,
         host: str = "0.0.0.0",
         tls: ServerTls | None = None,
         balancers: WhiteAddresses | None = None,
@@ -49,6 +50,7 @@ class GrpcServer:
 
         Args:
             serve: the handler of calls.
+            batch_handlers: get the calls of some methods instead, if their requests arrive whole.
             host: the address to listen on.
             tls: for connections that start with a TLS handshake; made with `protocols=("h2",)`.
             balancers: the hosts whose PROXY headers are trusted.
@@ -58,6 +60,7 @@ class GrpcServer:
         """
         self.connections: set[GrpcProtocol] = set()
         self._serve = serve
+        self._batch_handlers = batch_handlers or {}
         self._host = host
         self._limits = limits or Limits()
         self._shared = shared or SharedLimits.of(_MEMORY_BYTES, _MEMORY_BYTES)
@@ -107,6 +110,7 @@ class GrpcServer:
     def _make_protocol(self, remote: str) -> GrpcProtocol:
         return GrpcProtocol(
             self._serve,
+            self._batch_handlers,
             self._limits,
             self._shared,
             self._memory,

@@ -11,12 +11,22 @@ from typing import Final
 from . import frames
 from .call import GrpcError, GrpcStatus
 from .confirmations import Confirmations
-from .events import Drained, Ended, Event, Faulty, MemoryNeeded, Opened, Received, RequestOver
+from .events import (
+    Drained,
+    Ended,
+    Event,
+    Faulty,
+    MemoryNeeded,
+    Opened,
+    OpenedWhole,
+    Received,
+    RequestOver,
+)
 from .frames import ConnectionFault, ErrorCode, StreamFault, wrong, wrong_size
 from .header_block import HeaderBlock, check_priority
 from .header_decoder import Field, HeaderDecoder
 from .limits import Allowance, Limits
-from .messages import PREFIX_BYTES, MessageReader
+from .messages import MessageReader
 from .receiver import STREAM_WINDOW, Receiver
 from .request_headers import check_trailers, content_length, deadline_ms, request_headers
 from .response_headers import NOT_GRPC, NOT_GRPC_TEXT, trailers
@@ -24,6 +34,7 @@ from .sender import Sender
 from .settings import own_settings, read_settings
 from .shapes import check_shape
 from .stream import Stream
+from .whole_calls import NewStreams
 
 # Streams that a client resets sooner are rate-limited: the limit on open streams misses them.
 _QUICK_MS: Final = 100
@@ -43,6 +54,7 @@ class Session:
         streams: the open ones.
         confirmations: the responses whose arrival a handler waits for.
         is_over: the connection must be closed once `take_output` is written.
+        ping_acks: the number of frames in the output that only acknowledge a PING.
     """
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
@@ -50,6 +62,7 @@ class Session:
         self.streams: dict[int, Stream] = {}
         self.confirmations = Confirmations()
         self.is_over = False
+        self.ping_acks = 0
         self._limits = limits
         self._now_ms = now_ms
         self._allowance = Allowance(now_ms)
@@ -115,8 +128,8 @@ class Session:
 
     @property
     def has_output(self) -> bool:
-        """Whether there are bytes to write."""
-        return bool(self._output or self.confirmations)
+        """Whether there are bytes to write, apart from `ping_acks`."""
+        return len(self._output) > self.ping_acks or self.confirmations.needs_ping
 
     def take_output(self) -> bytes:
         """Return the bytes to write to the socket, and clear them."""
@@ -124,6 +137,7 @@ class Session:
             self._output.append(ping)
         data = b"".join(self._output)
         self._output.clear()
+        self.ping_acks = 0
         if len(data) >= _RESPONSE_BYTES:
             self._allowance.restore()
         return data
@@ -149,6 +163,13 @@ class Session:
         if messages:
             self._sender.send(stream, messages)
         self._sender.end(stream, trailers(GrpcStatus.OK))
+
+    def finish_all(self, streams: list[Stream], messages: list[bytes]) -> None:
+        """`finish` whole calls that have sent nothing yet, with one message each."""
+        count = self._sender.send_responses(streams, messages, self.streams)
+        self._allowance.restore(count)
+        for stream, message in zip(streams[count:], messages[count:], strict=True):
+            self.finish(stream, (message,))
 
     def abort(self, stream: Stream, error: GrpcError) -> None:
         """End a call and discard its pending messages."""
@@ -260,7 +281,7 @@ class Session:
         end, unpack_head = len(data), frames.HEAD.unpack_from
         while end - at >= frames.HEAD_BYTES:
             high, low, kind, flags, stream_id = unpack_head(data, at)
-            if kind == frames.HEADERS and (after := self._take_call(data, at)):
+            if kind == frames.HEADERS and (after := self._take_calls(data, at)):
                 at = after
                 continue
             begin = at + frames.HEAD_BYTES
@@ -287,23 +308,22 @@ class Session:
                 self._reset(stream_id, e)
         return at
 
-    def _take_call(self, data: bytes, at: int) -> int:
-        """Process a whole call in one step; return the position after it, or 0 for other frames."""
-        limits, now_ms = self._limits, self._now_ms
-        is_open = self._has_settings and not (self._is_stopping or self._block.is_open)
-        if not is_open or len(self.streams) >= limits.streams:
+    def _take_calls(self, data: bytes, at: int) -> int:
+        """Process whole calls in one step; return the position after them, 0 for other frames."""
+        if not self._has_settings or self._is_stopping or self._block.is_open:
             return 0
-        call = self._decoder.read_call(data, at, self._last_id, limits)
-        if call is None:
+        limits, window = self._limits, self._sender.stream_window
+        count = limits.streams - len(self.streams)
+        new = NewStreams(limits, self._last_id, count, self._now_ms, window)
+        calls = self._decoder.read_calls(data, at, new)
+        if calls is None:
             return 0
-        self._last_id = stream_id = call.stream_id
-        self._receiver.count(PREFIX_BYTES + len(call.message))
-        deadline = None if call.timeout_ms is None else now_ms + call.timeout_ms
-        window = self._sender.stream_window
-        stream = Stream(stream_id, call.headers, None, now_ms, 0, window, deadline, True)
-        self.streams[stream_id] = stream
-        self._events.append(Opened(stream, call.message))
-        return call.end
+        streams = list(calls.streams.values())
+        self._last_id = streams[-1].id
+        self._receiver.count(calls.data_bytes)
+        self.streams |= calls.streams
+        self._events.append(OpenedWhole(streams))
+        return calls.end
 
     def _reset(self, stream_id: int, fault: StreamFault) -> None:
         self._allowance.take(self._now_ms, "requests that are reset for a fault")
@@ -472,6 +492,7 @@ class Session:
         self._allowance.take(self._now_ms, "pings")
         if not flags & frames.ACK:
             self._output.append(frames.frame(frames.PING, frames.ACK, 0, payload))
+            self.ping_acks += 1
 
     def _take_goaway(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
         """Ignore GOAWAY: the client closes the connection itself after its last stream."""

@@ -20,6 +20,7 @@ class Stream(Struct, eq=False):
         send_window: the bytes that the server may still send.
         deadline_ms: when the client stops waiting for the response; None: never.
         is_request_over: the client has ended its side.
+        request: its only message, if that has arrived with the headers.
         length: the bytes that are missing of the request's content-length, if it has one.
         unfinished_ms: since when the server has been waiting for the first message, or for the
             rest of a message; None: it is not waiting.
@@ -41,6 +42,7 @@ class Stream(Struct, eq=False):
     send_window: int
     deadline_ms: int | None = None
     is_request_over: bool = False
+    request: bytes | None = None
     length: int | None = None
     unfinished_ms: int | None = None
     untaken_bytes: int = 0

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from ledgermq.compiled import twin_in
+
 from . import pb
 
 _OK: Final = 20000
@@ -25,6 +27,7 @@ _ACK_ENTRY: Final = pb.AckMessageResultEntry(status=pb.Status(code=_OK)).Seriali
 _SENT: Final = pb.SendResultEntry(status=pb.Status(code=_OK, message="SEND_OK")).SerializeToString()
 
 
+@twin_in("_grpc_responses")
 def acknowledged(message_id: str, handle: str) -> bytes:
     """Return the `AckMessageResponse` for one successful ack."""
     id_, text = message_id.encode(), handle.encode()
@@ -32,6 +35,7 @@ def acknowledged(message_id: str, handle: str) -> bytes:
     return b"%b\x12%b%b" % (_ACK_STATUS, _varint(len(entry)), entry)
 
 
+@twin_in("_grpc_responses")
 def sent(message_id: str, offset: int) -> bytes:
     """Return the `SendMessageResponse` for one stored message; `offset` is not negative."""
     id_ = message_id.encode()

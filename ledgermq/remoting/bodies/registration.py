@@ -51,6 +51,9 @@ RESERVE_TIME: Final = "reserve.time"
 RESTORING: Final = "restoring.since"
 # Field of the response to 351: the hours of `reserve.time`, if the broker applies them.
 RESERVE_TIME_IN_EFFECT: Final = "lmqReserveTime"
+# A header field in the responses with the settings of one topic or consumer group. It changes with
+# the settings of any topic or consumer group.
+SETTINGS_VERSION: Final = "lmqSettingsVersion"
 # Attribute of a topic in a registration: its `layout_text`, if it is in several broker groups.
 REGISTERED_LAYOUT: Final = "lmq.layout"
 

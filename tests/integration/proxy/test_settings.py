@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.proxy import metadata
 from ledgermq.proxy.schema import pb
 from tests.support import until
@@ -87,3 +88,28 @@ async def test_a_silent_broker_group_does_not_hold_up_a_route(tmp_path):
         with endpoint.unreachable(first, hangs=True):
             route = await endpoint.ask("QueryRoute", topic={"name": "T"})
         assert route.status.code == 20000
+
+
+async def test_one_response_confirms_all_settings_until_one_changes(tmp_path, monkeypatch):
+    async with Endpoint(tmp_path) as endpoint:
+        known, later_ms = endpoint.app._metadata, 0
+        monkeypatch.setattr(metadata, "mono_ms", lambda: mono_ms() + later_ms)
+        for topic in "TU":
+            await endpoint.create(topic)
+        for _ in range(2):  # the first round finds new routes
+            later_ms += 6000
+            for topic in "TU":
+                await known.group(f"G{topic}", [topic], 3000)
+        later_ms += 6000
+        assert known.cached_group("GU", "U") is None
+        await known.group("GT", ["T"], 3000)
+        assert known.cached_group("GU", "U") is not None
+
+        await endpoint.create("U", ordered=True)
+        later_ms += 4500
+        assert known.cached_group("GT", "T") is not None, "it is refreshed in the background"
+        await until(lambda: not known._refreshes)
+        later_ms += 1000
+        assert known.cached_group("GT", "T") is not None
+        assert known.cached_group("GU", "U") is None
+        assert (await known.group("GU", ["U"], 3000)).consume_message_orderly

@@ -6,18 +6,20 @@ import hpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import astuple
 
-from ledgermq.proxy import messages, requests
+from ledgermq.proxy import messages, popped, requests
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.http2 import header_decoder, whole_calls
 from ledgermq.proxy.http2.frames import Fault
-from ledgermq.proxy.schema import pb
-from ledgermq.proxy.status import Rejection
-from ledgermq.remoting.message import MessageExt
+from ledgermq.proxy.schema import pb, wire
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.pop import PopMessageRequest
+from ledgermq.remoting.message import encode_record
 from tests.support.fuzz import scaled
 from tests.unit.proxy.http2 import client as h2
 
-from .test_twins import I32, I64, pair_of, same
+from .test_twins import I32, I64, same
 
 pytestmark = pytest.mark.compiled
 
@@ -75,9 +77,7 @@ def check_send(data):
         (message,) = pb.SendMessageRequest.FromString(data).messages
         with patch.object(messages, "check_topic_name"):  # the service does that for both
             out = messages.outgoing(message, CONFIG, 0)
-        assert [getattr(usual.out, n) for n in out.__slots__] == [
-            getattr(out, n) for n in out.__slots__
-        ]
+        assert astuple(usual.out) == astuple(out)
         assert usual.kind == messages.sent_type(message.system_properties)
     return usual is not None
 
@@ -111,47 +111,98 @@ ENTRY = st.fixed_dictionaries({}, optional={"message_id": TEXT, "receipt_handle"
 NAMED = st.fixed_dictionaries({"name": TEXT}, optional={"resource_namespace": TEXT})
 
 
+ACK = st.builds(
+    pb.AckMessageRequest,
+    group=mostly(st.just({"name": "G"}), NAMED),
+    topic=mostly(st.just({"name": "T"}), NAMED),
+    entries=mostly(st.tuples(ENTRY), st.lists(ENTRY, max_size=3)),
+)
+
+
 @scaled(400)
-@given(NAMED, NAMED, mostly(st.tuples(ENTRY), st.lists(ENTRY, max_size=3)), DAMAGE)
-def test_acks(group, topic, entries, changes):
-    def outcome(read, data):
-        try:
-            return read(data)
-        except (Rejection, UnicodeDecodeError) as e:
-            return str(e)
-
-    whole = pb.AckMessageRequest(group=group, topic=topic, entries=entries).SerializeToString()
-    for data in (whole, damaged(whole, changes)):
-        pure, twin = (outcome(read, data) for read in pair_of(requests.read_ack))
-        assert twin == pure
+@given(st.lists(st.tuples(ACK, mostly(st.just([]), DAMAGE)), max_size=4))
+def test_acks(acks):
+    sent = [damaged(ack.SerializeToString(), changes) for ack, changes in acks]
+    usual = requests.read_usual_acks(sent)
+    for data, entry in zip(sent, zip(usual.message_ids, usual.handles, strict=True), strict=False):
+        assert requests.read_ack(data) == requests.AckRequest(usual.group, usual.topic, [entry])
 
 
-NAMES = "__SHARDINGKEY", "__BORNHOST", "TRACE_CONTEXT", "UNIQ_KEY", "TAGS", "POP_CK"
-RARE_NAMES = "TRAN_MSG", "TIMER_DELIVER_MS", "DELAY", "_SYS_MSG_PRIORITY_", "DLQ_ORIGIN_TOPIC"
-LONG = st.builds(str.__mul__, TEXT, st.sampled_from([1, 1, 1, 40, 2000]))
-PROPERTIES = st.dictionaries(
-    mostly(TEXT | st.sampled_from(NAMES), st.sampled_from(RARE_NAMES)), LONG, max_size=6
+@scaled(100)
+@given(TEXT, TEXT, st.integers(0, (1 << 63) - 1))
+def test_responses(message_id, handle, offset):
+    same(wire.sent, message_id, offset)
+    same(wire.acknowledged, message_id, handle)
+
+
+NAMES = "__SHARDINGKEY", "__BORNHOST", "TRACE_CONTEXT", "TAGS", "KEYS"
+RARE_NAMES = (
+    "TRAN_MSG", "TIMER_DELIVER_MS", "DELAY", "_SYS_MSG_PRIORITY_", "DLQ_ORIGIN_TOPIC", "POP_CK",
+)  # fmt: skip
+LONG = st.builds(str.__mul__, TEXT, st.sampled_from([1, 1, 1, 15]))
+PROPERTIES = st.lists(
+    st.tuples(mostly(TEXT | st.sampled_from(NAMES), st.sampled_from(RARE_NAMES)), LONG), max_size=6
 )
 MS = mostly(st.integers(0, 1 << 62), I64)
-STORED = st.builds(
-    MessageExt,
-    **dict.fromkeys(("topic", "tag", "born_host", "store_host", "msg_id"), LONG),
-    **dict.fromkeys(("born_timestamp_ms", "store_timestamp_ms", "queue_offset"), MS),
-    **dict.fromkeys(("physical_offset", "store_size", "flag", "sys_flag"), st.just(0)),
-    queue_id=I32,
+HOST = mostly(st.just(b"\x7f\0\0\1\0\0\x2a\x9f"), st.just(bytes(20)))
+RECORD = st.builds(
+    encode_record,
+    **dict.fromkeys(("born_timestamp_ms", "store_timestamp_ms"), MS),
+    **dict.fromkeys(("queue_offset", "physical_offset"), MS),
+    **dict.fromkeys(("born_host", "store_host"), HOST),
+    **dict.fromkeys(("flag", "prepared_transaction_offset"), st.just(0)),
+    topic=st.sampled_from([b"T", b"%RETRY%G_T"]),
+    queue_id=mostly(st.integers(0, 1), I32),
+    sys_flag=mostly(st.just(0), st.integers(0, 15)),
+    reconsume_times=mostly(st.integers(0, 3), I32),
     body=st.builds(bytes.__mul__, st.binary(max_size=20), st.sampled_from([1, 9, 1000])),
-    keys=st.lists(LONG, max_size=3),
-    properties=PROPERTIES,
-    reconsume_times=st.integers(0, 99),
-    prepared_transaction_offset=st.just(0),
-    offset_msg_id=st.just(""),
+    properties=st.builds(
+        lambda first, own: "".join(f"{name}\1{value}\2" for name, value in first + own).encode(),
+        mostly(st.just([("UNIQ_KEY", "01AB")]), st.just([])),
+        PROPERTIES,
+    ),
 )
 
 
+def check_popped(records, *, is_ordered=False, times=0, tag=None):
+    """Return whether the twin encodes a response; if so, the Python code must encode the same."""
+    header = PopMessageRequest(
+        consumer_group="G", topic="T", queue_id=-1, max_msg_nums=32, invisible_time=30_500,
+        poll_time=0, born_time=0, init_mode=0, order=is_ordered,
+    )  # fmt: skip
+    ext = {
+        "popTime": "1800000000000", "invisibleTime": "30000", "reviveQid": "1000", "restNum": "0",
+        "startOffsetInfo": "0 0 5;0 1 6;1 0 7", "orderCountInfo": f"0 1 {times}",
+    }  # fmt: skip
+    response = popped.Popped(RemotingCommand(0, ext, records), header, "broker-a")
+    wanted = popped.Wanted(3, tag and tag.__eq__)
+    usual = response.encode_if_usual(wanted)
+    if usual is not None:
+        assert all(map(wanted.includes, response.decode()))
+        assert usual == popped.encode(response.decode(), header.invisible_time)
+    return usual is not None
+
+
 @scaled(400)
-@given(STORED, TEXT, st.integers(0, 300), MS)
-def test_received_messages(message, handle, attempt, invisible_ms):
-    same(messages.encode_received, message, handle, attempt, invisible_ms)
+@given(st.lists(RECORD, max_size=2), DAMAGE, st.booleans(), st.integers(0, 1), st.none() | PLAIN)
+def test_popped_messages(records, changes, is_ordered, times, tag):
+    for data in (*records, damaged(b"".join(records), changes)):
+        check_popped(data)
+        check_popped(data, is_ordered=is_ordered, times=times, tag=tag)
+
+
+def test_a_message_of_an_official_client_is_usual_and_no_part_of_it_is():
+    record = encode_record(
+        topic=b"T", queue_id=1, flag=0, queue_offset=6, physical_offset=99, sys_flag=0,
+        born_timestamp_ms=1, born_host=bytes(8), store_timestamp_ms=2, store_host=bytes(8),
+        reconsume_times=0, prepared_transaction_offset=0, body=b"body",
+        properties="TAGS\1a\2KEYS\1k 订\2UNIQ_KEY\1id\2own\1value\2".encode(),
+    )  # fmt: skip
+    assert check_popped(record * 2, tag="a")
+    assert not any(check_popped(record[:size]) for size in range(1, len(record)))
+    for at in range(len(record)):
+        for bit in range(8):
+            check_popped(damaged(record, [(at, 1, bytes([record[at] ^ 1 << bit]))]))
 
 
 HEADER_NAMES = st.sampled_from([":path", "te", "x-mq-request-id", "a", "A", "upgrade", ""])
@@ -196,13 +247,27 @@ def test_the_blocks_of_many_calls_are_usual_while_the_table_evicts():
     assert len(table) < 130
 
 
-TIMEOUTS = "3S", "2999m", "2999999u", "99999999n", "0m", "1M", "1H", "123456789m", "m", "1x", "-1S"
+TIMEOUTS = (
+    "3S",
+    "2999m",
+    "2900m",
+    "2999999u",
+    "99999999n",
+    "0m",
+    "1M",
+    "1H",
+    "123456789m",
+    "m",
+    "1x",
+    "-1S",
+)
 ODD = ("content-length", "9"), (":status", "200"), (":path", "/b"), ("te", "gzip"), ("a", "1")
+IDS = st.tuples(st.sampled_from(["x-mq-request-id", "x-mq-client-id"]), st.sampled_from("ab"))
 START = list(h2.FIELDS)
 CALLS = st.lists(
     st.tuples(
         mostly(st.just(START), st.permutations(START) | st.just(START[1:])),
-        st.lists(mostly(st.tuples(st.just("x-id"), PLAIN), st.sampled_from(ODD)), max_size=1),
+        st.lists(mostly(IDS, st.sampled_from(ODD)), max_size=1),
         st.lists(st.tuples(st.just("grpc-timeout"), st.sampled_from(TIMEOUTS)), max_size=1),
         mostly(st.just(2), st.integers(-2, 3)),
         st.booleans(),
@@ -225,7 +290,8 @@ def served(data):
     """Return all that a session and its calls know after these bytes."""
     peer = h2.Peer(streams=4, message_bytes=60, header_fields=len(START) + 1)
     peer.say(data)
-    calls = {n: (stream.headers, stream.deadline_ms) for n, stream in peer.calls.items()}
+    varying = {"x-mq-request-id": "", "grpc-timeout": ""}
+    calls = {n: (stream.headers | varying, stream.deadline_ms) for n, stream in peer.calls.items()}
     decoder = peer.session._decoder
     return peer.came, peer.faults, peer.events, calls, decoder._table, decoder._table_bytes
 
@@ -234,14 +300,60 @@ def served(data):
 @given(CALLS, st.just([]) | DAMAGE)
 def test_whole_calls(calls, changes):
     data = damaged(b"".join(frames_of(calls)), changes)
-    with patch.object(whole_calls, "read_call", lambda *_: None):
+    with patch.object(whole_calls, "read_calls", lambda *_: None):
         expected = served(data)
     assert served(data) == expected
 
 
+def whole(data):
+    new = whole_calls.NewStreams(h2.Limits(), last_id=0, count=9, now_ms=1, send_window=99)
+    return header_decoder.HeaderDecoder().read_calls(data, 0, new)
+
+
+def call_with(*, request="r", client="c", timeout="2999999u"):
+    ids = [("x-mq-request-id", request), ("x-mq-client-id", client)]
+    return START, ids, [("grpc-timeout", timeout)], 2, True, b"x"
+
+
 def test_a_call_of_an_official_client_is_whole_and_no_part_of_it_is():
-    data = b"".join(frames_of([(START, [], [("grpc-timeout", "2999999u")], 2, True, b"x")]))
-    decoder, limits = header_decoder.HeaderDecoder(), h2.Limits()
-    assert not any(decoder.read_call(data[:size], 0, 0, limits) for size in range(len(data)))
-    call = decoder.read_call(data, 0, 0, limits)
-    assert (call.stream_id, call.timeout_ms, call.message, call.end) == (3, 2999, b"x", len(data))
+    data = b"".join(frames_of([call_with()]))
+    assert not any(whole(data[:size]) for size in range(len(data)))
+    (stream,) = whole(data).streams.values()
+    assert (stream.id, stream.deadline_ms, stream.request) == (3, 3000, b"x")
+    assert whole(data).end == len(data)
+
+
+@pytest.mark.parametrize(
+    ("second", "count"),
+    [({"request": "s", "timeout": "3S"}, 2), ({"client": "d"}, 1), ({"timeout": "2900m"}, 1)],
+)
+def test_calls_are_read_together_only_if_their_headers_are_alike(second, count):
+    data = b"".join(frames_of([call_with(), call_with(**second)]))
+    assert len(whole(data).streams) == count
+
+
+@scaled(200)
+@given(
+    st.lists(
+        st.tuples(st.sampled_from([0, 9, 90, 20_000, 50_000]), st.booleans()),
+        min_size=1,
+        max_size=6,
+    ),
+    st.sampled_from(
+        [b"", h2.settings(window=50), h2.settings(table=0), h2.settings(payload=70_000)]
+    ),
+)
+def test_responses_of_a_batch(calls, settings):
+    def output(finish):
+        peer = h2.Peer(hello=h2.HELLO + settings)
+        (opened,) = peer.session.receive(b"".join(frames_of([call_with()] * len(calls))), 0)
+        streams = opened.streams
+        peer.say(*(h2.reset(s.id) for s, (_, resets) in zip(streams, calls, strict=True) if resets))
+        finish(peer.session, streams, [bytes(size) for size, _ in calls])
+        return peer.session.take_output(), list(peer.session.streams), peer.session._sender._window
+
+    def one_by_one(session, streams, responses):
+        for stream, response in zip(streams, responses, strict=True):
+            session.finish(stream, [response])
+
+    assert output(h2.Session.finish_all) == output(one_by_one)

@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 import hpack
 
-from ledgermq.proxy.http2.events import Event, Faulty, Opened, Received, RequestOver
+from ledgermq.proxy.http2.events import Event, Faulty, Opened, OpenedWhole, Received, RequestOver
 from ledgermq.proxy.http2.frames import ErrorCode
 from ledgermq.proxy.http2.limits import Limits
 from ledgermq.proxy.http2.session import Session
@@ -199,11 +199,16 @@ class Peer:
 
     def _take(self, event: Event) -> None:
         match event:
-            case Opened(stream, request):
+            case Opened(stream):
                 self.calls[stream.id] = stream
-                if request is not None:
-                    self._take(Received(stream, request))
-                    self._take(RequestOver(stream))
+            case OpenedWhole(streams):
+                for stream in streams:
+                    for each in (
+                        Opened(stream),
+                        Received(stream, stream.request),
+                        RequestOver(stream),
+                    ):
+                        self._take(each)
             case Received(stream, body):
                 if self._takes:
                     self.session.release(stream, body)

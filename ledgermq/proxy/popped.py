@@ -1,0 +1,143 @@
+"""Decodes the response to a pop, and encodes its messages for a gRPC client. No I/O."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from ledgermq.base.errors import PeerError
+from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped, start_offsets
+from ledgermq.compiled import twin_in
+from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.message import MessageExt, decode_properties, host_text
+
+from .messages import RESERVED, delivered
+from .receipts import Receipt
+from .schema import pb, set_ms
+from .status import Code, Rejection
+
+
+class Received(NamedTuple):
+    """A popped message with its receipt and the number of this delivery."""
+
+    message: MessageExt
+    receipt: Receipt
+    attempt: int
+
+
+class Wanted(Struct):
+    """The popped messages that a client gets.
+
+    Attributes:
+        attempts: a message is delivered at most this often.
+        wants: whether the client wants a tag, of which brokers compare only the hash; None: any.
+    """
+
+    attempts: int
+    wants: Callable[[str], bool] | None
+
+    def has_tag(self, received: Received) -> bool:
+        """Whether the client wants the tag of a message."""
+        return self.wants is None or self.wants(received.message.tag)
+
+    def includes(self, received: Received) -> bool:
+        """Whether the client gets a message."""
+        is_due = received.attempt <= self.attempts
+        return is_due and self.has_tag(received) and not received.message.unpack_error
+
+
+class Encoded(Struct):
+    """Messages for a client: of each its `ReceiveMessageResponse`, receipt handle and receipt."""
+
+    responses: list[bytes]
+    handles: list[str]
+    receipts: list[Receipt]
+
+
+class Popped(Struct):
+    """A response with messages, to the pop with this header at this broker group."""
+
+    reply: RemotingCommand
+    header: PopMessageRequest
+    broker_name: str
+
+    def decode(self) -> list[Received]:
+        """Return the messages; raise `Rejection` if the response is malformed."""
+        topic, group = self.header.topic, self.header.consumer_group
+        try:
+            found = decode_popped(self.reply, self.broker_name, topic)
+            before = self._delivery_counts(PopMessageResponse.of(self.reply))
+        except (PeerError, ValueError, KeyError) as e:
+            reason = f"the leader of {self.broker_name} sent an unreadable response: {e}"
+            raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e
+        return [
+            Received(
+                message,
+                Receipt(group, topic, handle, message.physical_offset),
+                1 + _delivered_before(message, handle, before),
+            )
+            for message, handle in found
+        ]
+
+    def encode_if_usual(self, wanted: Wanted) -> Encoded | None:
+        """Return `encode` of `decode`, but faster; None if a message is unusual or not wanted."""
+        try:
+            pop = PopMessageResponse.of(self.reply)
+            starts, before = start_offsets(pop), self._delivery_counts(pop)
+        except (PeerError, ValueError):
+            return None
+        if before and any(before.values()):
+            return None
+        return encode_usual(self.reply.body, pop, starts, self.header, self.broker_name, wanted)
+
+    def _delivery_counts(self, pop: PopMessageResponse) -> dict[tuple[str, str], int] | None:
+        """Return how often FIFO messages were delivered before; see `PopMessageResponse`."""
+        if not self.header.order:
+            return None
+        rows = (row.split(" ") for row in (pop.order_count_info or "").split(";") if row)
+        return {(retry, name): int(times) for retry, name, times in rows}
+
+
+def _delivered_before(
+    message: MessageExt, handle: PopHandle, before: dict[tuple[str, str], int] | None
+) -> int:
+    if before is None:
+        return message.reconsume_times
+    of_queue = before.get((handle.retry, str(message.queue_id)), 0)
+    return before.get((handle.retry, f"qo{message.queue_id}%{message.queue_offset}"), of_queue)
+
+
+def encode(messages: Sequence[Received], invisible_ms: int) -> Encoded:
+    """Encode messages that are invisible for this time."""
+    encoded = Encoded([], [], [])
+    for message, receipt, attempt in messages:
+        handle = receipt.text()
+        converted = delivered(message, handle=handle, attempt=attempt)
+        set_ms(converted.system_properties.invisible_duration, invisible_ms)
+        encoded.responses.append(pb.ReceiveMessageResponse(message=converted).SerializeToString())
+        encoded.handles.append(handle)
+        encoded.receipts.append(receipt)
+    return encoded
+
+
+@twin_in(
+    "_grpc_responses",
+    Encoded=Encoded,
+    PopHandle=PopHandle,
+    Receipt=Receipt,
+    decode_properties=decode_properties,
+    host_text=host_text,
+    reserved=RESERVED,
+)
+def encode_usual(
+    records: bytes,
+    pop: PopMessageResponse,
+    starts: Mapping[tuple[str, int], str],
+    header: PopMessageRequest,
+    broker_name: str,
+    wanted: Wanted,
+) -> Encoded | None:
+    """Encode plain records, of a FIFO group at their first delivery; pure Python returns None."""
+    del records, pop, starts, header, broker_name, wanted
+    return None

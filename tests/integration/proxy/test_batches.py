@@ -1,0 +1,229 @@
+"""Sends and acks that arrive together take the batched paths, with the results of the handlers."""
+
+import asyncio
+from collections import Counter
+from contextlib import asynccontextmanager
+from itertools import count
+from unittest.mock import patch
+
+import hpack
+import pytest
+
+from ledgermq.proxy.calls import batched_sends
+from ledgermq.proxy.http2.running_calls import RunningCalls
+from ledgermq.proxy.schema import pb
+from ledgermq.remoting.acl.credentials import Credentials
+from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.connection import Connection
+from tests.support import until
+from tests.support.requests import topic_request
+from tests.support.users import SHOP, WITH_USERS, put_rules
+from tests.unit.proxy.endpoint import PREFIX, Endpoint, message
+from tests.unit.proxy.http2 import client as h2
+from tests.unit.proxy.test_accounts import headers
+
+from .test_users import PROXY, change, set_up
+
+pytestmark = pytest.mark.compiled
+
+OK = 20000
+
+
+class Client:
+    """Makes several calls in one write.
+
+    Attributes:
+        alone: the number of calls that have got a handler of their own.
+    """
+
+    def __init__(self, wire):
+        self.wire, self.alone, self._streams = wire, 0, count(1, 2)
+        self._encoder = hpack.Encoder()
+
+    def start(self, name, requests, signed=None):
+        fields = dict(h2.FIELDS) | {
+            ":path": PREFIX + name,
+            "x-mq-client-id": "c1",
+            **(signed or {}),
+        }
+        streams = [next(self._streams) for _ in requests]
+        self.wire.say(
+            *(
+                h2.frame(h2.HEADERS, h2.WHOLE, stream, self._encoder.encode(fields))
+                + h2.data(stream, request.SerializeToString(), flags=h2.END)
+                for stream, request in zip(streams, requests, strict=True)
+            )
+        )
+        return streams
+
+    async def responses(self, name, streams):
+        for stream in streams:
+            while not h2.answer_in(self.wire.came, stream)[1]:
+                await self.wire.hear("HEADERS")
+        parse = getattr(pb, f"{name}Response").FromString
+        return [parse(h2.answer_in(self.wire.came, stream)[0][0]) for stream in streams]
+
+    async def send(self, messages, signed=None):
+        streams = self.start("SendMessage", sends(messages), signed)
+        return await self.responses("SendMessage", streams)
+
+    async def ack(self, received, topic="T"):
+        names = {"group": {"name": "GT"}, "topic": {"name": topic}}
+        requests = [pb.AckMessageRequest(entries=[entry_of(m)], **names) for m in received]
+        return await self.responses("AckMessage", self.start("AckMessage", requests))
+
+
+def sends(messages):
+    return [pb.SendMessageRequest(messages=[each]) for each in messages]
+
+
+def entry_of(received):
+    system = received.system_properties
+    return {"message_id": system.message_id, "receipt_handle": system.receipt_handle}
+
+
+def numbered(amount, topic="T"):
+    return [message(topic, b"%d" % n) for n in range(amount)]
+
+
+def codes(responses):
+    return [response.status.code for response in responses]
+
+
+@asynccontextmanager
+async def connected(endpoint):
+    """A client; afterwards, its calls must have left nothing behind."""
+    client, start = Client(await h2.Wire.dial(endpoint.app.port)), RunningCalls.start
+
+    def counted(*args):
+        client.alone += 1
+        start(*args)
+
+    try:
+        with patch.object(RunningCalls, "start", counted):
+            yield client
+    finally:
+        await client.wire.close()
+    memory = endpoint.app._listener._memory
+    await until(lambda: not memory.used_bytes and not batched_sends._waiting)
+
+
+async def test_sends_and_acks(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T", queues=2)
+        await endpoint.create("F", "FIFO")
+        await endpoint.send("T", b"first")
+        responses = await client.send(numbered(8))
+        assert [r.entries[0].message_id for r in responses] == [f"id-{n}" for n in range(8)]
+        received = await endpoint.receive("T", auto_renew=True)
+        places = {m.body: m.system_properties for m in received}
+        offsets = [places[b"%d" % n].queue_offset for n in range(8)]
+        assert [r.entries[0].offset for r in responses] == offsets
+        assert sorted(Counter(place.queue_id for place in places.values()).values()) == [4, 5]
+        assert all(offsets[n] < offsets[n + 2] for n in range(6))
+
+        leader = await endpoint.group.leader()
+        with patch.object(leader.requests.acks, "add", wraps=leader.requests.acks.add) as add:
+            acks = await client.ack(received[1:]) + await client.ack(received[:1])
+        assert [call.args[1].code for call in add.mock_calls] == [RequestCode.BATCH_ACK_MESSAGE]
+        entries = [entry_of(m) | {"status": {"code": OK}} for m in received[1:] + received[:1]]
+        assert acks == [pb.AckMessageResponse(status={"code": OK}, entries=[e]) for e in entries]
+        assert not leader.requests.popped.invisible()
+        assert not endpoint.app._clients._renewal_queue.held
+        assert client.alone == 0
+        counts = endpoint.app._counts
+        assert counts._calls["SendMessage", OK] == counts._calls["AckMessage", OK] == 9
+        assert counts._messages["SendMessage"] == 9
+
+        for unusual, code in [("F", 40014), ("TBW102", 40002), ("a b", 40002)]:
+            mixed = [message("T"), message(unusual), message("T")]
+            assert codes(await client.send(mixed)) == [OK, code, OK]
+        assert client.alone == 6
+        again = await endpoint.receive("T", auto_renew=True)
+        again[1].system_properties.receipt_handle = "forged"
+        assert codes(await client.ack(again[:3])) == [OK, 40013, OK]
+
+
+async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
+    async with Endpoint(tmp_path, config=PROXY, **WITH_USERS) as endpoint:
+        await set_up(endpoint)
+        await change(endpoint, topic_request("Bills", 1))
+        async with connected(endpoint) as client:
+            shop = headers(SHOP)
+            assert codes(await client.send(numbered(1), shop)) == [OK]
+            assert codes(await client.send(numbered(3), shop)) == [OK] * 3
+            assert client.alone == 1
+            assert codes(await client.send([message("T"), message("Bills")], shop)) == [OK, 40300]
+            # One write, in which only the signature changes.
+            streams = [
+                *client.start("SendMessage", sends(numbered(1)), shop),
+                *client.start("SendMessage", sends(numbered(1)), headers(Credentials("shop", "x"))),
+                *client.start("SendMessage", sends(numbered(1))),
+            ]
+            assert codes(await client.responses("SendMessage", streams)) == [OK, 40100, 40100]
+            received = await endpoint.receive("T", auto_renew=True, headers=shop)
+            assert codes(await client.ack(received[:2])) == [40100] * 2
+
+
+@pytest.mark.thorough
+async def test_mqproxy_enforces_a_changed_rule_although_brokers_check_nothing(tmp_path):
+    inner = {
+        "inner_client_authentication_credentials": PROXY["inner_client_authentication_credentials"]
+    }
+    async with Endpoint(tmp_path, config=PROXY, **inner) as endpoint, connected(endpoint) as client:
+        await set_up(endpoint)
+        for _ in range(2):
+            assert codes(await client.send(numbered(2), headers(SHOP))) == [OK] * 2
+        known = endpoint.app._users.users["shop"]
+        await change(endpoint, put_rules("shop", Rule("Topic:T", ["All"], "Deny")))
+        await until(lambda: endpoint.app._users.users["shop"] != known)
+        assert codes(await client.send(numbered(2), headers(SHOP))) == [40300] * 2
+
+
+async def test_batches_in_flight_survive_the_end_of_the_leader(tmp_path):
+    async with Endpoint(tmp_path, nodes=3) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        for body in (b"a", b"b"):
+            await endpoint.send("T", body)
+        received = await endpoint.receive("T", auto_renew=True)
+        leader = await endpoint.group.leader()
+        name = next(name for name, app in endpoint.group.apps.items() if app is leader)
+        (consumer,) = (c for c in endpoint.app._clients.all() if c.group)
+        link = consumer.shared.upstream.instance.transport.peek(leader.config.address)
+        with patch.object(link, "send_bytes"):  # the leader gets no request
+            streams = client.start("SendMessage", sends(numbered(4)))
+            acks = asyncio.ensure_future(client.ack(received))
+            await until(lambda: all(held.is_done for held in consumer.renewals))
+            client.wire.say(h2.reset(streams.pop()))
+            assert (len(batched_sends._waiting), client.alone) == (4, 0)
+            await endpoint.group.crash(name)
+        assert codes(await acks) == [OK] * 2
+        assert codes(await client.responses("SendMessage", streams)) == [OK] * 3
+        assert sorted(m.body for m in await endpoint.receive("T")) == [b"0", b"1", b"2"]
+
+
+async def test_a_refused_send_gets_the_error_of_the_handler(tmp_path):
+    async with Endpoint(tmp_path, max_message_size=4096) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.send("T")
+        large = message("T", b"x" * 5000, message_id="large")
+        responses = await client.send([message("T"), large, message("T")])
+        assert responses[1] == await endpoint.ask("SendMessage", messages=[large])
+        assert [code == OK for code in codes(responses)] == [True, False, True]
+        assert client.alone == 1
+
+
+async def test_a_shutdown_waits_for_a_batch(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.send("T")
+        with patch.object(Connection, "send_bytes", autospec=True) as held:
+            streams = client.start("SendMessage", sends(numbered(2)))
+            await until(lambda: batched_sends._waiting)
+        stopping = asyncio.ensure_future(endpoint.app._listener.close())
+        await client.wire.hear("GOAWAY")
+        for call in held.mock_calls:
+            Connection.send_bytes(*call.args)
+        assert codes(await client.responses("SendMessage", streams)) == [OK] * 2
+        await stopping
