@@ -103,3 +103,11 @@ async def result_of(outcome: object) -> object:
     while inspect.iscoroutine(outcome) and outcome.cr_frame is not None:  # not finished
         outcome = await outcome
     return outcome
+
+
+def pause_s(name: str, pause: Seconds) -> float:
+    """Return a duration of 0 or more in seconds; for the arguments see `to_seconds`."""
+    seconds = to_seconds(name, pause)
+    if not seconds >= 0:
+        raise InvalidArgument(f"{name}={seconds}", "Give seconds, 0 or more")
+    return seconds

@@ -8,8 +8,9 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from ledgermq.base.logger import get_logger
+from ledgermq.client.arguments import Seconds, to_seconds
 from ledgermq.client.decisions import Reject, Retry
-from ledgermq.client.errors import WrongType
+from ledgermq.client.errors import InvalidArgument, WrongType
 from ledgermq.remoting.message import MessageExt
 
 log = get_logger(__name__)
@@ -40,6 +41,20 @@ def check_handler(handler: Any) -> None:
         raise WrongType(
             f"a handler that cannot be called with a message: {e}", "Write def handle(message)"
         ) from e
+
+
+def check_concurrency(concurrency: int) -> None:
+    """Check the argument `concurrency` of a consumer."""
+    if concurrency < 1:
+        raise InvalidArgument(f"concurrency={concurrency}", "Give 1 or more")
+
+
+def handler_timeout_s(timeout: Seconds | None) -> float | None:
+    """Return the checked argument `handler_timeout` of a consumer."""
+    seconds = None if timeout is None else to_seconds("handler_timeout", timeout)
+    if seconds is not None and not seconds > 0:
+        raise InvalidArgument(f"handler_timeout={seconds}", "Give seconds above 0")
+    return seconds
 
 
 def check_outcome(handler: object, outcome: object) -> None:

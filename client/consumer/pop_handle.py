@@ -160,3 +160,18 @@ def decode_popped(
         message.broker_name, message.topic = broker_name, topic
         found.append((message, handle))
     return found
+
+
+def count_deliveries(reply: RemotingCommand, found: list[tuple[MessageExt, PopHandle]]) -> None:
+    """Set `reconsume_times` of messages that were popped in order: their records lack it.
+
+    Raises:
+        PeerError, ValueError: the reply is malformed; see `PopMessageResponse`.
+    """
+    text = PopMessageResponse.of(reply).order_count_info or ""
+    rows = (row.split(" ") for row in text.split(";") if row)
+    before = {(retry, name): int(times) for retry, name, times in rows}
+    for message, handle in found:
+        of_queue = before.get((handle.retry, str(message.queue_id)), 0)
+        name = f"qo{message.queue_id}%{message.queue_offset}"
+        message.reconsume_times = before.get((handle.retry, name), of_queue)

@@ -4,17 +4,16 @@ import asyncio
 import inspect
 import sys
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from types import TracebackType
 from typing import Self
 
 from ledgermq.base.errors import PeerError
-from ledgermq.base.logger import get_logger
-from ledgermq.client.arguments import Seconds, check_functions, to_ms, to_seconds
+from ledgermq.client.arguments import Seconds, check_functions, pause_s, to_ms
 from ledgermq.client.async_with import enter
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.connection.signing import keys_of
-from ledgermq.client.errors import InvalidArgument, WrongType
+from ledgermq.client.errors import WrongType
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.stats import ConsumerStats
@@ -26,18 +25,16 @@ from ledgermq.remoting.message import MessageExt
 from .assignment import Limits
 from .async_loop import AsyncLoop
 from .direct import process_directly
-from .handler import Handler, check_handler
+from .handler import Handler, check_concurrency, check_handler, handler_timeout_s
 from .handler_tasks import HandlerTasks, Run
 from .handler_watch import HandlerWatch
 from .key_order import KeyOf, sender_key
 from .member import LOCK_LIFE_S, Member, Options
 from .pulls import Deserializer
-from .settlement import Settlement
+from .settlement import RetryRules, Settlement
 from .start_offset import Start
-from .stop_signals import StopRequest, stop_on_signal
+from .stop_signals import run_until, stop_on_signal
 from .work import Work
-
-log = get_logger(__name__)
 
 DEFAULT_CONCURRENCY = 20
 DEFAULT_TIMEOUT_S = 3.0
@@ -137,15 +134,14 @@ class Consumer:
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> None:
-        if concurrency < 1:
-            raise InvalidArgument(f"concurrency={concurrency}", "Give 1 or more")
+        check_concurrency(concurrency)
         check_functions(order_by=order_by, deserializer=deserializer)
         if inspect.iscoroutinefunction(order_by):
             raise WrongType("order_by is a coroutine function, which gives no key", "Write def")
         self.group = group
         self.concurrency = concurrency
         self._timeout_ms = to_ms("timeout", timeout)
-        self._drain_timeout_s = _pause_s("drain_timeout", drain_timeout)
+        self._drain_timeout_s = pause_s("drain_timeout", drain_timeout)
         self._deserializer = deserializer
         order_by = order_by or (sender_key if ordered else None)
         options = Options(
@@ -172,10 +168,10 @@ class Consumer:
     ) -> None:
         """Create the parts that hand the member's messages to the application and settle them."""
         member, stats = self._member, ConsumerStats()
-        retry_delay_s = _pause_s("retry_delay", retry_delay)
-        self._settlement = Settlement(member, max_retries, retry_delay_s, self._timeout_ms, stats)
+        rules = RetryRules(self.group, max_retries, pause_s("retry_delay", retry_delay))
+        self._settlement = Settlement(member, rules, self._timeout_ms, stats)
         self._work = Work(member, self._settlement, stats, hooks)
-        timeout_s = _handler_timeout_s(handler_timeout)
+        timeout_s = handler_timeout_s(handler_timeout)
         self._watch = HandlerWatch(member, self._work, self._settlement, timeout_s)
         self._started = False
         self._runs: set[Run] = set()
@@ -278,22 +274,8 @@ class Consumer:
         """
         check_handler(handler)
         with stop_on_signal() as stop:
-            await self._run_until(stop, lambda: self.run(handler))
-
-    async def _run_until(self, stop: StopRequest, run: Callable[[], Awaitable[None]]) -> None:
-        async def close_on_request() -> None:
-            await stop.wait()
-            log.info("consumer of %s is stopping; a second signal exits at once", self.group)
-            await self.close()
-
-        async with self:
-            closing = asyncio.create_task(close_on_request())
-            try:
-                await run()
-            finally:
-                if stop.is_set:
-                    await closing
-                closing.cancel()
+            async with self:
+                await run_until(stop, self, lambda: self.run(handler))
 
     async def _process_directly(self, _: Connection, command: RemotingCommand) -> RemotingCommand:
         """309: give the message in the request to the handler of `run`."""
@@ -324,17 +306,3 @@ class Consumer:
             NoLeader, BrokerRefused, RequestFailed: some queues may have moved, others not.
         """
         await self._member.seek(to, self._timeout_ms)
-
-
-def _pause_s(name: str, pause: Seconds) -> float:
-    seconds = to_seconds(name, pause)
-    if not seconds >= 0:
-        raise InvalidArgument(f"{name}={seconds}", "Give seconds, 0 or more")
-    return seconds
-
-
-def _handler_timeout_s(timeout: Seconds | None) -> float | None:
-    seconds = None if timeout is None else to_seconds("handler_timeout", timeout)
-    if seconds is not None and not seconds > 0:
-        raise InvalidArgument(f"handler_timeout={seconds}", "Give seconds above 0")
-    return seconds

@@ -13,6 +13,7 @@ from ledgermq.base.tasks import wait_up_to
 from ledgermq.client.decisions import DELAY_LEVELS_S, Reject, Retry
 from ledgermq.client.errors import ClientError
 from ledgermq.client.stats import ConsumerStats
+from ledgermq.remoting.message import MessageExt
 
 from .assignment import Received
 from .member import Member
@@ -42,13 +43,48 @@ class _Plan(NamedTuple):
     dead: bool = False
 
 
+class RetryRules(NamedTuple):
+    """The arguments of a consumer that decide about failed messages.
+
+    Attributes:
+        max_retries: deliveries after the first one.
+        retry_delay_s: before the first of them; it doubles with each failure.
+    """
+
+    group: str
+    max_retries: int
+    retry_delay_s: float
+
+    def plan(self, message: MessageExt, error: BaseException | None) -> _Plan:
+        """Decide about a message whose handler has raised `error`."""
+        failures = message.reconsume_times
+        if isinstance(error, Reject) or failures >= self.max_retries:
+            return _Plan(0, dead=True)
+        if isinstance(error, Retry) and error.delay is not None:
+            return _Plan(error.delay)
+        delay_s = self.retry_delay_s * 2.0 ** min(failures, _MAX_DOUBLINGS)
+        return _Plan(min(delay_s, MAX_LOCAL_DELAY_S))
+
+    def log(self, what: str, message: MessageExt, error: BaseException, plan: _Plan) -> None:
+        """Log a failure and its plan; `what` names the message."""
+        following = f"the next one follows in {plan.delay_s:g} s"
+        if plan.dead:
+            following = f"it goes to the topic %DLQ%{self.group}"
+        text = "%s: delivery %d of %d ended with %r; %s"
+        deliveries = message.reconsume_times + 1, self.max_retries + 1
+        decided = isinstance(error, Retry | Reject)
+        level = logging.INFO if isinstance(error, Retry) and not plan.dead else logging.WARNING
+        log.log(
+            level, text, what, *deliveries, error, following, exc_info=None if decided else error
+        )
+
+
 class Settlement:
     """Sends the failed messages of a consumer back, each after its delay.
 
     Args:
         member: delivers and acknowledges.
-        max_retries: deliveries after the first one.
-        retry_delay_s: before the first of them; it doubles with each failure.
+        rules: decide about each.
         timeout_ms: for sending messages back.
         stats: counts the outcomes.
 
@@ -57,16 +93,10 @@ class Settlement:
     """
 
     def __init__(
-        self,
-        member: Member,
-        max_retries: int,
-        retry_delay_s: float,
-        timeout_ms: int,
-        stats: ConsumerStats,
+        self, member: Member, rules: RetryRules, timeout_ms: int, stats: ConsumerStats
     ) -> None:
         self._member = member
-        self._max_retries = max_retries
-        self._retry_delay_s = retry_delay_s
+        self._rules = rules
         self._timeout_ms = timeout_ms
         self._stats = stats
         self.sending = 0
@@ -98,11 +128,11 @@ class Settlement:
                 )
             self._member.ready.end_iteration(received)
             return
-        plan = self._plan(received, error)
+        plan = self._rules.plan(received.message, error)
         if error is not None:
-            self._log(received, error, plan)
+            self._rules.log(describe(received), received.message, error, plan)
         if plan.dead:
-            await self._send_back(received, _DEAD_LETTER_LEVEL, _summary(error))
+            await self._send_back(received, _DEAD_LETTER_LEVEL, summary(error))
         elif self._member.ready.is_ordered:  # later messages with its key must wait for it
             self._redeliver_later(received, plan.delay_s)
         elif plan.delay_s > MAX_LOCAL_DELAY_S:
@@ -133,32 +163,6 @@ class Settlement:
             for timer in self._timers:
                 timer.cancel()
 
-    def _plan(self, received: Received, error: BaseException | None) -> _Plan:
-        failures = received.message.reconsume_times
-        if isinstance(error, Reject) or failures >= self._max_retries:
-            return _Plan(0, dead=True)
-        if isinstance(error, Retry) and error.delay is not None:
-            return _Plan(error.delay)
-        delay_s = self._retry_delay_s * 2.0 ** min(failures, _MAX_DOUBLINGS)
-        return _Plan(min(delay_s, MAX_LOCAL_DELAY_S))
-
-    def _log(self, received: Received, error: BaseException, plan: _Plan) -> None:
-        following = f"the next one follows in {plan.delay_s:g} s"
-        if plan.dead:
-            following = f"it goes to the topic %DLQ%{self._member.group}"
-        text = "%s: delivery %d of %d ended with %r; %s"
-        deliveries = received.message.reconsume_times + 1, self._max_retries + 1
-        decided = isinstance(error, Retry | Reject)
-        log.log(
-            logging.INFO if isinstance(error, Retry) and not plan.dead else logging.WARNING,
-            text,
-            describe(received),
-            *deliveries,
-            error,
-            following,
-            exc_info=None if decided else error,
-        )
-
     def _send_back_waiting(self, received: Received) -> None:
         if self._waiting.pop(id(received), None) is not None:
             self._member.instance.spawn("send back", self._send_back(received))
@@ -176,7 +180,11 @@ class Settlement:
         self.sending += 1
         try:
             await self._member.calls.send_back(
-                received.message, self._max_retries, self._timeout_ms, delay_level, error=error
+                received.message,
+                self._rules.max_retries,
+                self._timeout_ms,
+                delay_level,
+                error=error,
             )
         except asyncio.CancelledError:
             self._member.ready.add(received)
@@ -223,7 +231,7 @@ def _level(delay_s: float) -> int:
     return bisect_left(DELAY_LEVELS_S, delay_s) + 1
 
 
-def _summary(error: BaseException | None) -> str | None:
+def summary(error: BaseException | None) -> str | None:
     """Return the type and the text of an error in one short line."""
     if error is None:
         return None

@@ -3,11 +3,14 @@
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, Protocol
 
+from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import WrongLoop
+
+log = get_logger(__name__)
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -31,6 +34,31 @@ class StopRequest:
         self._wake = lambda: loop.call_soon_threadsafe(event.set)
         if not self.is_set:
             await event.wait()
+
+
+class _Consumer(Protocol):
+    group: str
+
+    async def close(self) -> None: ...
+
+
+async def run_until(
+    stop: StopRequest, consumer: _Consumer, run: Callable[[], Awaitable[None]]
+) -> None:
+    """Await `run` of a started consumer, which is closed when the stop is requested."""
+
+    async def close_on_request() -> None:
+        await stop.wait()
+        log.info("consumer of %s is stopping; a second signal exits at once", consumer.group)
+        await consumer.close()
+
+    closing = asyncio.create_task(close_on_request())
+    try:
+        await run()
+    finally:
+        if stop.is_set:
+            await closing
+        closing.cancel()
 
 
 # Several consumers may serve in one process, but each signal has only one handler.

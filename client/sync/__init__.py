@@ -7,8 +7,9 @@ may share one client.
 from .admin import Admin
 from .consumer import Consumer
 from .message import MessageExt
-from .polling import PullConsumer, Reader, SimpleConsumer
+from .polling import PullConsumer, Reader
 from .producers import Producer, TransactionProducer
+from .simple_consumer import SimpleConsumer
 
 __all__ = [
     "Admin",

@@ -8,7 +8,7 @@ from types import TracebackType
 
 from ledgermq.client.consumer import push_consumer
 from ledgermq.client.consumer.loop_exit import Outcome
-from ledgermq.client.consumer.stop_signals import StopRequest, stop_on_signal
+from ledgermq.client.consumer.stop_signals import StopRequest, run_until, stop_on_signal
 from ledgermq.client.errors import ClientClosed
 from ledgermq.client.stats import ConsumerStats
 
@@ -82,7 +82,7 @@ class Consumer(BlockingClient[push_consumer.Consumer]):
         threads = HandlerThreads(self._handoff, handler, client.concurrency, self._name)
         wait = functools.partial(client._wait_for, threads)
         with threads, suppress(ClientClosed):  # by another thread
-            self._call(wait if stop is None else functools.partial(client._run_until, stop, wait))
+            self._call(wait if stop is None else functools.partial(run_until, stop, client, wait))
 
     def __iter__(self) -> MessageLoop:
         return MessageLoop(self._handoff, sys._getframe(1).f_code)

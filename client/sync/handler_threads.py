@@ -28,6 +28,16 @@ def check_blocking_handler(handler: Callable[..., object]) -> None:
         raise WrongType(*_COROUTINE_REFUSED)
 
 
+def call_blocking_handler(handler: Callable[[Any], object], message: Any) -> None:
+    """Call the handler, and raise if its result must not acknowledge the message."""
+    if (outcome := handler(message)) is None:
+        return
+    if inspect.iscoroutine(outcome):
+        outcome.close()
+        raise WrongType(*_COROUTINE_REFUSED)
+    check_outcome(handler, outcome)
+
+
 class HandlerThreads:
     """A `Run` whose workers are threads; each is a `for` loop that calls the handler.
 
@@ -39,7 +49,7 @@ class HandlerThreads:
         self, handoff: Handoff, handler: Callable[[Any], object], concurrency: int, name: str
     ) -> None:
         self._handoff = handoff
-        self._handler = handler
+        self._handler = partial(call_blocking_handler, handler)
         self._name = name
         self._loops = [MessageLoop(handoff, self._consume.__code__) for _ in range(concurrency)]
         # A thread holds its lock while it calls the handler.
@@ -69,7 +79,7 @@ class HandlerThreads:
 
         def call() -> None:
             with self._locks[0]:
-                self._call_handler(message)
+                self._handler(message)
 
         await asyncio.to_thread(call)
 
@@ -102,7 +112,7 @@ class HandlerThreads:
         self._handoff.thread().call_soon(self.cancel)
 
     def _consume(self, loop: MessageLoop, lock: threading.Lock) -> None:
-        call, handler = self._handoff.work.call_in_thread, self._call_handler
+        call, handler = self._handoff.work.call_in_thread, self._handler
         for message in loop:
             try:
                 with lock:
@@ -118,11 +128,3 @@ class HandlerThreads:
         received, loop.received = loop.received, None
         if received is not None:  # else the handler has closed the consumer
             self._handoff.thread().call(partial(self._handoff.work.fail, received, error))
-
-    def _call_handler(self, message: Any) -> None:
-        if (outcome := self._handler(message)) is None:
-            return
-        if inspect.iscoroutine(outcome):
-            outcome.close()
-            raise WrongType(*_COROUTINE_REFUSED)
-        check_outcome(self._handler, outcome)

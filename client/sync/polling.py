@@ -1,6 +1,6 @@
 """The blocking consumers that the application polls."""
 
-from ledgermq.client.consumer import pull_consumer, reader, simple_consumer
+from ledgermq.client.consumer import pull_consumer, reader
 from ledgermq.client.stats import ConsumerStats
 
 from .blocking import BlockingClient, blocking, constructor_of, plain
@@ -33,24 +33,6 @@ class PullConsumer(BlockingClient[pull_consumer.PullConsumer]):
     assigned = plain(pull_consumer.PullConsumer.assigned)
     min_offset = blocking(pull_consumer.PullConsumer.min_offset)
     max_offset = blocking(pull_consumer.PullConsumer.max_offset)
-
-
-class SimpleConsumer(BlockingClient[simple_consumer.SimpleConsumer]):
-    """The blocking twin of `ledgermq.SimpleConsumer`, with the same arguments.
-
-    Example:
-        with sync.SimpleConsumer("mail", "Orders") as consumer:
-            for message in consumer.receive(invisible=30):
-                consumer.ack(message)
-    """
-
-    @constructor_of(simple_consumer.SimpleConsumer)
-    def __init__(self, client: simple_consumer.SimpleConsumer) -> None:
-        super().__init__(client, f'sync.SimpleConsumer "{client.group}"')
-
-    receive = blocking(simple_consumer.SimpleConsumer.receive)
-    ack = blocking(simple_consumer.SimpleConsumer.ack)
-    change_invisible = blocking(simple_consumer.SimpleConsumer.change_invisible)
 
 
 class Reader(BlockingClient[reader.Reader]):

@@ -4,6 +4,7 @@ Each page is typed from its first block to its last; `console` blocks are left o
 """
 
 import re
+from itertools import product
 
 import pytest
 
@@ -27,8 +28,8 @@ def read(reader: Reader, page: str) -> dict[str, str]:
     shown: dict[str, str] = {}
     for block in blocks_of(ROOT / page):
         if block.language == "python":
-            if block.file_name == "worker.py":
-                shown[block.file_name] = reader.run(block, page, stop_after_lines=100)
+            if lines := {"worker.py": 100, "accounts.py": 9}.get(block.file_name):
+                shown[block.file_name] = reader.run(block, page, stop_after_lines=lines)
             elif not block.file_name.startswith("test_"):  # test_own_programs.py runs these
                 shown[block.file_name] = reader.run(block, page)
             continue
@@ -92,8 +93,8 @@ def test_python_client(reader: Reader) -> None:
     assert "99 more" in shown["send.py"]
     received = shown["worker.py"].splitlines()
     assert sorted(int(line.rsplit(" ", 1)[1]) for line in received) == list(range(1, 101))
-    steps = shown["ordered.py"].splitlines()
-    for customer in ("Ann", "Bob", "Cleo"):
+    for program, customer in product(("ordered.py", "accounts.py"), ("Ann", "Bob", "Cleo")):
+        steps = shown[program].splitlines()
         own = [step.removeprefix(f"{customer} ") for step in steps if step.startswith(customer)]
         assert own == ["open", "pay in", "pay out"]
     decided = {"parcel 1 after 0 failures", "too early after 1 failures", "1 dead-lettered"}

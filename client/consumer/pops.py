@@ -1,0 +1,316 @@
+"""The requests of a simple consumer: pops, acks, and changes of the invisible time."""
+
+import asyncio
+from base64 import b64encode
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from uuid import uuid4
+
+from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.base.logger import get_logger
+from ledgermq.client.errors import BrokerRefused, InvalidArgument, NoLeader, WrongType
+from ledgermq.client.result import MessageQueue
+from ledgermq.client.routing.instance import Instance
+from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.client.subscription import Subscription
+from ledgermq.remoting.bodies.heartbeat import ConsumerData
+from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.headers.base import Header
+from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse, PopMessageRequest
+from ledgermq.remoting.message import MessageExt, PropertyName
+
+from .group_order import ensure_attributes
+from .pop_handle import PopHandle, count_deliveries, decode_popped
+from .queue_calls import QueueCalls
+from .start_offset import Start, StartOffsets, consume_from_where
+
+log = get_logger(__name__)
+
+MAX_BATCH = 32
+_ANY_QUEUE = -1
+# A pop waits this long at one broker, and a shorter time if there are several to ask.
+POLL_MS, SHORT_POLL_MS = 5000, 500
+_DEAD_LETTER_LEVEL = -1
+_NOTHING = frozenset(
+    {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
+)
+
+
+class Pops:
+    """Sends the requests. A *source* is a topic at one broker group, as a queue with the id -1.
+
+    Args:
+        new_instance: makes the connections from `consumer_data` and `on_route`.
+        attributes: those that the group needs; if there are any, it is ordered by key.
+        max_retries: a message of such a group becomes a dead letter after so many failures.
+    """
+
+    def __init__(
+        self,
+        group: str,
+        subscriptions: Mapping[str, Subscription],
+        new_instance: Callable[..., Instance],
+        *,
+        start: Start,
+        timeout_ms: int,
+        attributes: Mapping[str, str],
+        max_retries: int,
+        deserializer: Callable[[bytes], object] | None,
+    ) -> None:
+        self.group = group
+        self.timeout_ms = timeout_ms
+        self.attributes = attributes
+        self.instance = new_instance(
+            consumer_data=self._consumer_data, on_route=self._route_changed
+        )
+        self.calls = QueueCalls(self.instance, group)
+        self._subscriptions = subscriptions
+        self._start = start
+        self._start_offsets = StartOffsets(self.calls, start)
+        self._max_retries = max_retries
+        self._deserializer = deserializer
+        # Sources at which the group has its attributes, and queues in which it has an offset.
+        self._checked: set[MessageQueue] = set()
+        self._begun: set[MessageQueue] = set()
+        # The pops in progress; each ends when its timeout is rescheduled.
+        self._pops: dict[asyncio.Timeout, MessageQueue] = {}
+
+    def _consumer_data(self) -> ConsumerData:
+        return ConsumerData(
+            group_name=self.group,
+            consume_type="CONSUME_POP",
+            message_model="CLUSTERING",
+            consume_from_where=consume_from_where(self._start),
+            subscription_data_set=[s.to_data() for s in self._subscriptions.values()],
+        )
+
+    # --- queues -------------------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Connect, check the consumer group, and record where "latest" is."""
+        await self.instance.start(self._subscriptions, self.timeout_ms)
+        async with self.instance.closed_on_error():
+            await self._start_offsets.record_end_offsets(self._queues())
+            if self.attributes:
+                with suppress(NoLeader):  # the first pop checks it
+                    await self.begin()
+
+    def sources(self) -> list[MessageQueue]:
+        """Return the sources that `begin` has prepared."""
+        return sorted({_source(queue) for queue in self._begun})
+
+    def _queues(self) -> set[MessageQueue]:
+        routes = map(self.instance.routes.cached, self._subscriptions)
+        return {queue for route in routes if route for queue in route.read_queues}
+
+    async def begin(self) -> None:
+        """Set the group's offset to `start` in the queues where it has no offset yet."""
+        calls, new = self.calls, self._queues() - self._begun
+        for queue in new:
+            if self.attributes and (source := _source(queue)) not in self._checked:
+                own = [other for other in new if _source(other) == source]
+                await ensure_attributes(calls, self.group, own, self.attributes, self.timeout_ms)
+                self._checked.add(source)
+            # Brokers start at the earliest message by default.
+            if self._start != "earliest" and await calls.committed(queue, self.timeout_ms) is None:
+                first = await self._start_offsets.first_offset(queue, self.timeout_ms)
+                await calls.commit(queue, first, self.timeout_ms)
+            self._begun.add(queue)
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        """Stop asking a broker group that has left the route; it may never return."""
+        self._begun &= self._queues()
+        for pop, queue in self._pops.items():
+            is_gone = queue.topic == route.topic and queue.broker_name not in route.brokers
+            if is_gone and not pop.expired():
+                pop.reschedule(0)
+
+    # --- pops ---------------------------------------------------------------------------------
+
+    async def pop(
+        self,
+        source: MessageQueue,
+        max_messages: int,
+        wait_ms: int,
+        invisible_ms: int,
+        *,
+        for_handlers: bool = False,
+    ) -> list[MessageExt]:
+        """Pop once; `for_handlers`: the messages are renewed, and handled in parallel."""
+        subscription = self._subscriptions[source.topic]
+        header = PopMessageRequest(
+            consumer_group=self.group,
+            topic=source.topic,
+            queue_id=source.queue_id,
+            max_msg_nums=max_messages,
+            invisible_time=invisible_ms,
+            poll_time=wait_ms,
+            born_time=wall_ms(),
+            exp_type=subscription.kind,
+            exp=subscription.expression,
+            lmq_renewable=for_handlers or None,
+        )
+        if self.attributes:
+            header.order, header.attempt_id = True, uuid4().hex
+            header.lmq_per_key = 1 if for_handlers else max_messages
+        pop = asyncio.timeout(None)
+        self._pops[pop] = source
+        try:
+            async with pop:
+                found = await self._pop(source, header)
+        except TimeoutError:
+            if not pop.expired():
+                raise
+            return []
+        finally:
+            del self._pops[pop]
+        if self.attributes:
+            return [message for message in found if await self._passes(subscription, message)]
+        return [message for message in found if subscription.wants(message.tag)]
+
+    async def _passes(self, subscription: Subscription, message: MessageExt) -> bool:
+        """Settle a message that the program must not get, because it would block its key."""
+        if not subscription.wants(message.tag):  # brokers compare the tag's hash
+            await self.acknowledge(message, timeout_ms=self.timeout_ms)
+        elif message.reconsume_times > max(self._max_retries, 0):
+            message.reconsume_times -= 1  # this delivery does not take place
+            await self.dead_letter(message, None, timeout_ms=self.timeout_ms)
+        else:
+            return True
+        return False
+
+    async def _pop(self, source: MessageQueue, header: PopMessageRequest) -> list[MessageExt]:
+        timeout_ms, on_late = header.poll_time + self.timeout_ms, partial(self._return_all, source)
+        try:
+            reply = await self.calls.ask(
+                "receive", source, RequestCode.POP_MESSAGE, header, timeout_ms, on_late=on_late
+            )
+        except BrokerRefused as e:
+            if e.code == ResponseCode.POLLING_FULL:  # the broker has not waited
+                await asyncio.sleep(min(header.poll_time, SHORT_POLL_MS) / 1000)
+            if e.code in _NOTHING:
+                return []
+            raise
+        return self._decode(source, reply)
+
+    def _return_all(
+        self, source: MessageQueue, connection: Connection, reply: RemotingCommand
+    ) -> None:
+        """Release messages that arrive after a cancellation, or after this consumer was closed."""
+        if reply.code != ResponseCode.SUCCESS:
+            return
+        try:
+            found = self._decode(source, reply)
+        except BrokerRefused as e:  # they come again when their invisible time is over
+            log.debug("%s: cannot release late messages: %s", self.instance.transport.name, e)
+            return
+        for message in found:
+            header = _handle(message).hide_request(self.group, message.topic, 0, failed=False)
+            code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
+            connection.oneway(request(code, header.to_ext()))
+
+    def _decode(self, source: MessageQueue, reply: RemotingCommand) -> list[MessageExt]:
+        try:
+            found = decode_popped(reply, source.broker_name, source.topic)
+            if self.attributes:
+                count_deliveries(reply, found)
+        except (PeerError, ValueError, KeyError) as e:
+            where = f"leader of {source.broker_name}"
+            raise BrokerRefused(where, ResponseCode.SYSTEM_ERROR, f"unreadable reply: {e}") from e
+        for message, handle in found:
+            message.properties[PropertyName.POP_CK] = handle.text()
+            if self._deserializer is not None:
+                message.deserializer = self._deserializer
+        return [message for message, _ in found]
+
+    # --- received messages --------------------------------------------------------------------
+
+    async def acknowledge(self, message: MessageExt, *, timeout_ms: int) -> None:
+        """Acknowledge one message."""
+        header = _handle(message).ack_request(self.group, message.topic)
+        await self.calls.ask("ack", _queue(message), RequestCode.ACK_MESSAGE, header, timeout_ms)
+
+    async def acknowledge_all(self, messages: Iterable[MessageExt]) -> None:
+        """Acknowledge messages with one request for each source."""
+        by_leader: dict[MessageQueue, dict[PopHandle, int]] = {}
+        for message in messages:
+            handle = _handle(message)
+            pops = by_leader.setdefault(_source(_queue(message)), {})
+            pop = handle._replace(offset=0)
+            pops[pop] = pops.get(pop, 0) | 1 << handle.offset - int(handle.start)
+        await asyncio.gather(*(self._ack_many(queue, pops) for queue, pops in by_leader.items()))
+
+    async def _ack_many(self, queue: MessageQueue, pops: Mapping[PopHandle, int]) -> None:
+        """Acknowledge messages of one broker; bits: their distances to the first of each pop."""
+        acks = [
+            BatchAck(
+                consumer_group=self.group,
+                topic=queue.topic,
+                retry=pop.retry,
+                start_offset=int(pop.start),
+                queue_id=pop.queue_id,
+                revive_queue_id=pop.revive_queue_id,
+                pop_time=pop.pop_time,
+                invisible_time=pop.invisible_time,
+                bits=b64encode(bits.to_bytes(bits.bit_length() // 8 + 1, "little")).decode(),
+            )
+            for pop, bits in pops.items()
+        ]
+        body = BatchAckRequest(broker_name=queue.broker_name, acks=acks).encode()
+        code = RequestCode.BATCH_ACK_MESSAGE
+        await self.calls.ask("ack", queue, code, Header(), self.timeout_ms, body)
+
+    async def dead_letter(self, message: MessageExt, error: str | None, *, timeout_ms: int) -> None:
+        """Move a message to the dead letters; `error`: why it has failed."""
+        await self.calls.send_back(message, 0, timeout_ms, _DEAD_LETTER_LEVEL, error=error)
+        await self.acknowledge(message, timeout_ms=timeout_ms)
+
+    async def hide(
+        self,
+        message: MessageExt,
+        invisible_ms: int,
+        *,
+        timeout_ms: int,
+        failed: bool,
+        is_renewal: bool = False,
+    ) -> None:
+        """Set the invisible time of a message, and give it its new handle."""
+        handle, code = _handle(message), RequestCode.CHANGE_MESSAGE_INVISIBLETIME
+        header = handle.hide_request(self.group, message.topic, invisible_ms, failed=failed)
+        header.lmq_renewal = is_renewal or None
+        what = "change invisible time"
+        reply = await self.calls.ask(what, _queue(message), code, header, timeout_ms)
+        changed = ChangeInvisibleTimeResponse.from_ext(reply.ext)
+        message.properties[PropertyName.POP_CK] = handle.renewed(changed).text()
+
+    async def renew(self, message: MessageExt, invisible_ms: int) -> MessageExt:
+        """Set the invisible time of a message whose handler still runs."""
+        timeout_ms = self.timeout_ms
+        await self.hide(message, invisible_ms, timeout_ms=timeout_ms, failed=False, is_renewal=True)
+        return message
+
+
+def _queue(message: MessageExt) -> MessageQueue:
+    return MessageQueue(message.topic, message.broker_name, message.queue_id)
+
+
+def _source(queue: MessageQueue) -> MessageQueue:
+    return queue._replace(queue_id=_ANY_QUEUE)
+
+
+def _handle(message: object) -> PopHandle:
+    if not isinstance(message, MessageExt):
+        kind = type(message).__name__
+        raise WrongType(f"a message of type {kind}", "For a list write ack(*messages)")
+    try:
+        return PopHandle.parse(message.properties.get(PropertyName.POP_CK, ""))
+    except ValueError:
+        raise InvalidArgument(
+            f"message {message.msg_id} does not come from SimpleConsumer.receive",
+            "Only such messages are acknowledged one by one",
+        ) from None

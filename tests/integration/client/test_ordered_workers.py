@@ -1,0 +1,171 @@
+"""`SimpleConsumer` with handlers, and with keys in order."""
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+
+import pytest
+
+from ledgermq import Admin, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
+from ledgermq.errors import InvalidArgument
+from tests.support import until
+from tests.support.brokers import Brokers
+from tests.support.requests import topic_request
+
+
+class Shop:
+    """Topic T has one queue. The key of a message is the first letter of its body."""
+
+    def __init__(self, where: str, producer: Producer) -> None:
+        self.where, self.producer = where, producer
+        self.seen: list[str] = []
+
+    async def send(self, text: str) -> None:
+        for body in text.split():
+            await self.producer.send("T", body, key=body[0])
+
+    def consumer(self, kind=SimpleConsumer, **more):
+        return kind("G", "T", self.where, **{"start": "earliest", "ordered": True} | more)
+
+    def see(self, message) -> str:
+        self.seen.append(f"{message.body.decode()}#{message.reconsume_times}")
+        return self.seen[-1]
+
+    async def saw(self, text: str) -> None:
+        """Wait for these deliveries; only those of one key have an order."""
+        await until(lambda: len(self.seen) >= len(text.split()))
+        assert " ".join(sorted(self.seen, key=lambda seen: seen[0])) == text
+
+    async def dead_letters(self) -> list[tuple[bytes, int, str]]:
+        async with Admin(self.where) as admin:
+            return [(d.message.body, d.attempts, d.error) for d in await admin.dead_letters("G")]
+
+
+@asynccontextmanager
+async def opened(folder: Path, attributes: str | None = None) -> AsyncIterator[Shop]:
+    async with Brokers(folder, name_servers=1) as group:
+        await group.create_topic("T")
+        if attributes:
+            await group.ask(await group.leader(), topic_request("T", 1, attributes=attributes))
+        where = f"127.0.0.1:{group.name_servers[0].port}"
+        async with Producer("shop", where) as producer:
+            yield Shop(where, producer)
+
+
+@asynccontextmanager
+async def running(consumer: SimpleConsumer, handler) -> AsyncIterator[SimpleConsumer]:
+    async with consumer:
+        run = asyncio.create_task(consumer.run(handler))
+        yield consumer
+    await run
+
+
+async def test_handlers_decide_about_their_message_and_delay_only_its_key(tmp_path: Path) -> None:
+    async def handle(message) -> None:
+        match shop.see(message):
+            case "a1#0":
+                raise Retry(delay=0.05)
+            case "b1#0":
+                raise Reject("no such account")
+            case "c1#0" | "c1#1":
+                raise ValueError
+            case "d1#0":
+                raise Retry(delay=600)
+
+    async with opened(tmp_path) as shop:
+        await shop.send("d1 d2 a1 b1 c1 a2 b2 c2")
+        async with running(shop.consumer(max_retries=1, retry_delay=0), handle) as consumer:
+            await shop.saw("a1#0 a1#1 a2#0 b1#0 b2#0 c1#0 c1#1 c2#0 d1#0")
+        stats = consumer.stats
+        assert (stats.acknowledged, stats.retried, stats.dead_lettered) == (4, 3, 2)
+        first, second = sorted(await shop.dead_letters())
+        assert (first, second) == ((b"b1", 1, "Reject: no such account"), (b"c1", 2, "ValueError"))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("ordered", [True, False])
+async def test_a_lease_lasts_until_the_shutdown_releases_it(tmp_path: Path, ordered: bool) -> None:
+    async def hang(message) -> None:
+        shop.see(message)
+        await asyncio.Event().wait()
+
+    async with opened(tmp_path) as shop, shop.consumer(ordered=ordered) as other:
+        await shop.send("a1")
+        async with running(shop.consumer(ordered=ordered, lease=1, drain_timeout=0), hang):
+            await shop.saw("a1#0")
+            assert await other.receive(timeout=2) == []
+        assert [m.reconsume_times for m in await other.receive(timeout=20)] == [0]
+
+
+@pytest.mark.thorough
+async def test_hooks_timeouts_and_early_acks(tmp_path: Path) -> None:
+    class Watch(Hooks):
+        @contextmanager
+        def handling(self, group, message):
+            shop.see(message)
+            yield
+
+    async def handle(message) -> None:
+        if message.value == "b1":
+            await message.ack()
+        if message.value != "b2" and not message.reconsume_times:
+            await asyncio.Event().wait()
+
+    options = {"handler_timeout": 0.05, "retry_delay": 0, "deserializer": bytes.decode}
+    async with opened(tmp_path) as shop:
+        await shop.send("a1 b1 b2")
+        async with running(shop.consumer(hooks=[Watch()], **options), handle):
+            await shop.saw("a1#0 a1#1 b1#0 b2#0")
+
+
+@pytest.mark.thorough
+async def test_a_shutdown_waits_for_handlers_and_concurrency_holds(tmp_path: Path) -> None:
+    async def handle(message) -> None:
+        shop.see(message)
+        await until(lambda: not consumer._runs or all(run._is_stopped for run in consumer._runs))
+
+    async with opened(tmp_path) as shop:
+        await shop.send("a1 b1 c1")
+        async with running(consumer := shop.consumer(concurrency=2), handle):
+            await shop.saw("a1#0 b1#0")
+        async with shop.consumer() as other:
+            assert [message.body for message in await other.receive()] == [b"c1"]
+
+
+@pytest.mark.thorough
+async def test_receive_returns_a_key_in_order_and_dead_letters_what_keeps_failing(tmp_path) -> None:
+    async with opened(tmp_path) as shop, shop.consumer(max_retries=1) as consumer:
+        await shop.send("a1 a2")
+        for _ in range(3):
+            messages = await consumer.receive(invisible=0.05)
+            [*map(shop.see, messages)]
+        await shop.saw("a1#0 a2#0 a1#1 a2#0 a2#0")
+        assert await shop.dead_letters() == [(b"a1", 2, "")]
+
+
+@pytest.mark.thorough
+async def test_a_group_in_use_must_be_ordered_by_key(tmp_path: Path) -> None:
+    async with opened(tmp_path) as shop:
+        async with shop.consumer(ordered=False) as consumer:
+            await consumer.receive(timeout=0)
+        with pytest.raises(InvalidArgument, match=r"-g G --attributes \+order.by=key"):
+            await shop.consumer().start()
+
+
+@pytest.mark.thorough
+async def test_blocking_handlers_run_in_threads_and_may_exit(tmp_path: Path) -> None:
+    def handle(message) -> Retry | None:
+        if shop.see(message) == "a3#0":
+            sys.exit(3)
+        return Retry(0) if shop.seen == ["a1#0"] else None
+
+    def run() -> None:
+        with pytest.raises(SystemExit):
+            shop.consumer(sync.SimpleConsumer, retry_delay=0).run(handle)
+
+    async with opened(tmp_path) as shop:
+        await shop.send("a1 a2 a3")
+        await asyncio.to_thread(run)
+        assert shop.seen[:4] == ["a1#0", "a1#1", "a2#0", "a3#0"]
