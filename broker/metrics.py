@@ -17,7 +17,7 @@ from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.stats import StoreInfo
-from ledgermq.broker.state.topics import LOG_POSITION_ID, is_retry, is_system, system_groups
+from ledgermq.broker.state.topics import is_retry, is_system, system_groups
 from ledgermq.process.metrics import Figures, Sample
 from ledgermq.remoting.bodies import route
 from ledgermq.remoting.bodies.route import (
@@ -83,8 +83,7 @@ class BrokerMetrics:
         self._add_raft(figures, state)
         _add_archive(figures, state)
         if self.engine.node.ready:
-            await self._add_lags(figures)
-            await add_consumer_groups(figures, config, self.consumer_watch)
+            await add_consumer_groups(figures, config, self.consumer_watch, self.engine.reader)
         return figures
 
     async def _add_messages(self, figures: Figures) -> None:
@@ -230,34 +229,6 @@ class BrokerMetrics:
             "Of the leader: the last entry that a follower is known to share",
             [(node | {"peer": peer}, index) for peer, index in match_indexes(state).items()],
         )
-
-    async def _add_lags(self, figures: Figures) -> None:
-        lags: dict[str, list[tuple[str, int]]] = {"lag": [], "inflight": [], "ready": []}
-        for name, offsets in self.engine.node.offset_rows():
-            lag, inflight = await self._lag(name, offsets)
-            for kind, value in (("lag", lag), ("inflight", inflight), ("ready", lag - inflight)):
-                lags[kind].append((name, value))
-        for kind, meaning in (
-            ("lag", "Messages that a consumer group has not finished"),
-            ("inflight", "Of these, messages that its consumers have pulled"),
-            ("ready", "Of these, messages that no consumer has pulled"),
-        ):
-            samples = _samples(lags[kind], self._group_of)
-            figures.gauge(f"rocketmq_consumer_{kind}_messages", meaning, samples)
-
-    async def _lag(self, name: str, offsets: Mapping[int, int]) -> tuple[int, int]:
-        """Return the unfinished messages of "topic@group", and how many of them are pulled."""
-        reader, clients = self.engine.reader, self.clients
-        topic, _, group = name.partition("@")
-        lag = inflight = 0
-        for queue_id, offset in offsets.items():
-            if queue_id < LOG_POSITION_ID:
-                behind = max(0, reader.max_offset(topic, queue_id) - offset)
-                pulled = clients.pull_offset(group, topic, queue_id) - offset
-                lag += behind
-                inflight += min(behind, max(0, pulled))
-            await self.iteration.pause()
-        return lag, inflight
 
 
 def _add_archive(figures: Figures, state: Mapping[str, str]) -> None:

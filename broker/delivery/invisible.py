@@ -3,7 +3,7 @@
 Pop notes record the pops and acks of these messages in the log.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import count, takewhile
@@ -124,6 +124,24 @@ class Invisible:
     visible_ms: int
 
 
+class Unfinished(NamedTuple):
+    """The messages of a queue that a consumer group has popped and not acknowledged.
+
+    Attributes:
+        first: queue offset of the oldest one.
+        number: how many they are.
+        following: queue offset after the popped messages, if the group's offset stays before them.
+        failures: the failed deliveries of the oldest one, if later messages wait for it; else None.
+        passed: the further unfinished messages before `following`; they wait for their key's turn.
+    """
+
+    first: int
+    number: int
+    following: int = 0
+    failures: int | None = None
+    passed: int = 0
+
+
 class InvisibleTable:
     """All invisible messages; `len` is their number."""
 
@@ -132,6 +150,7 @@ class InvisibleTable:
         self._pops: dict[Handle, Invisible] = {}
         self._by_time: SortedKeyList[Invisible] = SortedKeyList(key=attrgetter("visible_ms"))
         self._counts: Counter[GroupQueue] = Counter()
+        self._of_queue: defaultdict[GroupQueue, set[Invisible]] = defaultdict(set)
         # The handles of changed messages, by their former handle and their queue offset.
         self._successors: dict[tuple[Handle, int], Handle] = {}
 
@@ -187,6 +206,13 @@ class InvisibleTable:
         """Return the pops of a group from a queue."""
         return [i for i in self._pops.values() if i.note.handle.queue == queue]
 
+    def unfinished(self, queue: GroupQueue) -> Unfinished | None:
+        """Return the invisible messages of a queue, without those of a lease; None: it has none."""
+        if not self._counts.get(queue):
+            return None
+        first = min(i.note.offsets[0] for i in self._of_queue[queue] if i.note.offsets)
+        return Unfinished(first, self._counts[queue])
+
     def stored_before(self, pos: int) -> list[Invisible]:
         """Return the pops with a message before a position of the log."""
         return [i for i in self._pops.values() if i.note.pos < pos]
@@ -219,6 +245,7 @@ class InvisibleTable:
         if note.offsets or (note.lease is not None and note.lease.waiting):
             self._pops[note.handle] = invisible
             self._by_time.add(invisible)
+            self._of_queue[note.handle.queue].add(invisible)
             self._counts[note.handle.queue] += len(note.offsets)
             if note.former is not None:
                 self._successors[_former_name(note, note.former)] = note.handle
@@ -258,12 +285,17 @@ class InvisibleTable:
         self._pops.clear()
         self._by_time.clear()
         self._counts.clear()
+        self._of_queue.clear()
         self._successors.clear()
 
     def _remove(self, invisible: Invisible) -> None:
         handle = invisible.note.handle
         del self._pops[handle]
         self._by_time.remove(invisible)
+        of_queue = self._of_queue[handle.queue]
+        of_queue.remove(invisible)
+        if not of_queue:
+            del self._of_queue[handle.queue]
         self._count_less(handle.queue, len(invisible.note.offsets))
         if invisible.note.former is not None:
             self._successors.pop(_former_name(invisible.note, invisible.note.former), None)

@@ -33,6 +33,7 @@ from .invisible import (
     InvisibleTable,
     Note,
     Popped,
+    Unfinished,
     lease_key,
     lease_note,
 )
@@ -238,6 +239,16 @@ class PoppedMessages(LeaderService):
     def invisible(self) -> list[Invisible]:
         """Return the pops and leases that are committed and not acknowledged."""
         return self._invisible.all()
+
+    def unfinished(self, queue: GroupQueue) -> Unfinished | None:
+        """Return what the group has popped from a queue and not acknowledged; None: nothing."""
+        if (table := self.keys.table(queue)) is not None and table.rows:
+            return table.unfinished()
+        leased = self._invisible.get(lease_key(queue))
+        lease = leased.note.lease if leased else None
+        if lease is not None and lease.waiting and lease.first == self.position(queue):
+            return Unfinished(lease.first, len(lease.waiting), lease.end, lease.times)
+        return self._invisible.unfinished(queue)
 
     def is_full(self, queue: GroupQueue) -> bool:
         """Whether too many messages of the queue are invisible to the group."""

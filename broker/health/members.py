@@ -3,9 +3,11 @@
 import asyncio
 from typing import Final
 
+from ledgermq.base import budget
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.state.clients import ClientTable, Member
-from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
+from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, ProcessQueueInfo
 from ledgermq.remoting.client_versions import RUNNING_INFO_VERSION
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import request
@@ -13,7 +15,6 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
 
 from .facts import MemberFacts
-from .pacer import REQUEST_UNITS, Pacer
 
 # The members of a larger group are not asked.
 MAX_ASKED: Final = 256
@@ -21,18 +22,21 @@ _TIMEOUT_MS: Final = 3000
 # A longer report is decoded in a thread, and one of more than about 600 queues not at all.
 _LONG_BYTES: Final = 8 << 10
 _MAX_BYTES: Final = 256 << 10
-# The bytes of a report that take one unit of the `Pacer` to decode.
-_UNIT_BYTES: Final = 16
+# A Go handler that fails without a pause is between two deliveries in about one report of five.
+_GO_SAMPLES: Final = 30
 
 
 async def ask_members(
-    clients: ClientTable[Connection], group: str, pacer: Pacer
+    clients: ClientTable[Connection], group: str, turn: asyncio.Lock
 ) -> list[MemberFacts]:
-    """Return each member once; two processes with the same client id are two members."""
+    """Return each member once; two processes with the same client id are two members.
+
+    All inspections share `turn`, so that one loop iteration handles few requests and reports.
+    """
     known = clients.consumer_group(group)
     connected = list(known.members.items()) if known else []
     asked = connected if len(connected) <= MAX_ASKED else []
-    found = await asyncio.gather(*(_ask(*one, group, pacer) for one in asked))
+    found = await asyncio.gather(*(_report_of(*one, group, turn) for one in asked))
     # A client has two connections if it dials the group address and the node's own.
     members = {
         (m.client_id, m.info.properties.get("PROP_CONSUMER_START_TIMESTAMP")): m
@@ -43,14 +47,47 @@ async def ask_members(
     others |= {m.client_id: m for m in sorted(found, key=lambda m: not m.is_silent)}
     for client_id, _ in members:
         others.pop(client_id, None)
+    # It may be a second process with the same client id.
+    others |= {m.client_id: m for m in found if m.may_report_later}
     return [*members.values(), *others.values()]
 
 
-async def _ask(connection: Connection, member: Member, group: str, pacer: Pacer) -> MemberFacts:
+async def _report_of(
+    connection: Connection, member: Member, group: str, turn: asyncio.Lock
+) -> MemberFacts:
+    """Ask a member; ask Go's again to see whether its ordered handler returns.
+
+    Go reports no failures, and may retry without a pause. But between two deliveries it reports
+    the message as waiting again.
+    """
+    facts = await _ask(connection, member, group, turn)
+    queues = facts.info.mq_table if facts.info and member.language == "GO" else {}
+    in_handler = {
+        q: s.transaction_msg_min_offset for q, s in queues.items() if s.transaction_msg_count
+    }
+    end_ms = mono_ms() + _TIMEOUT_MS
+    for _ in range(_GO_SAMPLES):
+        is_open = in_handler and mono_ms() < end_ms
+        info = (await _ask(connection, member, group, turn)).info if is_open else None
+        if info is None:
+            break
+        for queue, offset in list(in_handler.items()):
+            state = info.mq_table.get(queue, ProcessQueueInfo())
+            if not state.transaction_msg_count or state.transaction_msg_min_offset != offset:
+                del in_handler[queue]
+                if state.cached_msg_count and state.cached_msg_min_offset == offset:
+                    queues[queue] = state
+    return facts
+
+
+async def _ask(
+    connection: Connection, member: Member, group: str, turn: asyncio.Lock
+) -> MemberFacts:
     facts = MemberFacts(member.client_id, member.language)
     if member.version < RUNNING_INFO_VERSION:
         return facts
-    await pacer.spend(REQUEST_UNITS)
+    async with turn:
+        await budget.pause()
     header = ConsumerRunningInfoRequest(consumer_group=group, client_id=member.client_id)
     command = request(RequestCode.GET_CONSUMER_RUNNING_INFO, header.to_ext())
     try:
@@ -59,10 +96,12 @@ async def _ask(connection: Connection, member: Member, group: str, pacer: Pacer)
         if _LONG_BYTES < len(body) <= _MAX_BYTES:
             facts.info = await asyncio.to_thread(ConsumerRunningInfo.decode, body)
         elif 0 < len(body) <= _LONG_BYTES:
-            await pacer.spend(len(body) // _UNIT_BYTES)
-            facts.info = ConsumerRunningInfo.decode(body)
+            async with turn:
+                await budget.pause()
+                facts.info = ConsumerRunningInfo.decode(body)
+        facts.may_report_later = response.code == ResponseCode.SUCCESS and not body
     except PeerError:
-        pass  # a malformed report
+        facts.may_report_later = True
     except LedgerMQError:
         facts.is_silent = True
     return facts

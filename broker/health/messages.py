@@ -1,21 +1,21 @@
-"""Reads what identifies single messages, from the log."""
+"""Reads what identifies single messages, from the log. It reads no bodies."""
 
 import asyncio
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, shortened
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.stored_message import offset_id, read_stored
+from ledgermq.remoting.bodies.health import Cause
 from ledgermq.remoting.message import PropertyName, decode_properties, peek_record
 
-from .pacer import READ_UNITS, Pacer
+from .facts import Now
 
 _MAX_CHARS: Final = 200
 # A slow archive must not stop the survey of other groups.
 _ARCHIVE_S: Final = 1.0
-# The bytes of a record that take one unit of the `Pacer` to copy.
-_UNIT_BYTES: Final = 4096
 
 
 class MessageFacts(NamedTuple):
@@ -35,25 +35,33 @@ class MessageFacts(NamedTuple):
     real_topic: str = ""
     origin: str = ""
 
+    def add_to(self, cause: Cause, now: Now) -> None:
+        """Name this message in a cause."""
+        cause.message_id, cause.keys = self.message_id, self.keys
+        cause.age_ms = now.age_ms(self.stored_ms)
 
-async def read_message(
-    reader: MessageReader, pacer: Pacer, topic: str, queue_id: int, offset: int
-) -> MessageFacts:
-    """Return the message at an offset of a queue."""
-    await pacer.spend(READ_UNITS)
+
+async def read_store_time(reader: MessageReader, topic: str, queue_id: int, offset: int) -> int:
+    """Return `MessageFacts.stored_ms` of the message at an offset of a queue."""
+    await budget.pause()
     with suppress(LedgerMQError, TimeoutError):
         if offset < reader.min_offset(topic, queue_id):
             async with asyncio.timeout(_ARCHIVE_S):
-                return MessageFacts(await reader.store_time_at(topic, queue_id, offset) or 0)
-        place = topic, queue_id, offset
-        found = reader.find(*place, max_count=1, max_bytes=1, codes=None)
-        found = found or await reader.find_later(*place, max_count=1, max_bytes=1, codes=None)
-        if found.units:
-            record = reader.read_nowait(topic, queue_id, found)
-            if record := record or await reader.read(topic, queue_id, found):
-                await pacer.spend(len(record) // _UNIT_BYTES)
-                return _facts_of(record)
-    return MessageFacts()
+                return await reader.store_time_at(topic, queue_id, offset) or 0
+        if record := await reader.read_without_body(topic, queue_id, offset):
+            return peek_record(record).store_timestamp_ms
+    return 0
+
+
+async def read_message(
+    reader: MessageReader, topic: str, queue_id: int, offset: int
+) -> MessageFacts:
+    """Return the message at an offset of a queue."""
+    await budget.pause()
+    with suppress(LedgerMQError):
+        if record := await reader.read_without_body(topic, queue_id, offset):
+            return _facts_of(record)
+    return MessageFacts(await read_store_time(reader, topic, queue_id, offset))
 
 
 def _facts_of(record: bytes) -> MessageFacts:

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.layout.service import Layouts
@@ -15,7 +16,6 @@ from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.names import PERM_READ
 
 from .facts import CONFIRM, Now, Obstacle, QueueFacts
-from .pacer import Pacer
 
 _HOUR_MS: Final = 3_600_000
 
@@ -47,13 +47,11 @@ class Obstacles:
         lasts = found is not None and found.last_ms - found.first_ms >= CONFIRM * now.round_ms
         return found.remark if found and lasts else ""
 
-    async def of(
-        self, group: str, queues: Iterable[QueueFacts], pacer: Pacer
-    ) -> dict[tuple[str, int], Obstacle]:
+    async def of(self, group: str, queues: Iterable[QueueFacts]) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
         for queue in queues:
-            await pacer.spend(4)
+            await budget.pause()
             topic, queue_id = queue.place
             limit = self._layouts.pull_limit(group, topic, queue_id)
             is_at_cut = limit is not None and queue.head >= limit

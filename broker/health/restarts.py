@@ -6,7 +6,7 @@ A member that crashes on a message ends before any other cause is confirmed.
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ledgermq.remoting.bodies.health import Cause, Kind
+from ledgermq.remoting.bodies.health import Cause
 
 from .facts import MANY_FAILURES, STUCK, Now, QueueFacts
 
@@ -38,7 +38,6 @@ class Restarts:
                 found.append((queue, count))
         return [
             Cause(
-                kind=Kind.CRASH_LOOP,
                 blocks=True,
                 topic=queue.topic,
                 queue_ids=[queue.queue_id],

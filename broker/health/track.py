@@ -1,47 +1,86 @@
 """The history of one consumer group: when to inspect it, and which causes have lasted. No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from ledgermq.remoting.bodies.health import Cause, GroupReport
 
-from .causes import Suspicion
 from .facts import CONFIRM, Now, QueueFacts
+from .outcomes import Outcomes
+from .progress import Sample
 from .restarts import Restarts
-from .state import Sample
+from .rules import IN_TIME, Suspicion
 
 # Confirmed causes are checked again after this many rounds, unless members or queues change.
 _RECHECK: Final = 12
 
 
 @dataclass(slots=True)
+class Suspicions:
+    """The rules that apply to a group.
+
+    Attributes:
+        confirmed: those that have lasted for their delay.
+    """
+
+    confirmed: tuple[Suspicion, ...] = ()
+    # By the key of a suspicion: since when it lasts.
+    _since_ms: dict[object, int] = field(default_factory=dict)
+
+    def __len__(self) -> int:
+        return len(self._since_ms)
+
+    def replace(self, found: Iterable[Suspicion], now: Now) -> None:
+        """Set the rules that apply now."""
+        by_key = {suspicion.key: suspicion for suspicion in found}
+        self._since_ms = {key: self._since_ms.get(key, now.ms) for key in by_key}
+        self.confirmed = tuple(
+            one for key, one in by_key.items() if now.has_passed(one.delay, self._since_ms[key])
+        )
+
+
+@dataclass(slots=True)
 class Track:
     """What the surveys and inspections of a group have found.
 
-    A survey measures the queues. An inspection asks the members, and finds the suspicions.
+    A survey measures the queues. An inspection asks the members.
 
     Attributes:
         queues: those with a lag, by their places.
+        judged: the same, without those that the group's wait limit excuses.
         report: the result of the last survey.
-        restarts: the only part that outlasts the members.
+        surveyed, inspected: the suspicions of the last survey, and of the last inspection.
+        lacks_reports: a member may give the next inspection the report that the last one lacked.
+        restarts, outcomes: the only parts that outlast the members.
     """
 
     queues: dict[tuple[str, int], QueueFacts] = field(default_factory=dict)
+    judged: dict[tuple[str, int], QueueFacts] = field(default_factory=dict)
     samples: list[Sample] = field(default_factory=list)
     report: GroupReport = field(default_factory=GroupReport)
+    surveyed: Suspicions = field(default_factory=Suspicions)
+    inspected: Suspicions = field(default_factory=Suspicions)
+    lacks_reports: bool = False
     restarts: Restarts = field(default_factory=Restarts)
+    outcomes: Outcomes = field(default_factory=Outcomes)
     # A hash of the members and the stalled queues, when the last inspection was requested.
-    _inspected: int = 0
+    _situation: int = 0
     _inspected_ms: int = 0
-    # By the key of a suspicion: since when it lasts.
-    _since_ms: dict[object, int] = field(default_factory=dict)
-    _confirmed: tuple[Suspicion, ...] = ()
 
     @property
     def is_quiet(self) -> bool:
         """Whether nothing is suspicious, and no message has waited from one survey to the next."""
-        return not (self.report.lag_ms or self.report.causes or self._since_ms)
+        return not (self.report.lag_ms or self.surveyed or self.inspected)
+
+    def measured(self, queues: Iterable[QueueFacts], max_wait_ms: int, now: Now) -> None:
+        """Replace the queues by those of a survey."""
+        self.queues = {queue.place: queue for queue in queues}
+        self.judged = {
+            place: queue
+            for place, queue in self.queues.items()
+            if now.age_ms(queue.stored_ms) >= max_wait_ms
+        }
 
     def needs_inspection(self, shape: int, now: Now, *, is_shared: bool, is_rejected: bool) -> bool:
         """Return whether to inspect the group now; a healthy one only when its members change.
@@ -50,33 +89,31 @@ class Track:
             shape: a hash of its members and their topics.
             is_shared: it has several members.
         """
-        stalled = [(*q.place, q.head) for q in self.queues.values() if q.is_stalled(now)]
+        stalled = [(*q.place, q.head) for q in self.judged.values() if q.is_stalled(now)]
         is_of_interest = is_shared or stalled or is_rejected
         situation = hash((shape, is_rejected, *stalled)) if is_of_interest else 0
-        is_open = len(self._since_ms) > len(self._confirmed)
-        is_troubled = bool(stalled or self._since_ms or is_rejected)
-        rounds = _RECHECK if self._confirmed else CONFIRM
+        found = self.inspected
+        is_open = len(found) > len(found.confirmed)
+        is_troubled = bool(stalled or found or is_rejected or self.lacks_reports)
+        rounds = _RECHECK if found.confirmed and not self.lacks_reports else CONFIRM
         is_due = is_troubled and now.has_passed(rounds, self._inspected_ms)
-        if situation == self._inspected and not (is_open or is_due):
+        if situation == self._situation and not (is_open or is_due):
             return False
-        self._inspected, self._inspected_ms = situation, now.ms
-        return bool(situation or self._since_ms)
+        self._situation, self._inspected_ms = situation, now.ms
+        return bool(situation or found)
 
-    def inspected(self, found: Iterable[Suspicion], now: Now) -> None:
-        """Replace the suspicions by those of an inspection that started at `now`."""
-        by_key = {suspicion.key: suspicion for suspicion in found}
-        self._since_ms = {key: self._since_ms.get(key, now.ms) for key in by_key}
-        self._confirmed = tuple(
-            one for key, one in by_key.items() if now.has_passed(one.rounds, self._since_ms[key])
-        )
+    def _current(self) -> Iterator[Cause]:
+        """Yield what the inspections have confirmed, except about queues that have moved since."""
+        for cause, _, head in self.inspected.confirmed:
+            queue = None if head is None else self.judged.get((cause.topic, cause.queue_ids[0]))
+            if head is None or (queue is not None and queue.head == head):
+                yield cause
 
     def causes(self) -> list[Cause]:
-        """Return the confirmed causes, without those of queues that have moved since."""
-        return [
-            cause
-            for cause, _, head in self._confirmed
-            if head is None
-            or (
-                (queue := self.queues.get((cause.topic, cause.queue_ids[0]))) and queue.head == head
-            )
-        ]
+        """Return the causes that the inspections have confirmed."""
+        return [cause for cause in self._current() if cause.kind != IN_TIME]
+
+    def late(self) -> list[QueueFacts]:
+        """Return the judged queues, without those whose handler runs within its own timeout."""
+        in_time = {(c.topic, c.queue_ids[0]) for c in self._current() if c.kind == IN_TIME}
+        return [queue for place, queue in self.judged.items() if place not in in_time]

@@ -5,10 +5,12 @@ It only reads the broker's state, so a message or a pull causes no work here.
 
 import asyncio
 import logging
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
@@ -19,20 +21,22 @@ from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.services import BrokerService
 from ledgermq.broker.state import topics
+from ledgermq.broker.state.attributes import max_wait_ms
 from ledgermq.broker.state.clients import ClientTable, ConsumerGroup
+from ledgermq.remoting.bodies.group import MUTED, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.health import GroupReport, State
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import PERM_READ, POP_GROUP, SCHEDULE_GROUP
 
-from .causes import suspicions
-from .facts import STUCK, GroupFacts, Now, QueueFacts
+from . import rules
+from .backlog import Reading
+from .facts import STUCK, GroupFacts, Now
 from .members import ask_members
+from .messages import read_message
 from .obstacles import Obstacles
-from .pacer import Pacer
-from .queues import Queues, Reading
-from .restarts import Restarts
-from .retries import Retries
-from .state import report_of, with_sample
+from .progress import Progress, with_sample
+from .queues import Queues
+from .stalls import StalledGroup
 from .track import Track
 
 log = logging.getLogger(__name__)
@@ -42,23 +46,16 @@ _OWN_GROUPS: Final = frozenset(
 )
 # Maximum number of groups that are inspected at a time.
 _MAX_INSPECTIONS: Final = 64
-# The pauses between steps. A member's report takes long to decode, so inspections pause longer.
-_SURVEY_PAUSE_S: Final = 0.001
-_INSPECTION_PAUSE_S: Final = 0.003
-# With more groups than this, the quiet ones take turns: a survey visits one of 2, 3 or 4.
+# With more groups than this, each survey visits only every second, third or fourth quiet group.
 _QUIET_GROUPS: Final = 1000
 _MAX_STRIDE: Final = 4
-# The units of the pacer for a group without its queues, and for the rules about a stalled queue.
-_GROUP_UNITS: Final = 12
-_RULE_UNITS: Final = 8
 
 
 class ConsumerWatch(LeaderTask, BrokerService):
     """The state of all consumer groups at this broker.
 
     Attributes:
-        queues: measures their queues.
-        pacer: slices the work that visits all groups.
+        backlogs: measures what they have not finished.
     """
 
     def __init__(
@@ -67,20 +64,17 @@ class ConsumerWatch(LeaderTask, BrokerService):
         engine: Engine,
         clients: ClientTable[Connection],
         popped: PoppedMessages,
+        queues: Queues,
         obstacles: Obstacles,
-        held_pops: Callable[[str, str, int], int],
     ) -> None:
-        """`held_pops` counts the held pops of a group for a topic and queue id; -1: for any."""
         super().__init__()
         self._config = config
         self._engine = engine
         self._clients = clients
+        self._popped = popped
+        self._queues = queues
+        self.backlogs = queues.backlogs
         self._obstacles = obstacles
-        self._held_pops = held_pops
-        self.pacer = Pacer(_SURVEY_PAUSE_S)
-        self._inspection_pacer = Pacer(_INSPECTION_PAUSE_S)
-        self.queues = Queues(engine, clients, popped, self.pacer)
-        self._retries = Retries(engine, self.pacer)
         self._tracks: dict[str, Track] = {}
         self._surveying = asyncio.Lock()
         self._has_surveyed = False
@@ -89,6 +83,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._urgent: dict[str, None] = {}
         self._routine: dict[str, None] = {}
         self._inspectors = Tasks()
+        self._turn = asyncio.Lock()
 
     @override
     def lead(self, ready: bool) -> None:
@@ -96,7 +91,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         for task in self._inspectors:
             task.cancel()
         self._tracks, self._urgent, self._routine, self._has_surveyed = {}, {}, {}, False
-        self._retries = Retries(self._engine, self.pacer)
+        self.backlogs.delayed.lead(ready)
 
     def now(self) -> Now:
         """Return the clocks."""
@@ -108,9 +103,11 @@ class ConsumerWatch(LeaderTask, BrokerService):
         rejected = [name for name in self._obstacles.rejected_groups() if name not in known]
         return [*known, *(name for name in rejected if topics.group_name_problem(name) is None)]
 
-    def is_watched(self, group: str) -> bool:
-        """Whether a program uses the group, and keeps its offsets at the broker."""
-        return group not in _OWN_GROUPS and self._clients.message_model(group) != "BROADCASTING"
+    def known_store_time(self, group: str, place: tuple[str, int], offset: int) -> int:
+        """Return the store time of a message if the last survey has read it; else 0."""
+        track = self._tracks.get(group)
+        queue = track.queues.get(place) if track else None
+        return queue.stored_ms if queue is not None and queue.head == offset else 0
 
     async def reports(self) -> dict[str, GroupReport]:
         """Return the results of the last survey; a new leader runs its first one.
@@ -124,7 +121,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
                     await self._survey()
         found = {}
         for group in list(self._tracks):
-            await self.pacer.spend(1)
+            await budget.pause()
             if track := self._tracks.get(group):
                 found[group] = track.report
         return found
@@ -134,7 +131,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         track = self._tracks.get(group)
         if track is None or track.report.members != len(self._clients.consumer_ids(group)):
             if not self._has_surveyed:
-                await self.queues.count_pops()
+                await self._prepare()
             await self._visit(group)
         return track.report if (track := self._tracks.get(group)) else None
 
@@ -148,15 +145,20 @@ class ConsumerWatch(LeaderTask, BrokerService):
             try:
                 async with self._surveying:
                     await self._survey()
+                await self.backlogs.delayed.forget_delivered()
+                await self.backlogs.delayed.read_earlier()
             except PeerError as e:
                 log.debug("no survey of the consumer groups: %s", e.remark)
             except Exception:
                 log.exception("the survey of the consumer groups failed; their states are outdated")
 
+    async def _prepare(self) -> None:
+        await self._popped.ready()  # without the popped messages, a stuck group would look healthy
+        await self.backlogs.prepare()
+
     async def _survey(self) -> None:
         tracks = self._tracks
-        await self.queues.count_pops()
-        await self._retries.read_delay_levels()
+        await self._prepare()
         deleted = tracks.copy()
         groups = self._groups()
         self._surveys += 1
@@ -164,7 +166,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         for number, group in enumerate(groups, self._surveys):
             track = deleted.pop(group, None)
             if number % stride and track and track.is_quiet:
-                await self.pacer.spend(1)
+                await budget.pause()
             else:
                 await self._visit(group)
         for group in deleted:
@@ -173,63 +175,69 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     async def _visit(self, group: str) -> None:
         """Measure a group's queues, and replace its report."""
-        ids = self._clients.consumer_ids(group)
-        members = len(ids)
-        await self.pacer.spend(_GROUP_UNITS + members)
-        now, tracks = self.now(), self._tracks
+        await budget.pause()
+        ids, now, tracks = self._clients.consumer_ids(group), self.now(), self._tracks
         rejection = self._obstacles.rejection(group, now)
-        is_used = members or rejection or self._engine.metadata.offsets.get(group)
-        if group in _OWN_GROUPS or not is_used:
+        readings = list(self.backlogs.readings(group))
+        if group in _OWN_GROUPS or not (ids or rejection or readings):
             tracks.pop(group, None)
             return
-        if not self.is_watched(group):
-            tracks[group] = Track(report=GroupReport(state=State.UNKNOWN, members=members))
+        settings = self._engine.metadata.groups.get(group) or SubscriptionGroupConfig()
+        if self._clients.message_model(group) == "BROADCASTING":
+            tracks[group] = Track(report=GroupReport(state=State.UNKNOWN, members=len(ids)))
             return
-        track = tracks.get(group)
-        restarts = track.restarts if track else Restarts()
-        if track and bool(track.report.members) != bool(members):
-            track = None  # the first member gets the full time, and the last one's causes end
-        readings = list(self.queues.readings(group))
-        queues = [q for r in readings for q in await self._measure(group, r, track, now)]
-        retried = await self._retries.causes(group, queues, now) if members else []
-        track = tracks[group] = track or Track(restarts=restarts)
-        track.queues = {queue.place: queue for queue in queues}
-        track.samples = with_sample(track.samples, queues, now)
-        causes, crashes = track.causes() + retried, restarts.causes(ids, queues, now)
-        if not any(cause.blocks for cause in causes):
-            causes += crashes
-        kept_ms = partial(self._obstacles.kept_ms, group)
-        report = report_of(members, queues, causes, track.samples, kept_ms, now)
-        report.topics = [t for t in self.queues.subscribed(group) if not topics.is_retry(t)]
-        await self._add_messages(report, now)
-        track.report = report
+        last = track = tracks.get(group)
+        if track is None or bool(track.report.members) != bool(ids):
+            # The first member gets the full time, and the last one's causes end.
+            track = Track(restarts=last.restarts, outcomes=last.outcomes) if last else Track()
+        before = track.queues if track is last else None
+        lag, queues = await self._queues.survey(group, readings, before, track.outcomes, now)
+        track.measured(queues, max_wait_ms(settings), now)
+        progress = await self._progress(group, track, ids, lag, max_wait_ms(settings), now)
+        is_muted = settings.attributes.get(MUTED) == "true"
+        report = await self._report(track, progress, is_muted=is_muted)
+        report.topics = [t for t in self.backlogs.subscribed(group) if not topics.is_retry(t)]
+        tracks[group], track.report = track, report
         known = self._clients.consumer_group(group)
         is_shared = known is not None and len(known.members) > 1
         shape = _shape(known, readings) if known and (is_shared or queues) else 0
-        if track.needs_inspection(shape, now, is_shared=is_shared, is_rejected=bool(rejection)):
+        if not is_muted and track.needs_inspection(
+            shape, now, is_shared=is_shared, is_rejected=bool(rejection)
+        ):
             self._request_inspection(group, is_urgent=not track.is_quiet)
 
-    async def _measure(
-        self, group: str, reading: Reading, track: Track | None, now: Now
-    ) -> list[QueueFacts]:
-        queues = await self.queues.measure(group, reading)
-        for queue in queues:
-            await self.pacer.spend(2)
-            if queue.is_unordered_pop:
-                held = (self._held_pops(group, reading.origin, q) for q in (-1, queue.queue_id))
-                queue.is_awaited = any(held)
-            # Without a last survey, any message may be old.
-            before = track.queues.get(queue.place) if track else queue
-            await self.queues.add_times(queue, before, now)
-        return queues
+    async def _progress(
+        self, group: str, track: Track, ids: list[str], lag: int, limit_ms: int, now: Now
+    ) -> Progress:
+        queues, late = list(track.queues.values()), track.late()
+        track.samples = with_sample(track.samples, late, now)
+        retried = await self._queues.often_failed(group, queues, now) if ids else None
+        return Progress(
+            now,
+            len(ids),
+            lag,
+            queues,
+            late,
+            track.samples,
+            kept_ms=partial(self._obstacles.kept_ms, group),
+            max_wait_ms=limit_ms,
+            is_blocked=any(cause.blocks for cause in track.causes()),
+            failures=track.outcomes.failures(has_backlog=lag > 0),
+            retried=retried,
+            crashes=track.restarts.causes(ids, late, now),
+        )
 
-    async def _add_messages(self, report: GroupReport, now: Now) -> None:
+    async def _report(self, track: Track, progress: Progress, *, is_muted: bool) -> GroupReport:
+        if is_muted:
+            return replace(progress.report([]), state=State.MUTED, left_ms=0)
+        track.surveyed.replace(rules.of_group(rules.OF_PROGRESS, progress), progress.now)
+        report = progress.report(track.causes() + [one.cause for one in track.surveyed.confirmed])
         for cause in report.causes:
             cause.broker_name = self._config.broker_name
             if cause.offset >= 0:
-                found = await self.queues.message((cause.topic, cause.queue_ids[0]), cause.offset)
-                cause.message_id, cause.keys = found.message_id, found.keys
-                cause.age_ms = now.age_ms(found.stored_ms)
+                place = cause.topic, cause.queue_ids[0], cause.offset
+                (await read_message(self._engine.reader, *place)).add_to(cause, progress.now)
+        return report
 
     # --- inspections --------------------------------------------------------------------------
 
@@ -245,41 +253,45 @@ class ConsumerWatch(LeaderTask, BrokerService):
             await self._inspect(group)
 
     async def _inspect(self, group: str) -> None:
-        now, pacer = self.now(), self._inspection_pacer
-        members = await ask_members(self._clients, group, pacer)
+        now = self.now()
+        members = await ask_members(self._clients, group, self._turn)
+        async with self._turn:
+            await budget.pause()
         if (track := self._tracks.get(group)) is None:
             return
-        queues = list(track.queues.values())
-        await pacer.spend(_GROUP_UNITS + len(queues))
+        queues, readings = list(track.judged.values()), list(self.backlogs.readings(group))
+        origins = [r for r in readings if not topics.is_retry(r.topic)]
+        pops = any(one.is_popped for one in origins) or any(queue.is_popped for queue in queues)
         facts = GroupFacts(
             self._config.broker_name,
             queues,
             members,
-            await self._obstacles.of(group, [q for q in queues if q.is_stalled(now)], pacer),
-            self._shared_queues(group),
+            await self._obstacles.of(group, [q for q in queues if q.is_stalled(now)]),
+            [] if pops else self._shared_queues(group, origins),
             self._obstacles.rejection(group, now),
+            pops,
+            self.backlogs.filtered(group),
         )
-        found = []
-        for suspicion in suspicions(facts, now):
-            await pacer.spend(_RULE_UNITS)
-            if suspicion is not None:
-                found.append(suspicion)
-        before = track.causes()
-        track.inspected(found, now)
-        if [c.kind for c in track.causes()] != [c.kind for c in before]:
+        subject, found = StalledGroup(facts, now), []
+        for stall in subject.stalls():
+            found.append(rules.of_stall(stall))
+            await budget.pause()
+        found += rules.of_group(rules.OF_MEMBERS, subject)
+        before = [one.cause.kind for one in track.inspected.confirmed]
+        track.inspected.replace(filter(None, found), now)
+        track.lacks_reports = any(member.may_report_later for member in members)
+        if [one.cause.kind for one in track.inspected.confirmed] != before:
             await self._visit(group)
 
-    def _shared_queues(self, group: str) -> list[tuple[str, int]]:
-        """Return the queues that push consumers divide; others choose theirs, or pop."""
-        known = self._clients.consumer_group(group)
-        readings = list(self.queues.readings(group))
+    def _shared_queues(self, group: str, readings: list[Reading]) -> list[tuple[str, int]]:
+        """Return the queues that push consumers divide; other consumers choose theirs."""
+        known, settings = self._clients.consumer_group(group), self._engine.metadata.topics
         if not known or known.consume_type != "CONSUME_PASSIVELY":
             return []
-        if any(reading.is_popped and reading.topic == reading.origin for reading in readings):
-            return []
-        settings = self._engine.metadata.topics
-        readable = (r for r in readings if settings[r.topic].perm & PERM_READ)
-        return [(r.topic, queue_id) for r in readable for queue_id in range(r.queues)]
+        readable = (
+            r for r in readings if r.topic in settings and settings[r.topic].perm & PERM_READ
+        )
+        return [(r.topic, queue_id) for r in readable for queue_id in range(r.readable)]
 
 
 def _shape(group: ConsumerGroup[Connection], readings: list[Reading]) -> int:

@@ -366,6 +366,11 @@ class BrokerNode(ABC):
         """`query_offset` for all queues of a topic that have one, by queue id."""
         return self._offsets.of(group, topic, self.metadata.offsets.get(group, {}).get(topic, {}))
 
+    def topics_with_offsets(self, group: str) -> list[str]:
+        """The topics for which `query_offsets` has entries."""
+        applied = self.metadata.offsets.get(group, ())
+        return list(dict.fromkeys([*applied, *self._offsets.topics_of(group)]))
+
     def offset_rows(self) -> Iterator[tuple[str, dict[int, int]]]:
         """The offsets of all consumer groups by "topic@group", including buffered ones."""
         moved = to_table({(group, topic, q): offset for group, topic, q, offset in self._offsets})

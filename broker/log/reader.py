@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import struct
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -26,6 +28,7 @@ from ledgermq.remoting.message.record import peek_record
 from .history import History, OldMessages
 from .recent import BatchedPull, Found, select_units, split_records
 from .record_check import RecordCheck
+from .stored_message import MAX_BODY_AT, body_span, without_body
 
 MEMORY_BYTES: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 # The highest time that a request or the catalog can hold.
@@ -406,6 +409,26 @@ class MessageReader:
         if record is None and (history := self._history()):
             return await history.read_record(physical_offset)
         return record
+
+    async def read_without_body(self, topic: str, queue_id: int, offset: int) -> bytes | None:
+        """Return a local record with an empty body; None: it is not there, or looks damaged.
+
+        Its cost does not depend on the body's size. No checksum is verified, so use it only for
+        reports.
+        """
+        queue = self.queue(topic, queue_id)
+        units = await self._units(queue, offset, 1)
+        if not units:
+            return None
+        pos, size, _ = units[0]
+        with suppress(PeerError, StorageError, struct.error):
+            head = await self._source.read_at(pos, min(size, MAX_BODY_AT))
+            start, end = body_span(head)
+            if start <= end < size:
+                after = await self._source.read_at(pos + end, size - end)
+                record = without_body(head[:start], after)
+                return record if peek_record(record).physical_offset == pos else None
+        return None
 
     async def store_time_at(self, topic: str, queue_id: int, queue_offset: int) -> int | None:
         """Store time of a message, ms since 1970; None: no such message.

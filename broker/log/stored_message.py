@@ -23,11 +23,14 @@ from ledgermq.remoting.message.record import RecordPeek
 # Offsets within a record, see upstream/message-format.md §1.
 _FLAG = struct.Struct(">i")
 _FLAG_AT = 16
+_SYS_FLAG_AT = 36
 _BORN_TIME = struct.Struct(">q")
 _BORN_TIME_AT = 40
 _BORN_HOST_AT = 48
 _STORE_TIME_BYTES = 8
 _TAIL = struct.Struct(">iqi")  # reconsume times, prepared transaction offset, body length
+# Where the body starts if both hosts are IPv6.
+MAX_BODY_AT = 112
 _MAX_INT = (1 << 31) - 1
 
 
@@ -53,6 +56,21 @@ def read_stored(record: bytes) -> OutgoingRecord:
         PeerError: `record` is not exactly one record.
     """
     return _message_at(record, 0, peek_record(record))
+
+
+def body_span(head: bytes) -> tuple[int, int]:
+    """Return where the body of a record starts and ends; `head` has `MAX_BODY_AT` bytes or all."""
+    flag = _FLAG.unpack_from(head, _SYS_FLAG_AT)[0]
+    hosts = _host_bytes(flag & SysFlag.BORN_HOST_V6) + _host_bytes(flag & SysFlag.STORE_HOST_V6)
+    tail_at = _BORN_HOST_AT + hosts + _STORE_TIME_BYTES
+    body_at = tail_at + _TAIL.size
+    return body_at, body_at + _TAIL.unpack_from(head, tail_at)[2]
+
+
+def without_body(before: bytes, after: bytes) -> bytes:
+    """Join the parts of a record around its body to a record with an empty body."""
+    size = _FLAG.pack(len(before) + len(after))
+    return size + before[_FLAG.size : -_FLAG.size] + _FLAG.pack(0) + after
 
 
 def _message_at(data: bytes, at: int, peek: RecordPeek) -> OutgoingRecord:

@@ -9,7 +9,9 @@ from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.services import DeliveryServices
+from ledgermq.broker.health.backlog import Backlogs
 from ledgermq.broker.health.obstacles import Obstacles
+from ledgermq.broker.health.queues import Queues
 from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.interfaces import Arrivals
 from ledgermq.broker.layout.other_groups import OtherGroups
@@ -56,6 +58,7 @@ class RequestContext(BrokerService):
         unsent_pop_bytes: size of the records that wait for the commit of their pops.
         waiting_notifications: the held requests that ask whether a pop would find a message.
         acks: batches the acks of popped messages.
+        backlogs: measures what each consumer group has not finished.
         consumer_watch: finds the state of each consumer group.
         manager: applies the changes of the client table.
         recent: recognises sends that repeat an earlier one.
@@ -102,8 +105,10 @@ class RequestContext(BrokerService):
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
         obstacles = Obstacles(config, engine.metadata, access, self.locks, self.layouts)
+        self.backlogs = Backlogs(engine.node, engine.reader, clients, delivery.popped)
+        queues = Queues(engine, clients, self.backlogs, self.waiting_pops.count)
         self.consumer_watch = ConsumerWatch(
-            config, engine, clients, delivery.popped, obstacles, self.waiting_pops.count
+            config, engine, clients, delivery.popped, queues, obstacles
         )
         self.manager = ClientManager(clients, engine.node, config)
         self.send_responses = SendResponses(config)

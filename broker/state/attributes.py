@@ -6,6 +6,8 @@ from typing import Final
 from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.bodies.group import (
     BY_KEY,
+    MAX_WAIT,
+    MUTED,
     ORDER_BY,
     PRIORITY_FACTOR,
     SubscriptionGroupConfig,
@@ -35,6 +37,20 @@ _MAX_FACTOR: Final = 100
 # As for fileReservedTime: 100 years.
 _MAX_HOURS: Final = 24 * 365 * 100
 _SHOWN_CHARS: Final = 300
+_UNITS_MS: Final = {"s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+# Attributes of consumer groups -> whether a value is valid, and the advice if it is not.
+_OF_GROUPS: Final[dict[str, tuple[Callable[[str], bool], str]]] = {
+    PRIORITY_FACTOR: (
+        lambda value: _is_number_up_to(value, _MAX_FACTOR),
+        f"use a whole number from 0 to {_MAX_FACTOR}",
+    ),
+    ORDER_BY: (lambda value: value in (BY_KEY, "queue"), f"use {BY_KEY} or queue"),
+    MAX_WAIT: (
+        lambda value: _duration_ms(value) > 0,
+        "use a whole number above 0 with the unit s, m, h or d, such as 26h",
+    ),
+    MUTED: (lambda value: value in ("true", "false"), "use true or false"),
+}
 
 
 def of_topic(known: Mapping[str, str], changes: str) -> dict[str, str]:
@@ -80,6 +96,15 @@ def priority_factor(group: SubscriptionGroupConfig) -> int:
     return whole_number(group.attributes.get(PRIORITY_FACTOR, ""), _MAX_FACTOR)
 
 
+def max_wait_ms(group: SubscriptionGroupConfig) -> int:
+    """Return how long the messages of a consumer group may wait; 0: it states no limit."""
+    return _duration_ms(group.attributes.get(MAX_WAIT, ""))
+
+
+def _duration_ms(value: str) -> int:
+    return whole_number(value[:-1]) * _UNITS_MS.get(value[-1:], 0) if value.isascii() else 0
+
+
 def _changed(
     owner: str, known: Mapping[str, str], changes: str, check: Callable[[str, str], str | None]
 ) -> dict[str, str]:
@@ -119,12 +144,10 @@ def _topic_problem(name: str, value: str) -> str | None:
 
 
 def _group_problem(name: str, value: str) -> str | None:
-    if name == ORDER_BY:
-        return None if value in {BY_KEY, "queue"} else f"use {BY_KEY} or queue"
-    if name != PRIORITY_FACTOR:
-        return f"a consumer group has no such attribute, only {ORDER_BY} and {PRIORITY_FACTOR}"
-    is_valid = _is_number_up_to(value, _MAX_FACTOR)
-    return None if is_valid else f"use a whole number from 0 to {_MAX_FACTOR}"
+    if name not in _OF_GROUPS:
+        return f"a consumer group has no such attribute, only {', '.join(_OF_GROUPS)}"
+    is_valid, advice = _OF_GROUPS[name]
+    return None if is_valid(value) else advice
 
 
 def _is_number_up_to(value: str, most: int) -> bool:

@@ -77,6 +77,10 @@ class OffsetBuffer:
         changed = self._moved.get(group, {}).get(topic)
         return {**applied, **{q: m.offset for q, m in changed.items()}} if changed else applied
 
+    def topics_of(self, group: str) -> Iterable[str]:
+        """The topics in which offsets of a group have changed."""
+        return self._moved.get(group, ())
+
     def __iter__(self) -> Iterator[_Row]:
         """Group, topic, queue id and offset of each that changed."""
         return self._rows(self._moved)

@@ -107,6 +107,10 @@ class NamedCounters:
             for _, totals in chain(*self._samples):
                 totals.pop(name, None)
 
+    def total(self, name: str) -> int:
+        """Return the total of a name."""
+        return self._totals.get(name, 0)
+
     def totals(self) -> dict[str, int]:
         """Return the total of each name."""
         return self._totals.copy()

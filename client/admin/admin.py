@@ -116,8 +116,10 @@ class QueueLag:
         queue: the queue; its topic may also be the group's retry topic.
         committed: the next offset that the group has not finished.
         end: the offset that the next message will get.
-        in_flight: messages that the group has pulled and not finished.
-        committed_until: when the last finished message was stored; None if there is none.
+        in_flight: messages that the group has pulled or popped, and not finished.
+        committed_until: when the message before `committed` was stored; None if there is none.
+        unfinished: the broker's own count for `lag`, if it is not `end - committed`: pops finish
+            messages in any order, retention removes some, and retries may wait for their delay.
     """
 
     queue: MessageQueue
@@ -125,11 +127,12 @@ class QueueLag:
     end: int
     in_flight: int
     committed_until: datetime | None
+    unfinished: int | None = None
 
     @property
     def lag(self) -> int:
         """The number of messages that the group has not finished."""
-        return max(self.end - self.committed, 0)
+        return max(self.end - self.committed, 0) if self.unfinished is None else self.unfinished
 
 
 @dataclass(frozen=True, slots=True)
@@ -656,6 +659,7 @@ def _lag(key: QueueKey, offsets: OffsetWrapper) -> QueueLag:
         queue=_queue(key),
         committed=offsets.consumer_offset,
         end=offsets.broker_offset,
-        in_flight=max(offsets.pull_offset - offsets.consumer_offset, 0),
+        in_flight=offsets.in_flight,
         committed_until=datetime.fromtimestamp(until_ms / 1000, UTC) if until_ms > 0 else None,
+        unfinished=offsets.lmq_lag,
     )

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ledgermq.base.errors import short_name
 from ledgermq.client.result import MessageQueue
-from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind
+from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
 
 _SHOWN_QUEUES: Final = 8
 
@@ -25,6 +25,18 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "All members share the queues, so each loses the messages that another one gets",
         "Give each kind of consumer a group of its own",
     ),
+    Kind.UNREADABLE_QUEUE: (
+        "cannot read all queues of {topic}",
+        "The topic has more write queues than read queues, so no consumer gets their messages",
+        "Raise the number of its read queues (-r) to that of its write queues: mqadmin help"
+        " updateTopic",
+    ),
+    Kind.FAILING_HANDLER: (
+        "fails for most messages",
+        "Its handlers fail, reject the messages, or do not acknowledge them in time",
+        "Find the error in the consumer's log. After the fix, resend the dead letters on the"
+        " dashboard's page Dead letters",
+    ),
     Kind.VANISHED_LOCK: (
         "is stuck on {topic}: a vanished member has locked queues",
         "The client does not respond. Its process is frozen, its machine is cut off, or a handler"
@@ -40,9 +52,10 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     ),
     Kind.BLOCKING_MESSAGE: (
         "is stuck on {topic}: a message blocks its queue",
-        "A consumer has the message, and does not finish it. Usually its handler hangs",
-        "Give the call that hangs a timeout (Python: handler_timeout=), and restart the client. All"
-        " its stacks: mqadmin consumerStatus -g {group} -i {client} -s",
+        "A consumer has the message, and does not finish it",
+        "If a call hangs, give it a timeout (Python: handler_timeout=), and restart the client. If"
+        " the handler fails, its log says why. If it needs this long, set the group's"
+        " health.max.wait. The client's stacks: mqadmin consumerStatus -g {group} -i {client} -s",
     ),
     Kind.RETRIED_MESSAGE: (
         "retries a message of {topic} again and again",
@@ -74,6 +87,13 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         " each message",
         "Give each member an id of its own (Java: setInstanceName), and all the same strategy",
     ),
+    Kind.NOT_COMMITTING: (
+        "reads {topic}, but does not commit",
+        "Its program has taken the messages, and does not store its offsets. After a restart it"
+        " gets them again, or skips them",
+        "Call commit after each batch. If the program keeps its offsets elsewhere, set the group's"
+        " health.muted: mqadmin help updateSubGroup",
+    ),
     Kind.NOT_FETCHING: (
         "is stuck on {topic}: its members fetch no messages",
         "They are connected, but the program has paused them or does not call receive, or the"
@@ -83,12 +103,18 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
     Kind.NO_MEMBERS: (
         "has no members, and messages of {topic} wait",
         "No consumer of the group runs, or none reaches this broker",
-        "Start a consumer. If the group is obsolete, delete it: mqadmin help deleteSubGroup",
+        "Start a consumer. If it runs only now and then, set the group's health.max.wait. If the"
+        " group is obsolete, delete it: mqadmin help deleteSubGroup",
     ),
     Kind.TOO_SLOW: (
         "falls behind",
         "Its handlers are slower than the producers",
         "Start more consumers, up to the number of queues, or raise their concurrency",
+    ),
+    Kind.OVERDUE: (
+        "lets messages of {topic} wait too long",
+        "They are older than its attribute health.max.wait allows",
+        "Start or speed up its consumers, or raise the limit: mqadmin help updateSubGroup",
     ),
     Kind.RETENTION: (
         "is about to lose unread messages of {topic}",
@@ -153,15 +179,16 @@ class GroupHealth:
         print(health.state, health.lag_time)
 
     Attributes:
-        state: "keeping_up", "catching_up", "falling_behind", "stuck" or "without_members". It is
-            "unknown" for a broadcasting group, at Java brokers and those of 0.2.0, and for a group
-            with a backlog during the first seconds of a new leader.
+        state: "keeping_up", "catching_up", "falling_behind", "failing", "stuck", "without_members"
+            or "muted". It is "unknown" for a broadcasting group, at Java brokers and those of
+            0.2.0, and for a group with a backlog during the first seconds of a new leader.
         members: the number of connected consumers.
         topics: those that they subscribe, without retry topics.
         lag: the number of unfinished messages.
         lag_time: the age of the oldest one, in seconds.
         time_left: the seconds until a group that is catching up has no lag; else None.
         findings: its problems; one that explains others comes first.
+        max_wait: the seconds for which its messages may wait, if the group states that.
     """
 
     state: str
@@ -171,6 +198,12 @@ class GroupHealth:
     lag_time: float
     time_left: float | None
     findings: tuple[GroupFinding, ...]
+    max_wait: float | None = None
+
+
+def is_problem(state: str, kind: str) -> bool:
+    """Whether a cause needs a repair: members may stand by on purpose, unless they are needed."""
+    return kind != Kind.IDLE_MEMBERS or state in (State.FALLING_BEHIND, State.CATCHING_UP)
 
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:
@@ -184,6 +217,7 @@ def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupH
         report.lag_ms / 1000,
         report.left_ms / 1000 if report.left_ms else None,
         tuple(findings),
+        report.max_wait_ms / 1000 or None,
     )
 
 

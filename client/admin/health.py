@@ -84,6 +84,7 @@ def combined(parts: Sequence[GroupReport]) -> GroupReport:
         lag=sum(part.lag for part in parts),
         lag_ms=max(part.lag_ms for part in parts),
         left_ms=max(part.left_ms for part in parts) if state == State.CATCHING_UP else 0,
+        max_wait_ms=max(part.max_wait_ms for part in parts),
         causes=merged(cause for part in parts for cause in part.causes),
     )
 
@@ -98,7 +99,7 @@ def _unconnected(part: GroupReport, topics: set[str]) -> GroupReport:
         if c.topic in topics or not c.topic
     ]
     if not causes:
-        return GroupReport(state=State.KEEPING_UP)
+        return replace(part, state=State.KEEPING_UP, lag_ms=0, causes=[])
     return replace(part, state=State.STUCK, causes=causes)
 
 
@@ -151,7 +152,7 @@ async def _from_members(session: Session, group: str) -> GroupReport:
         return report
     with suppress(AdminError):  # a member does not respond
         members = [(client, await running_info(session, group, client)) for client in ids]
-        causes = list(different_subscriptions(members))
+        causes = list(different_subscriptions(members, pops=known.consume_type == "CONSUME_POP"))
         if known.consume_type == "CONSUME_PASSIVELY":
             topics = sorted({s.topic for _, info in members for s in info.subscription_set})
             queues = [queue for topic in topics for queue in await _read_queues(session, topic)]

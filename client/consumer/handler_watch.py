@@ -10,7 +10,7 @@ from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, HandlerInfo
 
 from .assignment import Received
 from .member import Member
-from .running_info import handler_info, stack_of
+from .running_info import handler_info, reported_ms, stack_of
 from .settlement import Settlement, describe
 from .work import Work
 
@@ -65,6 +65,7 @@ class HandlerWatch:
             seen = self._seen.get(key)
             since_s = seen.since_s if seen and seen.received is received else now_s
             found.append(handler_info(received, now_s - since_s))
+            found[-1].timeout_ms = reported_ms(self._timeout_s)
             found[-1].stack = stack_of(owner) if with_stacks else None
         delayed = sorted(self._settlement.delayed(), key=lambda received: received.offset)
         return found + [handler_info(r, failed=True) for r in delayed[:MAX_HANDLERS]]

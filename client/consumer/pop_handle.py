@@ -6,7 +6,9 @@ from typing import NamedTuple, Self
 
 import msgspec
 
+from ledgermq.remoting.bodies.consumer import HandlerInfo
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
+from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import (
     AckMessageRequest,
@@ -58,6 +60,12 @@ class PopHandle(NamedTuple):
         """Return the topic whose queue has the message: `topic`, or the group's retry topic."""
         separator = _RETRY_SEPARATORS.get(self.retry)
         return f"{RETRY_PREFIX}{group}{separator}{topic}" if separator else topic
+
+    def handler_info(self, group: str, topic: str, held_ms: int) -> HandlerInfo:
+        """Describe the message for a consumer's report; the program has had it for `held_ms`."""
+        stored = self.stored_topic(group, topic)
+        queue = MessageQueue(broker_name=self.broker_name, topic=stored, queue_id=self.queue_id)
+        return HandlerInfo(queue=queue, offset=self.offset, running_ms=held_ms)
 
     def ack_request(self, group: str, topic: str) -> AckMessageRequest:
         """Return the header that acknowledges the message, which was sent to `topic`."""

@@ -68,9 +68,11 @@ class PopWork:
 
     async def run(self) -> None:
         """Wait for `stop`, or stop when this task is cancelled."""
+        self._pops.held[self._renewals] = self._limits.handler_timeout_s
         try:
             await asyncio.wait([self._finder])
         finally:
+            del self._pops.held[self._renewals]
             await self.stop()
         if not self._finder.cancelled():
             self._pops.instance.check()

@@ -2,12 +2,13 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from uuid import uuid4
 
-from ledgermq.base.clock import wall_ms
+from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, InvalidArgument, NoLeader, WrongType
@@ -15,18 +16,22 @@ from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription
+from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
-from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse, PopMessageRequest
 from ledgermq.remoting.message import MessageExt, PropertyName
+from ledgermq.remoting.registry import ProcessorRegistry
 
 from .group_order import ensure_attributes
 from .pop_handle import PopHandle, count_deliveries, decode_popped
 from .queue_calls import QueueCalls
+from .renewal import Renewals
+from .running_info import reported_ms
 from .start_offset import Start, StartOffsets, consume_from_where
 
 log = get_logger(__name__)
@@ -45,9 +50,13 @@ class Pops:
     """Sends the requests. A *source* is a topic at one broker group, as a queue with the id -1.
 
     Args:
-        new_instance: makes the connections from `consumer_data` and `on_route`.
+        new_instance: makes the connections from `consumer_data`, `on_route` and `registry`.
         attributes: those that the group needs; if there are any, it is ordered by key.
         max_retries: a message of such a group becomes a dead letter after so many failures.
+
+    Attributes:
+        held: the messages that the program renews, each set with its handlers' timeout in seconds.
+            Brokers get them in the consumer's report.
     """
 
     def __init__(
@@ -65,8 +74,12 @@ class Pops:
         self.group = group
         self.timeout_ms = timeout_ms
         self.attributes = attributes
+        self.held: dict[Renewals[MessageExt], float | None] = {}
+        self._created_ms = wall_ms()
+        registry = ProcessorRegistry()
+        registry.add(RequestCode.GET_CONSUMER_RUNNING_INFO, self._running_info)
         self.instance = new_instance(
-            consumer_data=self._consumer_data, on_route=self._route_changed
+            consumer_data=self._consumer_data, on_route=self._route_changed, registry=registry
         )
         self.calls = QueueCalls(self.instance, group)
         self._subscriptions = subscriptions
@@ -88,6 +101,27 @@ class Pops:
             consume_from_where=consume_from_where(self._start),
             subscription_data_set=[s.to_data() for s in self._subscriptions.values()],
         )
+
+    def _running_info(self, _connection: Connection, _command: RemotingCommand) -> RemotingCommand:
+        info = ConsumerRunningInfo(
+            properties={
+                "PROP_CONSUME_TYPE": "CONSUME_POP",
+                "PROP_CONSUMEORDERLY": "true" if self.attributes else "false",
+                "PROP_CONSUMER_START_TIMESTAMP": str(self._created_ms),
+            },
+            subscription_set=[s.to_data() for s in self._subscriptions.values()],
+            handlers=list(islice(self._handlers(), MAX_HANDLERS)) or None,
+        )
+        return response(ResponseCode.SUCCESS, body=info.encode(standard=False))
+
+    def _handlers(self) -> Iterator[HandlerInfo]:
+        for renewals, timeout_s in self.held.items():
+            for held in renewals:
+                message, held_ms = held.message, mono_ms() - held.received_ms
+                handle = PopHandle.parse(message.properties[PropertyName.POP_CK])
+                info = handle.handler_info(self.group, message.topic, held_ms)
+                info.failures, info.timeout_ms = message.reconsume_times, reported_ms(timeout_s)
+                yield info
 
     # --- queues -------------------------------------------------------------------------------
 

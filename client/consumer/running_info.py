@@ -16,6 +16,8 @@ from .assignment import Assignment, Received
 _MIB = 1 << 20
 # The innermost frames of a handler that are reported.
 _MAX_FRAMES = 20
+# A longer timeout is reported as this one, because infinity is no whole number.
+_LONGEST_S = 1e9
 
 
 def queue_table(assignments: Iterable[Assignment]) -> dict[QueueKey, ProcessQueueInfo]:
@@ -51,6 +53,11 @@ def handler_info(received: Received, running_s: float = 0, *, failed: bool = Fal
         running_ms=int(running_s * 1000),
         failures=received.message.reconsume_times + failed,
     )
+
+
+def reported_ms(timeout_s: float | None) -> int:
+    """Return a handler's timeout as `HandlerInfo.timeout_ms`."""
+    return int(min(timeout_s or 0, _LONGEST_S) * 1000)
 
 
 def stack_of(owner: object) -> str:

@@ -48,6 +48,14 @@ groups:
           summary: "{{ $labels.consumer_group }} is stuck"
           description: "See the cause: mqadmin doctor -g {{ $labels.consumer_group }}"
 
+      - alert: LedgermqConsumersFailing
+        expr: max by (cluster, consumer_group) (ledgermq_consumer_group_state{cause="failing_handler"})
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.consumer_group }} fails for most messages"
+          description: "Find the error in the consumer's log. See the counts: mqadmin doctor -g {{ $labels.consumer_group }}"
+
       - alert: LedgermqConsumersBehind
         expr: max by (cluster, consumer_group) (max_over_time(ledgermq_consumer_group_state{cause="too_slow"}[1m]))
         for: 10m
@@ -57,7 +65,7 @@ groups:
           description: "Start more consumers, up to the number of queues, or raise their concurrency."
 
       - alert: LedgermqConsumersFaulty
-        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|too_slow|retention|idle_members"})
+        expr: max by (cluster, consumer_group, cause) (ledgermq_consumer_group_state{state!="stuck",cause!~"|failing_handler|too_slow|retention|idle_members"})
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -73,7 +81,7 @@ groups:
           description: "See the time left: mqadmin doctor -g {{ $labels.consumer_group }}"
 
       - alert: LedgermqDeadLetters
-        expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0
+        expr: sum by (cluster, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[10m])) > 0 unless on (cluster, consumer_group) ledgermq_consumer_group_state{state="muted"}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.consumer_group }} has given up messages"

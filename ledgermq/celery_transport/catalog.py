@@ -297,4 +297,4 @@ class Catalog:
     async def _waiting(self, topic: str) -> dict[MessageQueue, int]:
         # A consumer group has no offsets before its first worker, so also query its topic by name.
         found = [*await self._admin.lag(topic, topic), *await self._admin.lag(topic)]
-        return {lag.queue: lag.lag for lag in found}
+        return {lag.queue: max(lag.lag - lag.in_flight, 0) for lag in found}

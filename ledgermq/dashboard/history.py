@@ -1,7 +1,7 @@
 """What a broker has been over time, and who led its group. No I/O: callers pass the time."""
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -34,6 +34,7 @@ class Broker:
         leader: the last status of its group's leader.
         responded_ms: when it responded last; 0 for never.
         problem: why it did not respond the last time, else "".
+        is_unreachable: that was an error, and not a timeout.
         roles: oldest first.
     """
 
@@ -45,6 +46,7 @@ class Broker:
     leader: BrokerStatus = field(default_factory=BrokerStatus)
     responded_ms: int = 0
     problem: str = ""
+    is_unreachable: bool = False
     roles: deque[RoleSpan] = field(default_factory=deque)
 
     @property
@@ -70,6 +72,7 @@ class Broker:
     def record(self, info: BrokerStatus, now_ms: int) -> None:
         """Record a status response."""
         self.info, self.responded_ms, self.problem = info, now_ms, ""
+        self.is_unreachable = False
         self.look(now_ms)
 
     def look(self, now_ms: int) -> None:
@@ -104,6 +107,18 @@ def leader_of(brokers: Iterable[Broker]) -> Broker | None:
     After a partition two nodes may both believe that they lead; the one with the higher term does.
     """
     return max((b for b in brokers if b.role == LEADER), key=lambda b: b.term, default=None)
+
+
+def has_slow_leader(group: Collection[Broker]) -> bool:
+    """Whether a group's last leader or master is silent, and nothing shows that it has ended."""
+    if any(broker.leads or broker.role == CANDIDATE for broker in group):
+        return False
+    term = max(broker.term for broker in group)
+    return any(
+        b.listed_role == LEADER and b.term == term if b.in_group else not b.broker_id
+        for b in group
+        if b.role == DOWN and not b.is_unreachable
+    )
 
 
 def voters_of(group: Iterable[Broker]) -> set[str]:

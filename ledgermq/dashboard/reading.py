@@ -8,6 +8,7 @@ from msgspec import structs
 from ledgermq.base.override import override
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.session import Session
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo, TopicRouteData
 
@@ -48,7 +49,16 @@ class ReadingSession(Session):
         return structs.replace(data, broker_addrs=addresses)
 
     async def check_leaders(self) -> None:
-        """Do nothing: `pages.notices` reports groups without a leader, and needs no request."""
+        """Check that no leader is merely slow; `pages.notices` reports groups without a leader.
+
+        Raises:
+            AdminError: one is.
+        """
+        if slow := self._watch.with_slow_leader():
+            raise AdminError(
+                f"the leader of {', '.join(slow)} does not respond in time",
+                "It may be overloaded, or cut off from the dashboard. Try again",
+            )
 
 
 class ReadingAdmin(Admin):

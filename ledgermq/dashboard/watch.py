@@ -5,7 +5,7 @@ from collections import defaultdict, deque
 from contextlib import suppress
 
 from ledgermq.base.clock import wall_ms
-from ledgermq.base.errors import LedgerMQError
+from ledgermq.base.errors import LedgerMQError, RequestTimeoutError
 from ledgermq.base.tasks import cancel_all
 from ledgermq.client.admin.admin import Admin
 from ledgermq.client.admin.brokers import runtime_infos
@@ -13,7 +13,7 @@ from ledgermq.client.admin.groups import groups_in_use
 from ledgermq.client.admin.session import Session
 from ledgermq.remoting.bodies.route import ClusterInfo
 
-from .history import DOWN, KEPT_MS, Broker, has_left, leader_of
+from .history import DOWN, KEPT_MS, Broker, has_left, has_slow_leader, leader_of
 
 POLL_S = 0.5
 # The longest time line of a Raft group.
@@ -76,9 +76,13 @@ class Watch:
         return found
 
     def leaderless(self) -> list[str]:
-        """Return the groups that take no messages."""
+        """Return the groups that are known to take no messages."""
         return [group for group, brokers in self.groups().items()
-                if not any(broker.leads for broker in brokers)]  # fmt: skip
+                if not any(b.leads for b in brokers) and not has_slow_leader(brokers)]  # fmt: skip
+
+    def with_slow_leader(self) -> list[str]:
+        """Return the groups whose leader or master does not respond in time, but may still lead."""
+        return [group for group, brokers in self.groups().items() if has_slow_leader(brokers)]
 
     # --- brokers ------------------------------------------------------------------------------
 
@@ -133,6 +137,7 @@ class Watch:
         [status] = (await runtime_infos(self._session, [broker.address])).values()
         if isinstance(status, LedgerMQError):
             broker.problem = str(status)
+            broker.is_unreachable = not isinstance(status, RequestTimeoutError)
             broker.look(wall_ms())
         else:
             broker.record(status, wall_ms())

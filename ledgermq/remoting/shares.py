@@ -20,19 +20,23 @@ Report = tuple[str, ConsumerRunningInfo]
 _MAX_DETAIL_CHARS = 1000
 
 
-def different_subscriptions(reports: Sequence[Report]) -> Iterator[Cause]:
-    """Yield a cause if members subscribe different topics or tags; it names one of each kind."""
-    kinds: dict[frozenset[tuple[str, str]], Report] = {}
+def different_subscriptions(reports: Sequence[Report], *, pops: bool) -> Iterator[Cause]:
+    """Yield a cause if members subscribe different topics or tags; it names one of each kind.
+
+    Members that pop divide no queues, so only different tags of one topic make them lose messages.
+    """
+    kinds: dict[frozenset[tuple[str, str]], str] = {}
     for client, info in reports:
         own = [s for s in info.subscription_set if not s.topic.startswith(RETRY_PREFIX)]
         if own:  # the Rust client names none
             filters = ((s.topic, " || ".join(sorted(s.tags_set)) or s.sub_string) for s in own)
-            kinds.setdefault(frozenset(filters), (client, info))
-    if len(kinds) > 1:
+            kinds.setdefault(frozenset(filters), client)
+    every = frozenset[tuple[str, str]]().union(*kinds)
+    if len(every) > len(dict(every)) if pops else len(kinds) > 1:
         texts = sorted(
             f"{short_name(client)} reads"
             f" {', '.join(f'{topic} ({tags})' for topic, tags in sorted(filters))}"
-            for filters, (client, _) in kinds.items()
+            for filters, client in kinds.items()
         )
         yield Cause(
             kind=Kind.DIFFERENT_SUBSCRIPTIONS,

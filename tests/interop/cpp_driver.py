@@ -117,7 +117,10 @@ def _send_async(step: Step, producer: Producer, messages: list[Message]) -> None
 
 
 def consume(step: Step) -> None:
-    """Until `count` messages came; 0: for ever. Options: topic, group, count, fail=once."""
+    """Until `count` messages came; 0: for ever.
+
+    Options: topic, group, count, orderly, fail=once, hang=KEY.
+    """
     got = threading.Semaphore(0)
 
     def received(message: Any) -> None:
@@ -125,10 +128,12 @@ def consume(step: Step) -> None:
         fields = {name: text.decode() for name, text in texts.items()}
         step.report("received", offset=message.queue_offset, **fields)
         got.release()
+        if fields["keys"] == step.options.get("hang"):
+            threading.Event().wait()
         if step.options.get("fail") == "once" and not message.reconsume_times:
             raise ValueError("the first delivery fails")
 
-    consumer = PushConsumer(step.options["group"])
+    consumer = PushConsumer(step.options["group"], orderly="orderly" in step.options)
     consumer.set_namesrv_addr(step.name_server)
     _sign(consumer)
     consumer.set_instance_name(f"{step.label}-{time.time_ns()}")

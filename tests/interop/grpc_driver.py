@@ -130,6 +130,8 @@ def going_on(label: str) -> Iterator[None]:
 def take(consumer: SimpleConsumer, label: str, message: Message) -> None:
     report_received(label, message)
     body = message.body.decode()
+    if body == "forgotten":
+        return
     if body == "hidden":
         consumer.change_invisible_duration(message, 2)
     if body == "refused" and message.delivery_attempt == 1:

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,9 +25,10 @@ from tests.interop.conftest import java_client, unavailable
 from tests.interop.faulty_consumers import BAD_KEY
 from tests.interop.grpc_clients import grpc_client
 from tests.interop.java_client import Session
-from tests.interop.old_clients import ClientMissingError
+from tests.interop.old_clients import ClientMissingError, CppClient, GoClient
 from tests.support import wait_until
 from tests.support.cluster import ROOT, Cluster, PythonLauncher
+from tests.support.go import GoMissingError
 from tests.support.releases import ReleaseLauncher, ReleaseMissingError
 
 pytestmark = pytest.mark.interop
@@ -255,8 +257,54 @@ def test_a_new_leader_names_them_too(site: Site) -> None:
     site.cluster.stop()
 
 
+@pytest.mark.timeout(300)  # with the build of the Go client
+def test_go_cpp_and_grpc_consumers(tmp_path: Path) -> None:
+    """The clients that report less than Python's and Java's, with a shorter stuck time."""
+    cluster = Cluster(tmp_path, brokers=1, extra_conf={"consumerStuckTimeMs": "9000"})
+    with cluster, ExitStack() as stack:
+        where = cluster.name_server
+        admin = stack.enter_context(sync.Admin(where, timeout=20))
+        producer = stack.enter_context(sync.Producer("shop", where, timeout=20))
+        for topic in ("Orders", "Forgotten", "Mail"):
+            admin.create_topic(topic, queues=2)
+        try:
+            go, cpp = GoClient("2.1.2", where, tmp_path), CppClient("0.4.4", where, tmp_path)
+        except (GoMissingError, ClientMissingError) as e:
+            unavailable(str(e))
+        members = [
+            (go, "go-hangs", f"hang={BAD_KEY}", "blocking_message"),
+            (go, "go-fails", f"suspend={BAD_KEY},orderly=true", "retried_message"),
+            *[(go, "go-twins", "id=twin", "shared_queue")] * 2,
+            (cpp, "cpp-hangs", f"hang={BAD_KEY}", "blocking_message"),
+            (cpp, "cpp-ordered", f"hang={BAD_KEY},orderly=true", "blocking_message"),
+        ]
+        expected = {group: [kind] for _, group, _, kind in members}
+        for client, group, options, _ in members:
+            admin.create_group(group)
+            admin.reset(group, "Orders", "earliest")
+            stack.enter_context(client.running(f"consume,group={group},topic=Orders,{options}"))
+        session = grpc(stack, cluster, "python")
+        session.begin("receive,group=grpc-simple,topic=Forgotten,invisible=10")
+        for topic in ("Orders", "Mail"):
+            session.begin(f"consume,as={topic},group=grpc-two,topic={topic}")
+        for group in (*expected, "grpc-simple", "grpc-two"):
+            wait_until(partial(admin.members, group), 120, f"a member of {group}")
+        send_orders(admin, producer, "Orders", 12)
+        producer.send_many("Forgotten", ["forgotten"] * 12)
+
+        def are_named() -> bool:
+            found = {g: [f.kind for f in h.findings] for g, h in admin.health_of_all().items()}
+            assert found["grpc-two"] == [], "members that pop may read different topics"
+            return expected.items() <= found.items() and "failing_handler" in found["grpc-simple"]
+
+        wait_until(are_named, WITHIN_S, "all causes")
+        for group in expected.keys() - {"go-twins"}:
+            assert admin.health(group).findings[0].keys == BAD_KEY, group
+        assert "hangs or fails" in admin.health("cpp-ordered").findings[0].detail
+
+
 def test_a_healthy_load_raises_no_finding(tmp_path: Path, jdk: None) -> None:
-    """Bursts, members that come and go, and a killed leader."""
+    """Bursts, members that come and go, a killed leader, and a group that runs only at night."""
     chance = random.Random(1)
     with Cluster(tmp_path) as cluster, ExitStack() as stack, ExitStack() as visitors:
         admin = stack.enter_context(sync.Admin(cluster.name_server, timeout=20))
@@ -273,6 +321,9 @@ def test_a_healthy_load_raises_no_finding(tmp_path: Path, jdk: None) -> None:
         groups = ["grpc", *steps, *(f"py-{kind}" for kind in kinds)]
         for group in groups:
             wait_for_members(admin, group)
+        nightly = "-c RaftCluster -g nightly --attributes +health.max.wait=26h"
+        typed(f"mqadmin updateSubGroup {nightly} -n {cluster.name_server}")
+        admin.reset("nightly", "Orders", "earliest")
         start_s, states = time.monotonic(), set()
         for turn in range(sys.maxsize):
             if time.monotonic() - start_s > HEALTHY_S:
@@ -295,7 +346,8 @@ def test_a_healthy_load_raises_no_finding(tmp_path: Path, jdk: None) -> None:
             assert {group: h.findings for group, h in health.items() if h.findings} == {}
             states |= {h.state for h in health.values()}
             time.sleep(2)  # the interval of the traffic
-        assert sorted(health) == sorted(groups)
+        assert sorted(health) == sorted([*groups, "nightly"])
+        assert health["nightly"].lag_time > HEALTHY_S / 2
         assert "keeping_up" in states
         assert doctor(cluster) == []
 

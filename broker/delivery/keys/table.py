@@ -7,6 +7,7 @@ from itertools import islice, takewhile
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
+from ledgermq.broker.delivery.invisible import Unfinished
 from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_lease
 
 from .rows import Row, RowChanges
@@ -48,6 +49,12 @@ class KeyTable:
     def next_ms(self) -> int | None:
         """When the next running lease ends, ms since 1970."""
         return self._running[0][0] if self._running else None
+
+    def unfinished(self) -> Unfinished:
+        """Return the messages of all rows; there must be one."""
+        lease, leased = self.rows[self._by_first[0][1]].lease, len(self._by_offset)
+        failures, passed = lease.times if lease else 0, max(self.count - leased, 0)
+        return Unfinished(self.floor, leased, self.cursor, failures, passed)
 
     def oldest(self) -> Iterator[str]:
         """Yield the keys, from that with the oldest unfinished message on."""

@@ -9,9 +9,12 @@ from typing import Any, Final
 
 import msgspec
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.broker.health.backlog import Reading
+from ledgermq.broker.health.facts import Backlog
+from ledgermq.broker.health.messages import read_store_time
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.pop.key_settings import check_group, put_group_settings
 from ledgermq.broker.requests.serving import serves
@@ -243,8 +246,9 @@ async def consume_stats(
     broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """How far a group has consumed each queue."""
-    header, iteration = ConsumeStatsRequest.of(command), connection.limits.iteration
-    body = await _stats(broker, header.consumer_group, _topics_of(broker, header), iteration)
+    header = ConsumeStatsRequest.of(command)
+    await broker.backlogs.prepare()
+    body = await _stats(broker, header.consumer_group, _readings_of(broker, header))
     standard = command.reads_quoted_queue_keys
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
@@ -259,12 +263,13 @@ async def broker_consume_stats(
     standard = command.reads_quoted_queue_keys
     body = BrokerConsumeStats(broker_addr=broker.config.address)
     rows: list[Any] = body.consume_stats_list
+    await broker.backlogs.prepare()
     for group in sorted(broker.metadata.groups):
         found: list[msgspec.Raw] = []
-        for name in sorted(broker.metadata.offsets_of(group)):
-            if name not in topics or (only_ordered and not topics[name].order):
+        for reading in sorted(broker.backlogs.readings(group)):
+            if only_ordered and not (reading.topic in topics and topics[reading.topic].order):
                 continue
-            stats = await _stats(broker, group, [name], iteration, all_queues=True)
+            stats = await _stats(broker, group, [reading])
             if stats.offset_table:
                 # Encoded at once: a million small objects would take much memory.
                 found.append(
@@ -272,37 +277,22 @@ async def broker_consume_stats(
                 )
             for offsets in stats.offset_table.values():
                 body.total_diff += offsets.lag
-                body.total_inflight_diff += offsets.pull_offset - offsets.consumer_offset
+                body.total_inflight_diff += offsets.in_flight
         rows.append({group: found})
         await iteration.pause()
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
 
-async def _stats(
-    broker: RequestContext,
-    group: str,
-    names: Iterable[str],
-    iteration: IterationLimit,
-    *,
-    all_queues: bool = False,
-) -> ConsumeStats:
-    """The progress of a group in topics, without those that it no longer subscribes.
-
-    `all_queues` includes the queues that are open for writing only.
-    """
-    body = ConsumeStats()
-    for name in names:
-        topic = broker.metadata.topics.get(name)
-        if topic is None or _is_unsubscribed(broker, group, name):
-            continue
-        count = max(topic.read_queue_nums, topic.write_queue_nums if all_queues else 0)
-        for queue_id in range(count):
-            queue = MessageQueue(
-                topic=name, broker_name=broker.config.broker_name, queue_id=queue_id
-            )
-            body.offset_table[queue] = await _progress(broker, group, queue)
-            await iteration.pause()
-        body.consume_tps += broker.stats.group_gets.per_second(f"{name}@{group}")
+async def _stats(broker: RequestContext, group: str, readings: Iterable[Reading]) -> ConsumeStats:
+    """The progress of a group in topics."""
+    body, broker_name = ConsumeStats(), broker.config.broker_name
+    for reading in readings:
+        for backlog in await broker.backlogs.of_topic(group, reading):
+            topic, queue_id = backlog.place
+            queue = MessageQueue(topic=topic, broker_name=broker_name, queue_id=queue_id)
+            body.offset_table[queue] = await _progress(broker, group, backlog)
+            await budget.pause()
+        body.consume_tps += broker.stats.group_gets.per_second(f"{reading.topic}@{group}")
     return body
 
 
@@ -330,34 +320,32 @@ def _infos(members: Iterable[Member]) -> list[ConnectionInfo]:
     ]
 
 
-def _topics_of(broker: RequestContext, header: ConsumeStatsRequest) -> list[str]:
-    if header.topic:
-        return [header.topic]
-    if header.topic_list:
-        return [name for name in header.topic_list.split(";") if name]
-    read = broker.metadata.offsets_of(header.consumer_group)
-    retries = {rules.pop_retry_topic(header.consumer_group, name) for name in read}
-    return sorted(retries.union(read))
-
-
-def _is_unsubscribed(broker: RequestContext, group: str, topic: str) -> bool:
-    """Whether the group has connected consumers and none subscribes the topic."""
-    known = broker.clients.consumer_group(group)
-    if known is None or not known.subscriptions or topic in known.subscriptions:
-        return False
-    # A consumer that pops a topic also gets what waits for a retry.
-    return all(rules.pop_retry_topic(group, name) != topic for name in known.subscriptions)
-
-
-async def _progress(broker: RequestContext, group: str, queue: MessageQueue) -> OffsetWrapper:
-    consumed = broker.node.query_offset(group, queue.topic, queue.queue_id) or 0
-    pulled = broker.clients.pull_offset(group, queue.topic, queue.queue_id)
-    stored_ms = None
-    if consumed > 0:
-        stored_ms = await broker.reader.store_time_at(queue.topic, queue.queue_id, consumed - 1)
-    return OffsetWrapper(
-        broker_offset=broker.reader.max_offset(queue.topic, queue.queue_id),
-        consumer_offset=consumed,
-        pull_offset=max(consumed, pulled),
-        last_timestamp=stored_ms or 0,
+def _readings_of(broker: RequestContext, header: ConsumeStatsRequest) -> list[Reading]:
+    """The topics that a request names, or all of its group; none that it no longer subscribes."""
+    group, backlogs = header.consumer_group, broker.backlogs
+    own = {reading.topic: reading for reading in backlogs.readings(group)}
+    listed = [name for name in (header.topic_list or "").split(";") if name]
+    names = [header.topic] if header.topic else listed or sorted(own)
+    subscribed = backlogs.subscribed(group)
+    found = (
+        own.get(name) or backlogs.reading(group, name)
+        for name in names
+        if name in own or name in subscribed or not subscribed
     )
+    return list(filter(None, found))
+
+
+async def _progress(broker: RequestContext, group: str, backlog: Backlog) -> OffsetWrapper:
+    """A backlog as offsets, which RocketMQ's tools subtract; with its counts if they differ."""
+    stored = broker.node.query_offset(group, *backlog.place) or 0
+    consumed = min(stored, backlog.head) if backlog.in_flight else stored
+    found = OffsetWrapper(
+        broker_offset=backlog.end,
+        consumer_offset=consumed,
+        pull_offset=backlog.fetched if backlog.in_flight else consumed,
+    )
+    if (found.lag, found.in_flight) != (backlog.lag, backlog.in_flight):
+        found.lmq_lag, found.lmq_in_flight = backlog.lag, backlog.in_flight
+    if consumed > 0:
+        found.last_timestamp = await read_store_time(broker.reader, *backlog.place, consumed - 1)
+    return found

@@ -5,6 +5,7 @@ from functools import cache, partial
 
 from msgspec.structs import replace
 
+from ledgermq.base import budget
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.remoting.acl.needs import CLUSTER, Need, Perm
@@ -29,7 +30,7 @@ async def group_reports(
     cluster = broker.config.broker_cluster_name
     for group in list(reports) if broker.access.enabled else ():
         report = reports[group]
-        await watch.pacer.spend(1 + 10 * len(report.causes))
+        await budget.pause()
         if report.causes:
             causes = [_visible(cause, allows, cluster) for cause in report.causes]
             reports[group] = replace(report, causes=causes)

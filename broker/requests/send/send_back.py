@@ -9,7 +9,7 @@ from random import randrange
 from typing import Final
 
 from ledgermq.base.errors import PeerError
-from ledgermq.broker.interfaces import OutgoingRecord
+from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
 from ledgermq.broker.log.pending_appends import awaited
 from ledgermq.broker.log.stored_message import count_failure, offset_id, read_stored
 from ledgermq.broker.requests.consumers.group_creation import find_or_create
@@ -68,9 +68,10 @@ async def send_back(
         _record_failure(message, header)
     # Names the queue in which a delayed original has waited; the copy has not waited there.
     message.prepared_transaction_offset = 0
+    retry_topic = message.topic
     if level:
         message = broker.delivery.rules.hold_level(message, level)
-    await _append(broker, message)
+    await _append(broker, message, retry_topic if level else "")
     broker.stats.send_backs.add(counted, 1)
     return response(ResponseCode.SUCCESS)
 
@@ -186,10 +187,18 @@ def _record_failure(message: OutgoingRecord, header: SendBackRequest) -> None:
         message.properties = encoded
 
 
-async def _append(broker: RequestContext, message: OutgoingRecord) -> None:
+async def _append(broker: RequestContext, message: OutgoingRecord, delayed_for: str) -> None:
+    """Store a copy; `delayed_for` is its retry topic if it waits in a delay level."""
     # After an error clients keep the message, so each attempt without a slave would add a copy.
     broker.node.check_slaves()
     done, on_done = awaited()
-    broker.node.append(broker.delivery.defer(message), on_done, is_send=False)
+
+    def on_stored(outcome: AppendResult | PeerError) -> None:
+        if delayed_for and isinstance(outcome, AppendResult):
+            place = message.queue_id, outcome.queue_offset
+            broker.backlogs.delayed.add(delayed_for, *place, message.reconsume_times)
+        on_done(outcome)
+
+    broker.node.append(broker.delivery.defer(message), on_stored, is_send=False)
     await done
     await broker.node.confirm()

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Callable, Iterator, Mapping
 
-from ledgermq.client.admin.findings import GroupFinding, GroupHealth
-from ledgermq.remoting.bodies.health import Kind, State
+from ledgermq.client.admin.findings import GroupHealth, is_problem
+from ledgermq.remoting.bodies.health import State
 
 from .doctor_finding import Finding
 
@@ -16,7 +16,7 @@ def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -
     """Yield the problems of all groups."""
     for health in groups.values():
         for found in health.findings:
-            if not _is_harmless(health, found):
+            if is_problem(health.state, found.kind):
                 repair = _COMMAND.sub(lambda words: command(words[1]), found.repair)
                 yield Finding(found.problem, found.cause, found.evidence, repair, found.stack)
 
@@ -29,17 +29,15 @@ def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:
                 f"The group {group} is catching up: {health.lag} messages, about"
                 f" {health.time_left:.0f} s left."
             )
+        elif health.state == State.MUTED:
+            yield f"The group {group} is muted; it has {health.lag} unfinished messages."
+        elif health.lag and not health.findings and health.max_wait:
+            yield f"The group {group} has {health.lag} unfinished messages, within its wait limit."
         elif health.lag and not health.findings and health.state != State.KEEPING_UP:
             yield (
                 f"The group {group} has {health.lag} unfinished messages, and no cause is known"
                 " yet. Look again in a minute."
             )
         for found in health.findings:
-            if _is_harmless(health, found):
+            if not is_problem(health.state, found.kind):
                 yield f"The {found.problem.removeprefix('the ')}: {found.evidence}."
-
-
-def _is_harmless(health: GroupHealth, found: GroupFinding) -> bool:
-    """Members may stand by on purpose, unless their group needs them."""
-    is_behind = health.state in (State.FALLING_BEHIND, State.CATCHING_UP)
-    return found.kind == Kind.IDLE_MEMBERS and not is_behind

@@ -98,7 +98,10 @@ _GROUP = click.option("-g", "--groupName", "group", required=True, help="Consume
     type=bool,
     help="true: rebalance as soon as its members change.",
 )
-@click.option("--attributes", help="Changes of attributes, as +order.by=key or -priority.factor.")
+@click.option(
+    "--attributes",
+    help="Changes of attributes, as +order.by=key, +health.max.wait=26h or -priority.factor.",
+)
 async def update_sub_group(
     common: CommonOptions,
     broker_addr: str | None,

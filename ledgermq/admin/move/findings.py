@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from ledgermq.admin.cluster.facts import Broker, Cluster
 from ledgermq.admin.cluster.uncounted import IN_ROCKSDB
-from ledgermq.remoting.bodies.group import PRIORITY_FACTOR, SubscriptionGroupConfig
+from ledgermq.remoting.bodies.group import MAX_WAIT, MUTED, PRIORITY_FACTOR, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, RESERVE_TIME, TopicConfig
 
 
@@ -69,7 +69,7 @@ def missing_feature(broker: Broker, topic: TopicConfig) -> str | None:
 
 
 def _missing_attributes(group: SubscriptionGroupConfig) -> set[str]:
-    return group.attributes.keys() - {PRIORITY_FACTOR}
+    return group.attributes.keys() - {PRIORITY_FACTOR, MAX_WAIT, MUTED}
 
 
 # --- checks ---------------------------------------------------------------------------------------

@@ -1,10 +1,14 @@
 """The brokers of the cluster with their load, and everything about one of them."""
 
+import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 
 from ledgermq.base.clock import wall_ms
+from ledgermq.base.errors import LedgerMQError
 from ledgermq.client.admin.brokers import broker_config
+from ledgermq.client.admin.health import leader_reports
 from ledgermq.client.admin.status import Traffic
 from ledgermq.client.errors import AdminError
 from ledgermq.dashboard.formats import duration, moment, rate, size
@@ -29,6 +33,9 @@ from ledgermq.dashboard.view import (
     hidden,
     url,
 )
+from ledgermq.remoting.bodies.health import GroupReport
+
+from .consumer_health import troubled_groups
 
 TONES: Mapping[str, Tone] = {
     "leader": "good",
@@ -38,6 +45,9 @@ TONES: Mapping[str, Tone] = {
     OUTSIDE: "warn",
 }
 _FULL, _NEARLY_FULL = 0.85, 0.75
+# The longest wait for the leaders' reports about consumer groups.
+_REPORTS_S = 2.0
+_SHOWN_GROUPS = 10
 
 
 def role_badge(ask: Ask, broker: Broker) -> Badge:
@@ -57,7 +67,8 @@ async def cluster(ask: Ask) -> Page:
     watch, t = ask.watch, ask.t
     if watch.problem is not None and not watch.brokers:
         raise watch.problem
-    groups, leaderless = watch.groups(), watch.leaderless()
+    consumers, troubled = await _consumer_groups(ask)
+    groups, leaderless, slow = watch.groups(), watch.leaderless(), watch.with_slow_leader()
     brokers = [broker for group in groups.values() for broker in group]
     running = [broker for broker in brokers if broker.role != DOWN]
     stored, delivered = [b.info.stored for b in running], [b.info.delivered for b in running]
@@ -69,7 +80,8 @@ async def cluster(ask: Ask) -> Page:
         Figure(t("brokers"), f"{len(running)} / {len(brokers)}", t("running"),
                "good" if len(running) == len(brokers) else "bad"),
         Figure(t("groups"), f"{len(groups) - len(leaderless)} / {len(groups)}", t("with_leader"),
-               "bad" if leaderless else "good"),
+               "bad" if leaderless else "warn" if slow else "good"),
+        consumers,
     ]  # fmt: skip
     columns = [
         Column(t("group")), Column(t("node")), Column(t("role")), Column(t("address")),
@@ -83,11 +95,32 @@ async def cluster(ask: Ask) -> Page:
         t("cluster"),
         [
             *_notices(ask, running),
+            *troubled,
             Figures(figures),
             Card(t("messages_per_second"), [rates_chart(ask)], note=t("last_hour")),
             Card(t("brokers"), [Table(columns, [_row(ask, b) for b in brokers], empty)]),
         ],
     )
+
+
+async def _consumer_groups(ask: Ask) -> tuple[Figure, list[Notice]]:
+    """Return how many consumer groups have no problem, and a notice that names the others."""
+    t, watch = ask.t, ask.watch
+    reports: dict[str, GroupReport] = {}
+    is_complete = False
+    with suppress(LedgerMQError, TimeoutError):
+        async with asyncio.timeout(_REPORTS_S):
+            reports, is_complete = await leader_reports(ask.session)
+    if troubled := troubled_groups(reports):
+        names = ", ".join(troubled[:_SHOWN_GROUPS]) + " …" * (len(troubled) > _SHOWN_GROUPS)
+        notices = [Notice(t("troubled_groups", groups=names), "bad", t("troubled_groups_next"))]
+    elif not is_complete or watch.leaderless() or watch.with_slow_leader():
+        return Figure(t("consumer_groups"), t("state_unknown")), []
+    else:
+        notices = []
+    share = f"{len(reports) - len(troubled)} / {len(reports)}"
+    tone: Tone = "bad" if troubled else "good"
+    return Figure(t("consumer_groups"), share, t("without_problem"), tone), notices
 
 
 def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:

@@ -1,20 +1,30 @@
 """The state of a consumer group, and a card for each of its problems."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
-from ledgermq.client.admin.findings import GroupFinding, GroupHealth
+from ledgermq.client.admin.findings import GroupFinding, GroupHealth, is_problem
 from ledgermq.dashboard.formats import duration
 from ledgermq.dashboard.routes import Ask
 from ledgermq.dashboard.view import Badge, Card, Code, Facts, Link, Notice, Text, Tone, url
-from ledgermq.remoting.bodies.health import Kind, State
+from ledgermq.remoting.bodies.health import GroupReport, Kind, State
 
 _SHOWN_QUEUES = 16
 _TONES: dict[str, Tone] = {
     State.STUCK: "bad",
+    State.FAILING: "bad",
     State.FALLING_BEHIND: "warn",
     State.CATCHING_UP: "good",
     State.KEEPING_UP: "good",
 }
+
+
+def troubled_groups(reports: Mapping[str, GroupReport]) -> list[str]:
+    """Return the consumer groups for which `mqadmin doctor` reports a problem, sorted."""
+    return sorted(
+        group
+        for group, report in reports.items()
+        if any(is_problem(report.state, cause.kind) for cause in report.causes)
+    )
 
 
 def state_badge(ask: Ask, health: GroupHealth) -> Badge:

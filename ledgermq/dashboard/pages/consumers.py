@@ -11,7 +11,7 @@ from ledgermq.dashboard.routes import Ask, page
 from ledgermq.dashboard.view import Card, Column, Empty, Link, Page, Table, url
 from ledgermq.remoting.bodies.health import GroupReport, State
 
-from .consumer_health import cause_badges, lag_time, state_badge
+from .consumer_health import cause_badges, lag_time, state_badge, troubled_groups
 
 
 @page("/consumers", every_s=3.0)
@@ -21,7 +21,7 @@ async def consumers(ask: Ask) -> Page:
     names, (reports, _) = await asyncio.gather(
         groups_in_use(ask.session), leader_reports(ask.session)
     )
-    troubled = {name for name, report in reports.items() if report.causes}
+    troubled = set(troubled_groups(reports))
     found = ask.matching(sorted({*names, *reports}, key=lambda name: (name not in troubled, name)))
     shown, pager = ask.page_of("/consumers", found)
     rows = await asyncio.gather(*(_row(ask, group, reports.get(group)) for group in shown))

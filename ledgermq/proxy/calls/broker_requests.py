@@ -15,7 +15,6 @@ from ledgermq.proxy.messages import delivered
 from ledgermq.proxy.receipts import Receipt
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
-from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection, HandlerResult
@@ -83,9 +82,7 @@ async def running_info(
 
 def _handler_info(held: Held[Receipt]) -> HandlerInfo:
     group, topic, handle, _ = held.message
-    topic = handle.stored_topic(group, topic)
-    queue = MessageQueue(broker_name=handle.broker_name, topic=topic, queue_id=handle.queue_id)
-    return HandlerInfo(queue=queue, offset=handle.offset, running_ms=mono_ms() - held.received_ms)
+    return handle.handler_info(group, topic, mono_ms() - held.received_ms)
 
 
 async def _stack_trace(client: Consumer) -> str:

@@ -172,6 +172,7 @@ class HandlerInfo(Body):
 
     Attributes:
         running_ms: for how long the program has had it; 0 while it waits for its next delivery.
+        timeout_ms: how long the program has allowed its handler to run; 0: it has not said so.
         failures: its failed deliveries.
         stack: that of its task or thread, if the request asks for stacks.
     """
@@ -179,6 +180,7 @@ class HandlerInfo(Body):
     queue: MessageQueue = MessageQueue()
     offset: int = 0
     running_ms: int = 0
+    timeout_ms: int = 0
     failures: int = 0
     stack: str | None = None
 

@@ -14,6 +14,9 @@ from .registration import DataVersion
 PRIORITY_FACTOR: Final = "priority.factor"
 # What an ordered pop of a consumer group leases: a whole "queue", or single keys.
 ORDER_BY, BY_KEY = "order.by", "key"
+# Further attributes: how long its messages may wait, and whether its problems are ignored.
+MAX_WAIT: Final = "health.max.wait"
+MUTED: Final = "health.muted"
 
 
 class ExponentialRetryPolicy(Body):

@@ -17,9 +17,11 @@ class State(StrEnum):
     """How a consumer group is doing; the worst state is the first."""
 
     STUCK = "stuck"
+    FAILING = "failing"
     WITHOUT_MEMBERS = "without_members"
     FALLING_BEHIND = "falling_behind"
     CATCHING_UP = "catching_up"
+    MUTED = "muted"
     UNKNOWN = "unknown"
     KEEPING_UP = "keeping_up"
 
@@ -29,6 +31,8 @@ class Kind(StrEnum):
 
     MISSING_RIGHTS = "missing_rights"
     DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
+    UNREADABLE_QUEUE = "unreadable_queue"
+    FAILING_HANDLER = "failing_handler"
     VANISHED_LOCK = "vanished_lock"
     SILENT_MEMBER = "silent_member"
     BLOCKING_MESSAGE = "blocking_message"
@@ -37,9 +41,11 @@ class Kind(StrEnum):
     CUT = "cut"
     UNREAD_QUEUE = "unread_queue"
     SHARED_QUEUE = "shared_queue"
+    NOT_COMMITTING = "not_committing"
     NOT_FETCHING = "not_fetching"
     NO_MEMBERS = "no_members"
     TOO_SLOW = "too_slow"
+    OVERDUE = "overdue"
     RETENTION = "retention"
     IDLE_MEMBERS = "idle_members"
 
@@ -81,6 +87,7 @@ class GroupReport(Body):
         lag: the number of unfinished messages.
         lag_ms: the age of the oldest one; 0 if it has arrived since the last survey.
         left_ms: the time until a group that catches up has no lag; else 0.
+        max_wait_ms: how long its messages may wait; 0: it states no limit.
     """
 
     state: str = State.UNKNOWN.value
@@ -89,6 +96,7 @@ class GroupReport(Body):
     lag: int = 0
     lag_ms: int = 0
     left_ms: int = 0
+    max_wait_ms: int = 0
     causes: list[Cause] = []
 
 

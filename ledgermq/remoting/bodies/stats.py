@@ -62,13 +62,18 @@ class OffsetWrapper(Body):
     """Offsets of one queue and of a group in it.
 
     Attributes:
+        consumer_offset: no message before it is unfinished.
+        pull_offset: of the first message that no consumer has pulled or popped.
         last_timestamp: store time of the last consumed message, ms since 1970.
+        lmq_lag, lmq_in_flight: ledgermq; `lag` and `in_flight`, if the offsets give other numbers.
     """
 
     broker_offset: int = 0
     consumer_offset: int = 0
     pull_offset: int = 0
     last_timestamp: int = 0
+    lmq_lag: int | None = None
+    lmq_in_flight: int | None = None
 
     @property
     def lag(self) -> int:
@@ -76,7 +81,14 @@ class OffsetWrapper(Body):
 
         A group can be ahead: its offset was set by hand, or the topic was created again.
         """
-        return max(self.broker_offset - self.consumer_offset, 0)
+        by_offsets = max(self.broker_offset - self.consumer_offset, 0)
+        return by_offsets if self.lmq_lag is None else self.lmq_lag
+
+    @property
+    def in_flight(self) -> int:
+        """Number of messages that the group has pulled or popped, and not finished."""
+        by_offsets = max(self.pull_offset - self.consumer_offset, 0)
+        return by_offsets if self.lmq_in_flight is None else self.lmq_in_flight
 
 
 class ConsumeStats(Body):

@@ -395,3 +395,29 @@ async def test_rights_to_purge_and_a_refusal_that_is_not_retried(tmp_path: Path)
     with pytest.raises(BrokerRefused):
         await until_done(refused)
     assert attempts == [1]
+
+
+@pytest.mark.thorough
+async def test_health_names_a_held_task_and_a_queue_without_a_worker(tmp_path: Path) -> None:
+    def program(url: str) -> None:
+        with (
+            Connection(url) as connection,
+            connection.SimpleQueue("jobs") as jobs,
+            connection.SimpleQueue("typo") as typo,
+            sync.Admin(url.removeprefix("ledgermq://")) as admin,
+        ):
+            typo.put(1)
+            jobs.put(1)
+            held = jobs.get(timeout=60)
+
+            def kinds() -> list[list[str]]:
+                return [
+                    [f.kind for f in admin.health(queue).findings] for queue in ("jobs", "typo")
+                ]
+
+            wait_until(lambda: kinds() == [["blocking_message"], ["no_members"]], 60, "findings")
+            assert (jobs.qsize(), admin.health("jobs").lag) == (0, 1)
+            held.ack()
+            wait_until(lambda: kinds()[0] == [], 60, "the end of the finding")
+
+    await in_programs(tmp_path, program, consumer_stuck_ms=450)

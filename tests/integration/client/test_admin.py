@@ -153,11 +153,11 @@ async def test_lag_has_what_waits_for_a_retry(where: str) -> None:
         await admin.create_topic("T", queues=1)
         await producer.send_many("T", ["0", "1", "2"])
         messages = await consumer.receive(2)
-        assert [lag.lag for lag in await admin.lag("cg")] == [1]
+        assert [lag.lag for lag in await admin.lag("cg")] == [3]
         await consumer.change_invisible(messages[0], 0, failed=False)
 
         async def waits() -> bool:
             found = {lag.queue.topic: lag.lag for lag in await admin.lag("cg")}
-            return found == {"T": 1, "%RETRY%cg_T": 1}
+            return found == {"T": 2, "%RETRY%cg_T": 1}
 
         await until(waits)

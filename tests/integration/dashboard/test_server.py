@@ -20,6 +20,7 @@ from ledgermq.client.admin.groups import group_settings
 from ledgermq.client.consumer.pull_consumer import PullConsumer
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.simple_consumer import SimpleConsumer
+from ledgermq.client.errors import AdminError
 from ledgermq.client.producer.producer import Producer
 from ledgermq.client.producer.transaction_producer import TransactionProducer
 from ledgermq.dashboard.reading import ReadingSession
@@ -144,6 +145,21 @@ async def test_pages_without_a_name_server(tmp_path: Path, browser: aiohttp.Clie
             await page_with(browser, topics, link)
             await name_server.stop()
             assert link in await page_with(browser, topics, "The name server does not answer")
+
+
+@pytest.mark.thorough
+async def test_pages_do_not_call_a_slow_leader_missing(
+    where: str, browser: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with Dashboard(Settings(where, port=0)) as dashboard:
+        await page_with(browser, dashboard.url, "without a problem")
+        monkeypatch.setattr("ledgermq.dashboard.watch.runtime_infos", lambda *_: asyncio.Future())
+        start = await page_with(browser, dashboard.url, "does not respond in time: RaftNode00")
+        assert "without a problem" not in start
+        text = await page_with(browser, f"{dashboard.url}/consumers", "does not respond in time")
+        assert not re.search("no broker leads|No leader", start + text)
+        with pytest.raises(AdminError, match="does not respond in time"):
+            await group_settings(dashboard._reading, "any")
 
 
 async def test_pages_show_some_of_many_groups_and_topics(

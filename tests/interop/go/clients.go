@@ -134,6 +134,12 @@ func consume(s *step) {
 					map[string]any{"body": string(m.Body), "tags": m.GetTags(), "keys": m.GetKeys()})
 				got <- struct{}{}
 			}
+			if key, isSet := s.options["hang"]; isSet && messages[0].GetKeys() == key {
+				select {}
+			}
+			if key, isSet := s.options["suspend"]; isSet && messages[0].GetKeys() == key {
+				return consumer.SuspendCurrentQueueAMoment, nil
+			}
 			if s.options["fail"] == "once" && messages[0].ReconsumeTimes == 0 {
 				return consumer.ConsumeRetryLater, nil
 			}

@@ -69,6 +69,9 @@ func (s *step) count() int {
 
 // instance names a client that may run beside others: those of one name share connections.
 func (s *step) instance() string {
+	if id, isSet := s.options["id"]; isSet {
+		return id
+	}
 	return fmt.Sprintf("%s-%d", s.label, time.Now().UnixNano())
 }
 

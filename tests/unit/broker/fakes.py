@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
+from ledgermq.broker.health.backlog import Backlogs
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord, not_leader
 from ledgermq.broker.layout.other_groups import OtherGroups
 from ledgermq.broker.layout.service import Layouts
@@ -77,8 +78,16 @@ def client(remote: str = "10.0.0.9:5000") -> Any:
 class NoPops:
     """`PoppedMessages` of a broker without pops."""
 
+    async def ready(self) -> None:
+        pass
+
+    def unfinished(self, _queue: object) -> None:
+        return None
+
     def overruled(self, _concerns: object) -> AbstractAsyncContextManager[None]:
         return nullcontext()
+
+    without_rows = overruled
 
 
 class FakeNode(BrokerNode):
@@ -191,6 +200,20 @@ class FakeQueues:
         times = self.times.get((topic, queue_id), [])
         return times[queue_offset] if 0 <= queue_offset < len(times) else None
 
+    async def read_without_body(self, topic: str, queue_id: int, offset: int) -> bytes | None:
+        stored_ms = await self.store_time_at(topic, queue_id, offset)
+        numbers = "queue_id flag queue_offset physical_offset sys_flag born_timestamp_ms"
+        return stored_ms and encode_record(
+            **dict.fromkeys(
+                [*numbers.split(), "reconsume_times", "prepared_transaction_offset"], 0
+            ),
+            **dict.fromkeys(["born_host", "store_host"], bytes(8)),
+            topic=topic.encode(),
+            store_timestamp_ms=stored_ms,
+            body=b"",
+            properties=b"",
+        )
+
 
 def add_handlers(registry: ProcessorRegistry, module: Any, broker: Any) -> None:
     """Serve the requests of a module in `broker/requests/`."""
@@ -227,7 +250,9 @@ class Bench:
             "last_reset": None,
             "has_expired": lambda _record: False,
         }
-        add_handlers(self.registry, module, SimpleNamespace(**defaults | parts))
+        broker = SimpleNamespace(**defaults | parts)
+        broker.backlogs = Backlogs(self.node, broker.reader, broker.clients, broker.popped)
+        add_handlers(self.registry, module, broker)
 
     async def call(
         self,

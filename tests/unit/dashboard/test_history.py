@@ -3,7 +3,15 @@
 import pytest
 
 from ledgermq.client.admin.status import BrokerStatus
-from ledgermq.dashboard.history import KEPT_MS, Broker, elections, has_left, leader_of, voters_of
+from ledgermq.dashboard.history import (
+    KEPT_MS,
+    Broker,
+    elections,
+    has_left,
+    has_slow_leader,
+    leader_of,
+    voters_of,
+)
 
 
 def node(name: str, port: int) -> Broker:
@@ -90,3 +98,22 @@ def test_an_election_is_seen_with_the_time_without_a_leader() -> None:
     new.record(info("n1", "LEADER", 2), 3200)
     [election] = elections([old, new])
     assert tuple(election) == (3200, "g", "n1", 2, 1200)
+
+
+@pytest.mark.parametrize(
+    ("other", "is_unreachable", "is_slow"),
+    [
+        pytest.param(("FOLLOWER", 2), False, True, id="its follower still follows"),
+        pytest.param(("FOLLOWER", 2), True, False, id="it refuses connections"),
+        pytest.param(("CANDIDATE", 2), False, False, id="an election runs"),
+        pytest.param(("FOLLOWER", 3), False, False, id="its term is over"),
+        pytest.param(("LEADER", 3), False, False, id="it has a successor"),
+    ],
+)
+def test_a_silent_leader_is_not_known_to_have_ended(other, is_unreachable, is_slow) -> None:
+    leader, follower = node("n0", 1), node("n1", 2)
+    leader.record(info("n0", "LEADER", 2), 1000)
+    leader.is_unreachable = is_unreachable
+    leader.look(3000)
+    follower.record(info("n1", *other), 3000)
+    assert has_slow_leader([leader, follower]) == is_slow

@@ -12,7 +12,6 @@ from ledgermq.base import iteration_limit
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.health.members import ask_members
-from ledgermq.broker.health.pacer import Pacer
 from ledgermq.broker.health.watch import ConsumerWatch
 from ledgermq.broker.requests.consumers.offsets import all_offsets
 from ledgermq.broker.requests.pull import long_polling
@@ -188,7 +187,7 @@ async def test_a_closed_connection_is_freed_without_the_collector(tmp_path):
             writer.writelines(map(frame.encode, commands))
             await until(lambda: len(app.requests.polling) == 2 and app.clients.connections())
             connection = weakref.ref(app.clients.connections()[0])
-            asking = asyncio.create_task(ask_members(app.clients, "CG", Pacer(0)))
+            asking = asyncio.create_task(ask_members(app.clients, "CG", asyncio.Lock()))
             await until(lambda: connection()._calls)
             writer.close()
             assert (await asking)[0].is_silent

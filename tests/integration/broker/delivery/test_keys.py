@@ -299,3 +299,12 @@ async def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
         assert "Stop them" in await refusal(group_request("CG", "-order.by"))
     async with StandaloneBroker(tmp_path / "master") as master:
         assert "standalone" in ((await master.ask(group_request("CG", BY_KEY))).remark or "")
+
+
+async def test_the_backlog_has_only_the_unfinished_messages_of_each_key(tmp_path: Path) -> None:
+    async with started(tmp_path) as keys:
+        await keys.send("a1 b1 a2 b2 a3")
+        await keys.ack(await keys.pop("a1 b1", lmqPerKey=1), "b1")
+        backlogs = (await keys.group.leader()).requests.backlogs
+        found, _ = await backlogs.of_topic("CG", backlogs.reading("CG", "T"))
+        assert (found.head, found.lag, found.in_flight) == (0, 4, 1)

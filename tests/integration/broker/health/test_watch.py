@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 
 from ledgermq import Admin, ClientError, Consumer, Producer, PullConsumer, Rule, SimpleConsumer
+from ledgermq.base import iteration_limit
 from ledgermq.base.clock import wall_ms
-from ledgermq.broker.health import pacer
 from ledgermq.broker.requests.serving import HANDLERS
 from ledgermq.dashboard.server import Dashboard, Settings
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -75,6 +75,7 @@ async def test_four_views_name_the_message_that_blocks_a_queue(tmp_path) -> None
             aiohttp.ClientSession() as browser,
         ):
             assert ">Stuck<" in await page_with(browser, f"{dashboard.url}/consumers", "blocks its")
+            await page_with(browser, dashboard.url, "Consumer groups with a problem: mail.")
             url = f"{dashboard.url}/consumer?group=mail"
             assert sent.msg_id in await page_with(browser, url, "wait_for_database")
             assert MARKUP not in await text_of(browser, url)
@@ -235,8 +236,9 @@ async def test_a_step_of_a_survey_does_not_grow_with_the_groups(
             return query(*place)
 
         monkeypatch.setattr(leader.node, "query_offset", counted)
+        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
         reports = await leader.requests.consumer_watch.reports()
 
         assert [report.lag for report in reports.values()] == [1] * groups
         assert sum(steps) >= 8 * groups
-        assert max(steps) <= pacer.STEP_UNITS
+        assert max(steps) <= 50

@@ -4,10 +4,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from ledgermq.broker.health.causes import suspicions
+from ledgermq.broker.health import rules
 from ledgermq.broker.health.facts import GroupFacts, MemberFacts, Now, Obstacle, QueueFacts
+from ledgermq.broker.health.outcomes import Outcomes, Totals
+from ledgermq.broker.health.progress import Progress, with_sample
 from ledgermq.broker.health.restarts import Restarts
-from ledgermq.broker.health.state import report_of, with_sample
+from ledgermq.broker.health.stalls import StalledGroup
 from ledgermq.broker.health.track import Track
 from ledgermq.client.admin.findings import health_of
 from ledgermq.client.admin.health import combined
@@ -16,6 +18,7 @@ from ledgermq.dashboard.texts import catalogue
 from ledgermq.remoting.acl.rejections import MAX_GROUPS, PAUSE_MS, Rejections
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo, HandlerInfo, ProcessQueueInfo
 from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
+from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
@@ -36,7 +39,8 @@ def queue(queue_id=0, *, lag=10, age_s=0, **more) -> QueueFacts:
     """A queue whose head, offset 5, has stayed since the time 0."""
     stored_ms = EPOCH_MS - age_s * 1000
     values = {"head": 5, "fetched": 5 + lag, "end": 5 + lag} | more
-    return QueueFacts("T", queue_id, lag=lag, stored_ms=stored_ms, waiting_ms=stored_ms, **values)
+    values.setdefault("in_flight", lag - (values["end"] - values["fetched"]))
+    return QueueFacts("T", queue_id, stored_ms=stored_ms, waiting_ms=stored_ms, **values)
 
 
 def member(*queue_ids, name="a", language="PYTHON", handler=None, orderly=False, **state):
@@ -55,9 +59,22 @@ def facts(queues, members, obstacle=None, shared=0, rejection="") -> GroupFacts:
     return GroupFacts("b", queues, members, obstacles, places, rejection)
 
 
+def suspicions(group: GroupFacts, now: Now) -> list[rules.Suspicion]:
+    subject = StalledGroup(group, now)
+    found = filter(None, map(rules.of_stall, subject.stalls()))
+    return [*found, *rules.of_group(rules.OF_MEMBERS, subject)]
+
+
+def track_of(group: GroupFacts, max_wait_ms: int = 0) -> Track:
+    track = Track()
+    track.measured(group.queues, max_wait_ms, at(0))
+    return track
+
+
 MOVING = queue(1, head_since_ms=38_000, moved_ms=38_000)
 SILENT = MemberFacts("z", is_silent=True)
 HANGS = {"running_ms": 40_000}
+IN_TIME = HANGS | {"timeout_ms": 600_000}
 LATELY = {"last_consume_timestamp": 99_000, "last_pull_timestamp": 100_000, "language": "JAVA"}
 LONG_AGO = LATELY | {"last_consume_timestamp": 0}
 POPPER = MemberFacts("a")
@@ -88,7 +105,43 @@ CASES = {
         facts([queue()], [member(0, orderly=True, **LATELY)]),
         Kind.RETRIED_MESSAGE,
     ),
-    "the commit is late": (facts([queue()], [member(0, commit_offset=6)]), None),
+    "no commit": (facts([queue()], [member(0, commit_offset=6)]), Kind.NOT_COMMITTING),
+    "no commit, and no report": (
+        facts([queue(is_uncommitted=True)], [POPPER]),
+        Kind.NOT_COMMITTING,
+    ),
+    "no poll": (facts([queue(is_uncommitted=True)], [member(0)]), Kind.BLOCKING_MESSAGE),
+    "no read queue": (facts([queue(is_readable=False)], [member(1)]), Kind.UNREADABLE_QUEUE),
+    "within its timeout": (facts([queue()], [member(0, handler=IN_TIME)]), rules.IN_TIME),
+    "within it, after a long wait": (facts([queue(age_s=60)], [member(0, handler=IN_TIME)]), None),
+    "behind such a handler": (facts([queue(1)], [member(0, 1, handler=IN_TIME)]), None),
+    "beyond its timeout": (
+        facts([queue()], [member(0, handler=HANGS | {"timeout_ms": 30_000})]),
+        Kind.BLOCKING_MESSAGE,
+    ),
+    "it times out again and again": (
+        facts([queue()], [member(0, handler=IN_TIME | {"failures": 3})]),
+        Kind.RETRIED_MESSAGE,
+    ),
+    "a slow member without reports": (facts([queue(), MOVING], [POPPER]), None),
+    "it hangs without reports": (facts([queue()], [POPPER]), Kind.BLOCKING_MESSAGE),
+    "paused without reports": (facts([queue(fetched=5)], [POPPER]), Kind.NOT_FETCHING),
+    "Java may lack the lock": (
+        facts([queue()], [member(0, orderly=True, **LONG_AGO)]),
+        Kind.BLOCKING_MESSAGE,
+    ),
+    "ordered pops are busy": (
+        facts([queue(is_popped=True, lease_failures=0), MOVING], [POPPER]),
+        None,
+    ),
+    "pops by key have stopped": (
+        facts([queue(is_popped=True, lease_failures=0, in_flight=0, passed=10)], [POPPER]),
+        Kind.NOT_FETCHING,
+    ),
+    "an ordered pop hangs": (
+        facts([queue(is_popped=True, lease_failures=0)], [POPPER]),
+        Kind.BLOCKING_MESSAGE,
+    ),
     "paused": (facts([queue()], [member(0, cached_msg_count=0)]), Kind.NOT_FETCHING),
     "a new group starts at the end": (
         facts([queue(has_offset=False)], [member(0, cached_msg_count=0)]),
@@ -121,7 +174,7 @@ CASES = {
         Kind.BLOCKING_MESSAGE,
     ),
     "one gRPC handler hangs": (
-        facts([queue(is_popped=True, lag=1, end=99), MOVING], [member(handler=HANGS)]),
+        facts([queue(is_popped=True, lag=1, fetched=99, end=99), MOVING], [member(handler=HANGS)]),
         Kind.BLOCKING_MESSAGE,
     ),
     "a slow gRPC client has a buffer": (
@@ -137,15 +190,111 @@ CASES = {
 
 @pytest.mark.parametrize(("group", "kind"), CASES.values(), ids=CASES)
 def test_suspicions(group: GroupFacts, kind: Kind | None) -> None:
-    found = [one.cause.kind for one in suspicions(group, at(40)) if one]
+    found = [one.cause.kind for one in suspicions(group, at(40))]
     assert found == ([kind] if kind else [])
 
 
+def test_each_rule_about_stalls_decides_a_case(monkeypatch) -> None:
+    deciding, every = set(), set()
+
+    def watched(rule):
+        def condition(stall):
+            if result := rule.condition(stall):
+                deciding.add(rule)
+            return result
+
+        every.add(rule)
+        return rules.Rule(condition, rule.delay, rule.cause)
+
+    for name in ("OF_ANY_STALL", "OF_ORDERED_POPS", "OF_POPS", "OF_PULLS"):
+        monkeypatch.setattr(rules, name, [*map(watched, getattr(rules, name))])
+    for group, *_ in (*CASES.values(), *KINDS.values()):
+        suspicions(group, at(40))
+    assert [rule.condition.__code__.co_firstlineno for rule in every - deciding] == []
+
+
+def pulling(**report) -> GroupFacts:
+    return facts([queue()], [member(0, **report)])
+
+
+def popping(handler=None, protocol="gRPC", **state) -> GroupFacts:
+    popper = member(handler=handler)
+    popper.info.properties["protocol"] = protocol
+    return facts([queue(is_popped=True, **state)], [popper])
+
+
+BLOCKS, RETRIED = Kind.BLOCKING_MESSAGE, Kind.RETRIED_MESSAGE
+IN_LISTENER = {"transaction_msg_count": 1, "transaction_msg_min_offset": 5, "orderly": True}
+IN_LISTENER |= {"cached_msg_min_offset": 6, "locked": True}
+CPP_ORDERED = {"language": "CPP", "orderly": True, "cached_msg_min_offset": 6}
+# What each kind of consumer shows while the message at offset 5 is unfinished: its cause, and
+# whether the evidence must leave open if the handler hangs or fails.
+KINDS = {
+    "Consumer hangs": (pulling(handler=HANGS), BLOCKS, False),
+    "ordered Consumer fails": (pulling(handler={"failures": 3}, orderly=True), RETRIED, False),
+    "PullConsumer hangs before its commit": (pulling(commit_offset=9), Kind.NOT_COMMITTING, False),
+    "SimpleConsumer hangs": (popping(None, "", fetched=6), BLOCKS, False),
+    "ordered SimpleConsumer hangs": (popping(HANGS, "", lease_failures=0), BLOCKS, False),
+    "Celery task hangs": (popping(HANGS, ""), BLOCKS, False),
+    "Java hangs": (pulling(**LONG_AGO), BLOCKS, False),
+    "ordered Java hangs": (pulling(**LONG_AGO, **IN_LISTENER), BLOCKS, False),
+    "ordered Java fails": (pulling(**LATELY, **IN_LISTENER), RETRIED, False),
+    "Go hangs": (pulling(language="GO"), BLOCKS, False),
+    "ordered Go is in its handler": (pulling(language="GO", **IN_LISTENER), BLOCKS, True),
+    "ordered Go fails": (pulling(language="GO", orderly=True, locked=True), RETRIED, False),
+    "ordered Go has no report": (facts([queue()], [POPPER], Obstacle(lock="a")), BLOCKS, True),
+    "C++ hangs": (pulling(language="CPP"), BLOCKS, False),
+    "ordered C++ has later messages": (pulling(**CPP_ORDERED), BLOCKS, True),
+    "ordered C++ has no other": (pulling(**CPP_ORDERED, cached_msg_count=0), BLOCKS, True),
+    "gRPC push hangs": (popping(HANGS), BLOCKS, False),
+    "gRPC FIFO hangs or fails": (popping(HANGS, lease_failures=0), BLOCKS, True),
+    "gRPC by key hangs or fails": (
+        popping(HANGS, lease_failures=0, in_flight=1, passed=3, moved_ms=38_000),
+        BLOCKS,
+        True,
+    ),
+    "gRPC by key never acknowledges": (popping(lease_failures=3, in_flight=1), RETRIED, False),
+    "gRPC simple hangs": (popping(fetched=6), BLOCKS, False),
+    "gRPC simple FIFO never acknowledges": (popping(lease_failures=3), RETRIED, False),
+}
+
+
+@pytest.mark.parametrize(("group", "kind", "is_open"), KINDS.values(), ids=KINDS)
+def test_each_kind_of_consumer(group: GroupFacts, kind: Kind, is_open: bool) -> None:
+    [(cause, *_)] = suspicions(group, at(40))
+    assert (cause.kind, cause.offset, cause.clients) == (kind, 5, ["a"])
+    assert ("hangs or fails" in cause.detail) == is_open
+
+
+def test_no_message_is_named_behind_the_filter_of_an_ordered_cpp_consumer() -> None:
+    [(cause, *_)] = suspicions(pulling(**CPP_ORDERED)._replace(filtered={"T"}), at(40))
+    assert (cause.kind, cause.offset) == (BLOCKS, -1)
+
+
+def test_a_handler_that_fails_slowly_is_one_suspicion() -> None:
+    groups = [KINDS[f"ordered Go {what}"][0] for what in ("is in its handler", "fails")]
+    track = track_of(groups[0])
+    for number in range(4):
+        track.inspected.replace(suspicions(groups[number % 2], at(40)), at(40 + 5 * number))
+    assert [cause.kind for cause in track.causes()] == [RETRIED]
+
+
+@pytest.mark.parametrize(
+    ("pops", "other", "is_found"),
+    [(False, "U:*", True), (True, "U:*", False), (True, "T:paid", True), (True, "T:*", False)],
+)
+def test_members_that_pop_may_read_different_topics(pops, other, is_found) -> None:
+    members = [member(), member(name="b")]
+    for one, (topic, tags) in zip(members, (("T", "*"), other.split(":")), strict=True):
+        one.info.subscription_set = [SubscriptionData(topic=topic, sub_string=tags)]
+    assert bool(suspicions(facts([], members)._replace(pops=pops), at(40))) == is_found
+
+
 def first_report_s(group: GroupFacts, is_shared: bool = False) -> int | None:
-    track = Track({queue.place: queue for queue in group.queues})
+    track = track_of(group)
     for seconds in range(0, 200, 5):
         if track.needs_inspection(7, at(seconds), is_shared=is_shared, is_rejected=False):
-            track.inspected(filter(None, suspicions(group, at(seconds))), at(seconds))
+            track.inspected.replace(suspicions(group, at(seconds)), at(seconds))
         if track.causes():
             return seconds
     return None
@@ -159,12 +308,75 @@ def test_a_cause_must_outlast_what_a_rebalance_or_a_failover_explains() -> None:
 
 def test_a_cause_ends_when_its_queue_moves() -> None:
     group = CASES["a handler hangs"][0]
-    track = Track({("T", 0): queue()})
+    track = track_of(group)
     for seconds in (30, 45):
-        track.inspected(filter(None, suspicions(group, at(seconds))), at(seconds))
+        track.inspected.replace(suspicions(group, at(seconds)), at(seconds))
     assert track.causes()
-    track.queues = {("T", 0): queue(head=6)}
+    track.measured([queue(head=6)], 0, at(50))
     assert not track.causes()
+
+
+def test_a_wait_limit_or_a_handlers_timeout_excuses_a_queue() -> None:
+    old = facts([queue(age_s=3000)], [])
+    assert [len(track_of(old, limit_ms).late()) for limit_ms in (HOUR_MS, 60_000, 0)] == [0, 1, 1]
+    track = track_of(group := CASES["within its timeout"][0])
+    track.inspected.replace(suspicions(group, at(40)), at(40))
+    assert (track.late(), track.causes()) == ([], [])
+
+
+def test_members_are_asked_again_while_a_report_is_missing() -> None:
+    track = Track(lacks_reports=True)
+    due = [
+        track.needs_inspection(7, at(5 * n), is_shared=True, is_rejected=False) for n in range(7)
+    ]
+    assert [n for n, is_due in enumerate(due) if is_due] == [0, 3, 6]
+
+
+# By survey: the growth of first deliveries, repeated ones, retries and dead letters.
+OUTCOMES = {
+    "all are rejected": ([(4, 0, 0, 4)] * 5, False, True),
+    "one a minute is rejected": (([(1, 0, 0, 1)] + [(0, 0, 0, 0)] * 11) * 10, False, True),
+    "a few are rejected": ([(100, 0, 0, 20)] * 9, False, False),
+    "the database is down": ([(50, 0, 50, 0), (50, 50, 100, 0)], True, True),
+    "it is up again": ([(50, 0, 50, 0)] * 9 + [(50, 50, 0, 0)] * 2, True, False),
+    "it is up, and no new message comes": ([(50, 400, 450, 0), (0, 50, 0, 0)], False, False),
+    "each fails twice": ([(50, 100, 100, 0)] * 9, True, False),
+    "one fails again and again": ([(20, 0, 1, 0)] + [(0, 1, 1, 0)] * 16, True, False),
+    "the only one does": ([(1, 0, 1, 0)] + [(0, 1, 1, 0)] * 16, True, False),
+    "long ago": ([(50, 0, 0, 50)] + [(0, 0, 0, 0)] * 120, False, False),
+}
+
+
+@pytest.mark.parametrize(("growths", "has_backlog", "is_failing"), OUTCOMES.values(), ids=OUTCOMES)
+def test_outcomes(growths, has_backlog, is_failing) -> None:
+    outcomes, totals = Outcomes(), (7, 7, 7, 7)
+    for number, growth in enumerate([(0, 0, 0, 0), *growths]):
+        totals = tuple(map(sum, zip(totals, growth, strict=True)))
+        outcomes.add(Totals(0, *totals), at(5 * number))
+    assert bool(outcomes.failures(has_backlog=has_backlog)) == is_failing
+
+
+@pytest.mark.parametrize("later", [{"shape": 1}, {"shape": 0, "is_given_back": True}])
+def test_another_topic_or_unhandled_messages_are_no_failures(later) -> None:
+    outcomes = Outcomes()
+    outcomes.add(Totals(0), at(0))
+    outcomes.add(Totals(first=50, retries=50, **later), at(5))
+    assert not outcomes.failures(has_backlog=True)
+
+
+@pytest.mark.parametrize(
+    ("surveys", "is_uncommitted"),
+    [([(9, 0)], True), ([(0, 0)], False), ([(9, 5), (10, 5)], True), ([(9, 5), (10, 6)], False)],
+    ids=["never", "nothing to commit", "no longer", "commits"],
+)
+def test_missing_commits(surveys, is_uncommitted) -> None:
+    outcomes = Outcomes()
+    for delivered, committed in surveys:
+        outcomes.add(Totals(0, delivered=delivered, committed=committed), at(0))
+    assert (outcomes.is_uncommitted(at(5)), outcomes.is_uncommitted(at(15))) == (
+        False,
+        is_uncommitted,
+    )
 
 
 def test_a_healthy_group_is_inspected_only_when_its_members_change() -> None:
@@ -196,19 +408,22 @@ def test_restarts(surveys: str, step: int, more: dict, is_found: bool) -> None:
     assert bool(found) == is_found
 
 
-def after(lags, age_s=60, members=1, kept_ms=None) -> GroupReport:
+def after(lags, age_s=60, members=1, kept_ms=None, **more) -> GroupReport:
     samples = []
     for number, lag in enumerate(lags):
         now = at(5 * number)
         queues = [queue(lag=lag, age_s=age_s, moved_ms=now.ms)]
         samples = with_sample(samples, queues, now)
-    return report_of(members, queues, [], samples, lambda _topic: kept_ms, now)
+    found = Progress(now, members, lag, queues, queues, samples, lambda _topic: kept_ms, **more)
+    return found.report([one.cause for one in rules.of_group(rules.OF_PROGRESS, found)])
 
 
 @pytest.mark.parametrize(
     ("report", "state", "left_s", "kinds"),
     [
         (after([10, 5000], age_s=0), State.KEEPING_UP, 0, []),
+        (after([1], age_s=0, failures="all"), State.FAILING, 0, [Kind.FAILING_HANDLER]),
+        (after([1, 1], age_s=9, max_wait_ms=5000), State.FALLING_BEHIND, 0, [Kind.OVERDUE]),
         (after([100]), State.UNKNOWN, 0, []),
         (after([100, 90, 80]), State.CATCHING_UP, 40, []),
         (after([1, *range(900, 790, -10)], age_s=0), State.CATCHING_UP, 400, []),
@@ -231,7 +446,8 @@ def test_a_leader_without_members_counts_only_for_subscribed_topics() -> None:
         cause = Cause(kind=Kind.NO_MEMBERS, topic=topic)
         return GroupReport(state=State.WITHOUT_MEMBERS, lag=9, causes=[cause])
 
-    assert combined([here, there("Former")]) == here
+    found = combined([here, there("Former")])
+    assert (found.state, found.lag, found.causes) == (State.KEEPING_UP, 9, [])
     found = combined([here, there("T")])
     assert (found.state, found.lag, found.causes[0].kind) == (State.STUCK, 9, Kind.UNREAD_QUEUE)
 

@@ -209,6 +209,7 @@ async def test_consume_stats(bench: GroupBench) -> None:
 
 
 async def test_consume_stats_show_pulled_messages_as_in_flight(bench: GroupBench) -> None:
+    bench.queues.times["T", 0] = [100] * 5
     bench.node.commit_offset("g", "T", 0, 2)
     bench.join("T")
     for pulled, shown in ((5, 5), (1, 2)):

@@ -1,0 +1,163 @@
+"""The backlog of a consumer group: the messages that it has not finished.
+
+Health, metrics and the requests for a group's progress all take it from here. It includes popped
+messages, retries, and queues that nobody can read. It is computed from the state that the broker
+has anyway, and reads no messages.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from ledgermq.base import budget
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.popped import PoppedMessages
+from ledgermq.broker.log.node import BrokerNode
+from ledgermq.broker.log.reader import MessageReader
+from ledgermq.broker.state import topics
+from ledgermq.broker.state.clients import ClientTable
+from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
+from ledgermq.remoting.connection import Connection
+
+from .delayed_retries import DelayedRetries
+from .facts import Backlog
+
+
+class Reading(NamedTuple):
+    """A topic that a consumer group reads.
+
+    Attributes:
+        origin: for the retry topic of pops, the topic that the group pops; else `topic`.
+        readable: the number of its read queues.
+        queues: that of its read or write queues, whichever is greater.
+    """
+
+    topic: str
+    origin: str
+    readable: int
+    queues: int
+    is_popped: bool
+
+
+class Backlogs:
+    """Measures the backlogs of all consumer groups; call `prepare` before a series of measurements.
+
+    Attributes:
+        delayed: the retries that wait for their delay.
+    """
+
+    def __init__(
+        self,
+        node: BrokerNode,
+        reader: MessageReader,
+        clients: ClientTable[Connection],
+        popped: PoppedMessages,
+    ) -> None:
+        self._node = node
+        self._metadata = node.metadata
+        self._reader = reader
+        self._clients = clients
+        self._popped = popped
+        self.delayed = DelayedRetries(node, reader)
+        # By consumer group: the topics that keep their unread messages for it.
+        self._kept: dict[str, list[str]] = {}
+        self._topic_version: int | None = None
+
+    async def prepare(self) -> None:
+        """Wait some seconds for a new leader's popped messages, and read the changed topics."""
+        if self._node.ready:
+            with suppress(PeerError):
+                await self._popped.ready()
+        if (version := self._metadata.topic_version) != self._topic_version:
+            kept: dict[str, list[str]] = {}
+            for topic in list(self._metadata.topics.values()):
+                if group := topic.attributes.get(KEEP_UNREAD_FOR):
+                    kept.setdefault(group, []).append(topic.topic_name)
+                await budget.pause()
+            self._kept, self._topic_version = kept, version
+
+    def groups(self) -> list[str]:
+        """Return the consumer groups that may have a backlog."""
+        return list({**self._metadata.groups, **self._metadata.offsets, **self._kept})
+
+    def subscribed(self, group: str) -> dict[str, None]:
+        """Return the topics that a group's connected members subscribe."""
+        members = self._clients.consumer_group(group)
+        names = dict.fromkeys(members.subscriptions if members else ())
+        # Members with different topics replace each other's subscriptions.
+        for own in dict.fromkeys(m.topics for m in members.members.values()) if members else ():
+            names.update(dict.fromkeys(own))
+        return names
+
+    def filtered(self, group: str) -> frozenset[str]:
+        """Return the topics of which a group's connected members want only some messages."""
+        members = self._clients.consumer_group(group)
+        subscriptions = members.subscriptions.values() if members else ()
+        return frozenset(s.topic for s in subscriptions if s.sub_string not in ("", "*"))
+
+    def readings(self, group: str) -> Iterator[Reading]:
+        """Yield the topics of a group, each with the retry topic of its pops.
+
+        They are those that its members subscribe. Without such members, they are those in which it
+        has offsets or retries, or that keep their messages for it.
+        """
+        is_shared = self._clients.message_model(group) != "BROADCASTING"
+        names = (is_shared and self.subscribed(group)) or self._left_topics(group)
+        retries = {topics.pop_retry_topic(group, n): n for n in names if not topics.is_retry(n)}
+        for name in names | retries:
+            if reading := self.reading(group, name, retries.get(name)):
+                yield reading
+
+    def _left_topics(self, group: str) -> dict[str, None]:
+        node, retry = self._node, topics.retry_topic(group)
+        names = [
+            name
+            for name in node.topics_with_offsets(group)
+            if min(node.query_offsets(group, name), default=0) < topics.LOG_POSITION_ID
+        ]
+        if names and (self._reader.max_offset(retry, 0) or self.delayed.count(retry)):
+            names.append(retry)
+        return dict.fromkeys([*names, *self._kept.get(group, ())])
+
+    def reading(self, group: str, name: str, origin: str | None = None) -> Reading | None:
+        """Return how a group reads a topic; None: there is no such topic. See `Reading.origin`."""
+        if (topic := self._metadata.topics.get(name)) is None:
+            return None
+        members = self._clients.consumer_group(group)
+        pops = members is not None and members.consume_type == "CONSUME_POP"
+        is_popped = (
+            origin is not None
+            or (pops and name != topics.retry_topic(group))
+            or bool(self._metadata.offset(group, name, topics.REQUEST_MODE_ID))
+        )
+        queues = max(topic.read_queue_nums, topic.write_queue_nums)
+        return Reading(name, origin or name, topic.read_queue_nums, queues, is_popped)
+
+    async def of_topic(self, group: str, reading: Reading) -> list[Backlog]:
+        """Return the backlog of each queue of a topic, including the empty ones."""
+        found = []
+        for queue_id in range(reading.queues):
+            found.append(self._of_queue(GroupQueue(group, reading.topic, queue_id), reading))
+            await budget.pause()
+        if found and reading.topic == topics.retry_topic(group):
+            found[0].delayed = self.delayed.count(reading.topic)
+        return found
+
+    def _of_queue(self, queue: GroupQueue, reading: Reading) -> Backlog:
+        _, topic, queue_id = queue
+        offset, end = self._node.query_offset(*queue), self._reader.max_offset(topic, queue_id)
+        found = Backlog(topic, queue_id, end, end, end, 0, is_popped=reading.is_popped)
+        found.has_offset, found.is_readable = offset is not None, queue_id < reading.readable
+        if (offset or 0) < end:
+            first = self._reader.known_first_offset(topic, queue_id)
+            found.head = found.fetched = min(max(offset or 0, first), end)
+        if popped := self._popped.unfinished(queue):
+            found.fetched = min(max(found.head, popped.following), end)
+            found.head, found.in_flight = min(found.head, popped.first), popped.number
+            found.is_popped, found.lease_failures = True, popped.failures
+            found.passed = popped.passed
+        elif found.head < end and not reading.is_popped:
+            found.fetched = min(max(found.head, self._clients.pull_offset(*queue)), end)
+            found.in_flight = found.fetched - found.head
+        return found

@@ -1,0 +1,149 @@
+"""How a consumer group gets on, as the surveys show it without asking its members. No I/O."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from ledgermq.base.errors import short_name
+from ledgermq.remoting.bodies.health import Cause, GroupReport, Kind, State
+from ledgermq.remoting.shares import merged
+
+from .facts import STUCK, Now, QueueFacts
+
+# A time on the monotonic clock, and the group's lag then.
+Sample = tuple[int, int]
+
+# The trend of the lag spans this many rounds. While a group keeps up it spans two, so that the
+# peak of a burst is the start of its trend.
+_TREND: Final = 12
+# Retention is reported during the last 1/4 of a message's time.
+_LAST_PART: Final = 4
+MAX_CAUSES: Final = 10
+_MAX_CLIENTS: Final = 10
+
+
+def is_behind(queues: Sequence[QueueFacts], now: Now) -> bool:
+    """Whether a message has waited for the group for long.
+
+    A shorter wait is normal: behind a filter the offset moves only when a held pull ends.
+    """
+    return any(now.age_ms(queue.waiting_ms) >= STUCK * now.round_ms for queue in queues)
+
+
+def with_sample(samples: Sequence[Sample], queues: Sequence[QueueFacts], now: Now) -> list[Sample]:
+    """Return the trend of the lag, up to now."""
+    earlier = samples[-_TREND:] if is_behind(queues, now) else samples[-1:]
+    return [*earlier, (now.ms, sum(queue.lag for queue in queues))] if queues else []
+
+
+class Progress(NamedTuple):
+    """One survey of a group. The methods that yield causes are conditions of `rules.py`.
+
+    Attributes:
+        members: their number.
+        lag: the number of unfinished messages.
+        queues: those in which a message is unfinished.
+        late: those of them that neither the group's wait limit nor a handler's timeout excuses.
+        samples: their trend; see `with_sample`.
+        kept_ms: returns how long a topic's unread messages are kept; None: for ever.
+        max_wait_ms: the group's wait limit; 0: it has none.
+        is_blocked: an inspection has found why a queue does not move.
+        failures: see `Outcomes.failures`.
+        retried: a message that has failed many times, and waits for its next delivery.
+        crashes: see `Restarts.causes`.
+    """
+
+    now: Now
+    members: int
+    lag: int
+    queues: Sequence[QueueFacts]
+    late: Sequence[QueueFacts]
+    samples: Sequence[Sample]
+    kept_ms: Callable[[str], int | None]
+    max_wait_ms: int = 0
+    is_blocked: bool = False
+    failures: str = ""
+    retried: Cause | None = None
+    crashes: Sequence[Cause] = ()
+
+    def most_deliveries_fail(self) -> Iterator[Cause]:
+        """Yield a cause if most recent deliveries end in a retry or a dead letter."""
+        if self.failures:
+            yield Cause(detail=self.failures)
+
+    def a_retry_has_failed_often(self) -> Iterator[Cause]:
+        """Yield a cause for one such message."""
+        if self.retried is not None:
+            yield self.retried
+
+    def members_leave_a_stalled_queue(self) -> Iterator[Cause]:
+        """Yield a cause for each queue that outlasts its members, if no other cause is known."""
+        if not self.is_blocked:
+            yield from self.crashes
+
+    def the_lag_grows(self) -> Iterator[Cause]:
+        """Yield a cause if the group works, and its lag has grown throughout the trend."""
+        if self._is_working and len(self.samples) > _TREND:
+            (first_ms, first), (last_ms, last) = self.samples[0], self.samples[-1]
+            if last > first and any(queue.moves(self.now) for queue in self.late):
+                seconds = (last_ms - first_ms) // 1000
+                yield Cause(detail=f"the lag grew from {first} to {last} in {seconds} s")
+
+    def a_message_exceeds_the_wait_limit(self) -> Iterator[Cause]:
+        """Yield a cause for each queue whose head is older than the limit, the oldest first."""
+        for queue in sorted(self.queues, key=lambda q: q.stored_ms) if self.max_wait_ms else ():
+            if self.now.age_ms(queue.stored_ms) > self.max_wait_ms:
+                detail = f"the limit is {self.max_wait_ms // 1000} s"
+                yield _at(queue, queue.head, detail=detail)
+
+    def an_unread_message_expires_soon(self) -> Iterator[Cause]:
+        """Yield a cause for each queue that the group will not finish in time, by time left."""
+        found, needed_ms = [], self._left_ms()
+        for queue in self.queues:
+            age_ms = self.now.age_ms(queue.waiting_ms)
+            time_ms = self.kept_ms(queue.topic) if age_ms >= STUCK * self.now.round_ms else None
+            if time_ms is not None and time_ms - age_ms <= time_ms // _LAST_PART:
+                offset = queue.fetched if queue.is_unordered_pop else queue.head
+                found.append(_at(queue, offset, left_ms=max(time_ms - age_ms, 0)))
+        found.sort(key=lambda cause: cause.left_ms)
+        return (cause for cause in found if not 0 < needed_ms < cause.left_ms)
+
+    @property
+    def _is_working(self) -> bool:
+        return bool(self.members) and not (self.is_blocked or self.crashes)
+
+    def _left_ms(self) -> int:
+        """Return when a group that catches up will have no lag; else 0."""
+        if not (self._is_working and self.samples and is_behind(self.late, self.now)):
+            return 0
+        (first_ms, first), (last_ms, last) = self.samples[0], self.samples[-1]
+        return max(last * (last_ms - first_ms) // (first - last), 1) if last < first else 0
+
+    def _state(self, causes: Sequence[Cause]) -> State:
+        kinds = {cause.kind for cause in causes}
+        if not self.members and Kind.CRASH_LOOP not in kinds:
+            return State.WITHOUT_MEMBERS
+        if any(cause.blocks for cause in causes):
+            return State.STUCK
+        if Kind.FAILING_HANDLER in kinds:
+            return State.FAILING
+        if not (is_behind(self.late, self.now) or Kind.OVERDUE in kinds):
+            return State.KEEPING_UP
+        if len(self.samples) <= 1:
+            return State.UNKNOWN
+        return State.CATCHING_UP if self._left_ms() else State.FALLING_BEHIND
+
+    def report(self, causes: Sequence[Cause]) -> GroupReport:
+        """Return the group's state, with its confirmed causes."""
+        report = GroupReport(state=self._state(causes), members=self.members, lag=self.lag)
+        report.lag_ms = max((self.now.age_ms(q.stored_ms) for q in self.queues), default=0)
+        report.left_ms = self._left_ms() if report.state == State.CATCHING_UP else 0
+        report.max_wait_ms = self.max_wait_ms
+        report.causes = merged(causes)[:MAX_CAUSES] if causes else []
+        for cause in report.causes:
+            cause.clients = list(map(short_name, cause.clients[:_MAX_CLIENTS]))
+        return report
+
+
+def _at(queue: QueueFacts, offset: int, *, detail: str = "", left_ms: int = 0) -> Cause:
+    ids = [queue.queue_id]
+    return Cause(topic=queue.topic, queue_ids=ids, offset=offset, detail=detail, left_ms=left_ms)

@@ -1,0 +1,160 @@
+"""Groups that look busy and finish nothing have a finding; those that may wait have none."""
+
+import asyncio
+import logging
+
+import pytest
+
+from ledgermq import PullConsumer, Reject, SimpleConsumer
+from tests.integration.admin.conftest import mqadmin
+from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
+from tests.integration.broker.health.test_watch import finding, wait_for_database
+from tests.support import until
+from tests.support.brokers import CLUSTER
+
+# ruff: noqa: F811 (the fixture)
+
+
+async def surveys(site: Site, count: int) -> None:
+    watch = (await site.brokers.leader()).requests.consumer_watch
+    end = watch._surveys + count
+    await until(lambda: watch._surveys >= end, what=f"{count} surveys")
+
+
+async def has_state(site: Site, group: str, state: str) -> None:
+    async def is_reached() -> bool:
+        return (await site.admin.health(group)).state == state
+
+    await until(is_reached, what=f"the state {state} of {group}")
+
+
+def database_is_down(_message) -> None:
+    raise ConnectionRefusedError
+
+
+async def never_acknowledges(site: Site, group: str) -> None:
+    consumer = await site.popping(group)
+
+    async def run() -> None:
+        while True:
+            await consumer.receive(invisible=0.1)
+
+    site.stack.callback(asyncio.create_task(run()).cancel)
+
+
+FAULTS = [
+    pytest.param(lambda site, group: site.run(group, lambda _: Reject("no")), id="rejects"),
+    pytest.param(
+        lambda site, group: site.run(group, database_is_down, retry_delay=0.05),
+        id="fails",
+        marks=pytest.mark.thorough,
+    ),
+    pytest.param(never_acknowledges, id="never acknowledges", marks=pytest.mark.thorough),
+]
+
+
+@pytest.mark.parametrize("start", FAULTS)
+async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> None:
+    caplog.set_level(logging.CRITICAL, "ledgermq.client")
+    await start(site, "stock")
+    await has_state(site, "stock", "keeping_up")
+    await site.producer.send_many("Orders", ["x"] * 12)
+    assert (
+        "deliveries have failed" in (await finding(site.admin, "stock", "failing_handler")).detail
+    )
+    await has_state(site, "stock", "failing")
+    done = await mqadmin("doctor", "-n", site.where)
+    assert (done.code, "the group stock fails for most messages" in done.out) == (1, True)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("tags", ["*", "paid"])
+async def test_a_program_that_never_commits(site: Site, tags: str) -> None:
+    async with PullConsumer("audit", {"Orders": tags}, site.where, start="earliest") as consumer:
+        await site.producer.send("Orders", "x", tag="paid")
+        await until(consumer.poll)
+        await finding(site.admin, "audit", "not_committing")
+        await site.all_show("audit", 1)
+        await consumer.commit()
+        await has_state(site, "audit", "keeping_up")
+
+
+@pytest.mark.thorough
+async def test_messages_that_a_filter_skips_need_no_commit(site: Site) -> None:
+    await site.producer.send("Orders", "x", tag="rare")
+    await site.producer.send("Orders", "x")
+    async with PullConsumer("audit", {"Orders": "rare"}, site.where, start="earliest") as consumer:
+        await until(consumer.poll)
+        await consumer.commit()
+        await has_state(site, "audit", "keeping_up")
+        await surveys(site, 20)
+        assert (await site.admin.health("audit")).findings == ()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    "how",
+    [{}, {"kind": SimpleConsumer}, {"kind": SimpleConsumer, "ordered": True}],
+    ids=["Consumer", "SimpleConsumer", "by key"],
+)
+async def test_a_handler_within_its_own_timeout_is_not_stuck(site: Site, how) -> None:
+    await site.run("video", wait_for_database, handler_timeout=600, **how)
+    await site.run("mail", wait_for_database, **how)
+    await site.producer.send("Orders", "film")
+    await finding(site.admin, "mail", "blocking_message")
+    await surveys(site, 5)
+    health = await site.admin.health("video")
+    assert (health.state != "stuck", health.lag, health.findings) == (True, 1, ())
+
+
+@pytest.mark.thorough
+async def test_write_queues_beyond_the_read_queues(site: Site) -> None:
+    await site.brokers.create_topic("Wide", 2)
+    await site.producer.send("Wide", "x", queue=max(await site.admin.offsets("Wide")))
+    narrow = f"updateTopic -n {site.where} -c {CLUSTER} -t Wide -r 1 -w 2"
+    assert (await mqadmin(*narrow.split())).code == 0
+    await site.admin.create_group("stock")
+    await (await site.brokers.leader()).node.put_offsets({("stock", "Wide", 0): 0})
+    found = await finding(site.admin, "stock", "unreadable_queue")
+    assert [(queue.topic, queue.queue_id) for queue in found.queues] == [("Wide", 1)]
+    await site.all_show("stock", 1)
+
+
+@pytest.mark.thorough
+async def test_a_topic_that_keeps_its_messages_for_a_group_that_never_ran(site: Site) -> None:
+    await site.admin.create_group("typo")
+    await site.admin.create_topic("typo", queues=1, attributes={"keep.unread.for": "typo"})
+    await site.producer.send("typo", "x")
+    await finding(site.admin, "typo", "no_members")
+    await site.all_show("typo", 1)
+
+
+@pytest.mark.thorough
+async def test_a_wait_limit_and_muting(site: Site) -> None:
+    async def change(attributes: str):
+        update = f"updateSubGroup -n {site.where} -c {CLUSTER} -g nightly --attributes {attributes}"
+        return await mqadmin(*update.split())
+
+    assert (await change("+health.max.wait=26h")).code == 0
+    await site.admin.reset("nightly", "Orders", "earliest")
+    await site.producer.send("Orders", "x")
+    await surveys(site, 20)
+    done = await mqadmin("doctor", "-n", site.where)
+    assert (done.code, "1 unfinished messages, within its wait limit" in done.out) == (0, True)
+    assert (await site.admin.health("nightly")).max_wait == 26 * 3600
+
+    await change("+health.max.wait=1s")
+    await finding(site.admin, "nightly", "overdue")
+    await finding(site.admin, "nightly", "no_members")
+
+    await change("+health.muted=true")
+    await has_state(site, "nightly", "muted")
+    done = await mqadmin("doctor", "-n", site.where)
+    assert (done.code, "nightly is muted" in done.out) == (0, True)
+
+    for wrong, advice in (
+        ("max.wait=26", "such as 26h"),
+        ("max.wait=0s", "above 0"),
+        ("muted=1", "true"),
+    ):
+        assert advice in (await change(f"+health.{wrong}")).err
