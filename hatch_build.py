@@ -87,13 +87,11 @@ def _compile(package: Path, temporary: Path) -> None:
     from setuptools import Extension  # noqa: PLC0415
     from setuptools.dist import Distribution  # noqa: PLC0415
 
-    # -O2 compiles faster than Python's default, -O3. A level in CFLAGS takes precedence.
-    flags = ["-g0"] if "-O" in os.environ.get("CFLAGS", "") else ["-g0", "-O2"]
     # The largest first, so that no core waits for it at the end.
     sources = sorted(package.glob("*.pyx"), key=lambda path: -path.stat().st_size)
     modules = [
         Extension(
-            f"ledgermq.compiled.{p.stem}", [str(p)], libraries=["z"], extra_compile_args=flags
+            f"ledgermq.compiled.{p.stem}", [str(p)], libraries=["z"], extra_compile_args=_flags(p)
         )
         for p in sources
     ]
@@ -110,6 +108,15 @@ def _compile(package: Path, temporary: Path) -> None:
     command.parallel = True
     command.ensure_finalized()
     command.run()
+
+
+def _flags(source: Path) -> list[str]:
+    """Return the compiler's options for a module; a level in CFLAGS takes precedence."""
+    if "-O" in os.environ.get("CFLAGS", ""):
+        return ["-g0"]
+    # A module with a .pxd has the loops over bytes that the others call. Those others take
+    # less than 5 % of a broker's CPU time, and -O1 compiles them in half the time.
+    return ["-g0", "-O2" if source.with_suffix(".pxd").exists() else "-O1"]
 
 
 class CustomBuildHook(BuildHookInterface[Any]):

@@ -190,6 +190,23 @@ foreign_package() {
         ! -name 'pip-*' ! -name 'setuptools-*' 2>/dev/null | head -n 1
 }
 
+# Prints the wheel of pip that Python includes, or that the system provides in its place.
+BUNDLED_PIP='
+import ensurepip, pathlib, sysconfig
+for folder in sysconfig.get_config_var("WHEEL_PKG_DIR"), ensurepip.__path__[0] + "/_bundled":
+    if folder and (wheels := sorted(pathlib.Path(folder).glob("pip-*.whl"))):
+        print(wheels[-1])
+        break
+'
+
+# add_pip: ensurepip needs three times as long, because it compiles all of pip and of setuptools.
+add_pip() {
+    pip_wheel=$("$python" -I -c "$BUNDLED_PIP")
+    PIP_CONFIG_FILE=/dev/null "$python" -I "$pip_wheel/pip" --isolated install --quiet --no-index \
+        --no-compile --disable-pip-version-check "$pip_wheel" 2>/dev/null ||
+        "$python" -I -m ensurepip --default-pip >/dev/null
+}
+
 # make_venv: creates the environment. This removes everything in the folder, so the folder must be
 # empty or an environment that ledgermq created.
 make_venv() {
@@ -203,7 +220,7 @@ make_venv() {
     fi
     find_python || fail_no_python
     warn "Creating the virtual environment $venv with $base_python ..."
-    "$base_python" -I -m venv --clear "$venv" || fail "$EXIT_NO_PYTHON" \
+    { "$base_python" -I -m venv --clear --without-pip "$venv" && add_pip; } || fail "$EXIT_NO_PYTHON" \
         "Could not create $venv: see above. If the folder is not writable, set LEDGERMQ_VENV."
 }
 
@@ -219,7 +236,7 @@ print(*project["dependencies"], *project["optional-dependencies"].get(sys.argv[1
 pip_install() (
     cd "$root" || exit 1
     # The user's settings for installations outside a virtual environment must not apply here.
-    unset PIP_TARGET PIP_PREFIX PIP_ROOT PYTHONHOME
+    unset PIP_TARGET PIP_PREFIX PIP_ROOT PYTHONHOME PYTHONDONTWRITEBYTECODE
     # Hatchling's switch that disables hatch_build.py.
     if [ "$2" = pure ]; then export HATCH_BUILD_NO_HOOKS=true; fi
     export PIP_USER=0 PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
@@ -228,14 +245,12 @@ pip_install() (
     rm -rf "$venv/wheel" && mkdir "$venv/wheel" || exit
     pinned=$(constraints_of "$1")
     if [ -n "$pinned" ]; then
-        bytecode=--no-compile
         # An older pip works too, but needs twice as long to find so many packages in the index.
         "$python" -m pip install --compile 'pip>=25.1' || :
-        "$python" -m pip install "$bytecode" --no-deps --requirement "$pinned" &
+        "$python" -m pip install --no-compile --no-deps --requirement "$pinned" &
     else
-        bytecode=--compile
         "$python" -I -c "$DEPENDENCIES" "$1" >"$venv/wheel/dependencies.txt" || exit
-        "$python" -m pip install "$bytecode" --requirement "$venv/wheel/dependencies.txt" &
+        "$python" -m pip install --compile --requirement "$venv/wheel/dependencies.txt" &
     fi
     others_pid=$!
     trap 'kill "$others_pid" 2>/dev/null; rm -rf "$venv/wheel"' EXIT
@@ -244,7 +259,9 @@ pip_install() (
     "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || exit
     wait "$others_pid" || exit
     others_pid=
-    "$python" -m pip install "$bytecode" --no-deps --force-reinstall "$venv"/wheel/*.whl
+    "$python" -m pip install --no-compile --no-deps --force-reinstall "$venv"/wheel/*.whl || exit
+    # On all cores; pip would use one.
+    [ -n "$pinned" ] || "$python" -I -m compileall -q -j 0 "$venv"/lib/*/site-packages/ledgermq || :
 )
 
 has_compiled_functions() {

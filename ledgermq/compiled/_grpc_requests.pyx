@@ -59,7 +59,7 @@ cdef bint _read(const Field *outer, const char *kinds, int count, Field *fields)
         p = read_field(p, end, &field)
         if p == NULL or field.number >= <uint32_t>count or kinds[field.number] == c'-':
             return False
-        if field.kind != (VARINT if kinds[field.number] == c'n' else LENGTH):
+        if field.kind != <uint32_t>(VARINT if kinds[field.number] == c'n' else LENGTH):
             return False
         if seen >> field.number & 1 and kinds[field.number] != c'r':
             return False
