@@ -67,10 +67,11 @@ async def publish(producer: Producer, order: str, event: str) -> None:
     sys.exit(f"Cannot send {event}.")
 
 
-async def refund(till: TransactionProducer, event: str) -> None:
+async def refund(till: TransactionProducer, number: int) -> None:
     """Grant a refund in a transaction; decline it if the transaction cannot begin."""
+    event = f"refund-{number}"
     with suppress(ClientError):
-        async with till.begin("Refunds", event, key=event):
+        async with till.begin("Refunds", event, key=f"customer-{number % 10}"):
             record(event)
 
 
@@ -92,7 +93,7 @@ async def load() -> None:
     async with Producer("shop") as producer, till, asyncio.TaskGroup() as tasks:
         selling = tasks.create_task(sell(producer))
         while not selling.done():
-            tasks.create_task(refund(till, f"refund-{next(numbers)}"))
+            tasks.create_task(refund(till, next(numbers)))
             await asyncio.sleep(0.25)
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from ledgermq.local.chaos.situations import BUGS
 from tests.support.cluster import ROOT
 
 from .shop import make_shop, report, run, toxiproxy
@@ -44,6 +45,7 @@ def test_the_bug_is_found(tmp_path: Path, bug: str, seed: int) -> None:
     assert SYMPTOMS[bug] in failure["output"][0]
     assert failure["at_s"] is not None
     assert failure["faults"]
+    assert BUGS[list(SYMPTOMS).index(bug)].name in failure["likely_bugs"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -51,5 +53,6 @@ def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
     code, found = run_service(tmp_path, "", seed)
     program = found["program"]
     assert (code, program["verdict"], program["warnings"]) == (0, "passed", [])
+    assert [each["state"] for each in program["situations"]] == ["tested"] * len(BUGS)
     assert program["commands"]["check"]["printed"][-1]["text"].endswith(" 0 wrong")
     assert [topic["sent_twice"] for topic in program["audit"]["topics"].values()] == [0, 0]

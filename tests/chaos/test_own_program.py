@@ -155,6 +155,15 @@ def test_the_repeat_of_a_stored_send_that_failed_is_once(shop: Path, has_toxipro
     assert topic["messages"] == 300 + topic["duplicates"]
 
 
+def test_the_repeat_after_a_short_timeout_is_once(shop: Path) -> None:
+    (shop / "orders.py").write_text(ORDERS.replace('{number}")\n', '{number}", timeout=0.3)\n'))
+    only = "--only 'lose responses' --faults 1 --expect once"
+    done = run(shop, f"ledgermq chaos {only} -- python orders.py")
+    assert done.returncode == 0, done.stderr
+    assert audit(shop)["topics"]["Orders"]["after_failed_send"] > 1
+    assert "download it from" in done.stderr
+
+
 def test_the_time_limit_fails_a_program_without_a_check(shop: Path) -> None:
     done = run(shop, f"{CALM} --time-limit 1 -- sleep 600")
     assert done.returncode == 1

@@ -67,6 +67,15 @@ def test_a_worker_that_cannot_start_ends_the_run(shop: Path) -> None:
     assert "none.py" in report(shop)["program"]["failure"]["output"][0]
 
 
+def test_the_setup_runs_first_and_its_failure_ends_the_run(shop: Path) -> None:
+    setup = "--setup 'test -n \"$NAMESRV_ADDR\" && echo no database; exit 3'"
+    done = run(shop, f"ledgermq chaos {setup} --worker 'touch started' -- touch started")
+    assert done.returncode == 1, done.stderr
+    assert report(shop)["violations"] == ["the setup ended with exit code 3"]
+    assert report(shop)["program"]["failure"]["output"] == ["no database"]
+    assert not (shop / "started").exists()
+
+
 def test_a_check_has_the_time_limit(shop: Path) -> None:
     done = run(shop, f"{CALM} --time-limit 3 --check 'sleep 600' -- true")
     assert done.returncode == 1, done.stderr

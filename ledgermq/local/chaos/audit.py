@@ -19,6 +19,7 @@ from .backlog import filter_of
 from .duplicates import Duplicates
 from .figures import MS
 from .record import Audit, GroupAudit, Place, Span, TopicAudit, clock_shift_ns
+from .traces import FailedSends, Transactions
 from .traffic import Traffic, Unanswered, is_own_topic
 from .watch import MAX_GROUPS, Progress, Watch, witness_of
 
@@ -28,6 +29,8 @@ PATIENCE_S = 60
 _TIMEOUT_S = 10.0
 # Resolution of `Audit.active_ns`.
 _ACTIVE_MS = 100
+# Keys of a topic that are kept to see whether one repeats.
+_MAX_KEYS = 10_000
 
 
 def read_audit(
@@ -81,6 +84,8 @@ class _Reading:
         self._popped_until = Counter[GroupQueue]()
         self._shift_ns = clock_shift_ns()
         self._active_ms: set[int] = set()
+        self._failed_sends = FailedSends(self._shift_ns)
+        self._transactions = Transactions(self._shift_ns)
 
     def backlog(self) -> Audit:
         found = self._found
@@ -114,12 +119,20 @@ class _Reading:
                 )
         busy_ns = [at_ns for each in self._watch.groups.values() for at_ns in each.busy_ns]
         found.active_ns = sorted([*busy_ns, *map(self._run_time, self._active_ms)])
+        found.transactional = self._transactions.topics
+        traced = [*self._failed_sends.occurrences(unconfirmed), *self._transactions.occurrences()]
+        if found.incomplete:  # an unread message looks like one that was never stored
+            traced = [each._replace(doubt=f"the audit {found.incomplete[0]}") for each in traced]
+        found.occurrences = [*self._watch.occurrences, *traced]
         return found
 
     def _run_time(self, wall_ms: int) -> int:
         return wall_ms * MS + self._shift_ns
 
-    def _note_active(self, message: MessageExt) -> None:
+    def _note_sent(self, message: MessageExt) -> None:
+        """Note a message of the program that consumers get now or later."""
+        self._failed_sends.add(message)
+        self._transactions.add_delivered(message)
         self._active_ms.add(message.store_timestamp_ms // _ACTIVE_MS * _ACTIVE_MS)
 
     def _ends(self, topic: str) -> dict[MessageQueue, int]:
@@ -149,13 +162,19 @@ class _Reading:
         found.injected = sum(place.topic == name for place in self._watch.copies)
         duplicates = Duplicates(unconfirmed, self._shift_ns)
         times_ms = array("q")
+        keys: set[str | None] = set()
         for message in self._read(ends):
             if Place(name, message.queue_id, message.queue_offset) in self._watch.copies:
                 continue
             times_ms.append(message.store_timestamp_ms)
-            self._note_active(message)
+            self._note_sent(message)
             duplicates.add(message)
+            key = message.properties.get(PropertyName.SHARDING_KEY)
+            if key is None or len(keys) < _MAX_KEYS:
+                keys.add(key)
         duplicates.count_into(found)
+        distinct = min(found.messages - found.duplicates, _MAX_KEYS)
+        found.is_keyed = None not in keys and len(keys) < distinct
         if len(times_ms) > 1:
             ordered = sorted(times_ms)
             longest = max(pairwise(ordered), key=lambda pair: pair[1] - pair[0])
@@ -207,15 +226,15 @@ class _Reading:
         return sum((queue.topic, queue.queue_id, offset) not in copies for offset in offsets)
 
     def _open_transactions(self) -> int:
-        """A half message that is stored again for a check keeps the offset of its first copy."""
-        newest: dict[int, int] = {}
         for half in self._read(self._ends(names.HALF_TOPIC)):
-            first = half.properties.get(PropertyName.TRAN_PREPARED_QUEUE_OFFSET, half.queue_offset)
-            newest[int(first)] = half.queue_offset
-        still_open = set(newest.values())
+            self._transactions.add_half(half)
+            self._failed_sends.add(half)
         for marker in self._read(self._ends(names.OP_HALF_TOPIC)):
-            still_open.difference_update(map(int, marker.body.split(b",")))
-        return len(still_open) + sum(self._ends(names.CHECK_MAX_TIME_TOPIC).values())
+            self._transactions.add_marker(marker)
+        abandoned = self._ends(names.CHECK_MAX_TIME_TOPIC)
+        for half in self._read(abandoned):
+            self._transactions.add_delivered(half)  # it has an end marker, but no rollback
+        return self._transactions.open + sum(abandoned.values())
 
     def _waiting(self) -> Counter[str]:
         """Count the delayed messages and retries that are not due, by their real topic."""
@@ -225,7 +244,7 @@ class _Reading:
             ends, starts = {q.queue: q.end for q in lags}, {q.queue: q.committed for q in lags}
             for message in self._read(ends, starts):
                 found[message.properties[PropertyName.REAL_TOPIC]] += 1
-                self._note_active(message)
+                self._note_sent(message)
         return found
 
     def _unacknowledged(self) -> Counter[str]:

@@ -71,7 +71,7 @@ class Child:
 
     @classmethod
     def in_shell(cls, record: CommandRecord, env: Mapping[str, str]) -> Self:
-        """Start the command line of a worker or of the check."""
+        """Start the command line of an option, such as `--worker`."""
         return cls(["/bin/sh", "-c", record.command], env, record.printed, f"{record.name}: ")
 
     def __enter__(self) -> Self:
@@ -91,7 +91,7 @@ class Child:
 
     def terminate(self) -> bool:
         """Send SIGTERM, and SIGKILL after GRACE_S; return whether SIGTERM was enough."""
-        self._send(signal.SIGTERM)
+        self.send_signal(signal.SIGTERM)
         try:
             return self.wait(GRACE_S)
         finally:
@@ -101,7 +101,7 @@ class Child:
         """Send SIGKILL, and read the rest of the output; a second call does nothing."""
         if self._printed is None:
             return
-        self._send(signal.SIGKILL)
+        self.send_signal(signal.SIGKILL)
         self.wait(_KILL_S)
         if self._keeper:
             self._keeper.kill()
@@ -111,7 +111,8 @@ class Child:
         # What a remaining process prints later is not part of the run.
         self._printed = None
 
-    def _send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to its process group; without one, to its process."""
         if self._keeper is None:
             self._process.send_signal(number)
             return

@@ -17,10 +17,19 @@ from ledgermq.local.typed import program as typed
 from . import faults_network, verdict
 from .faults import KINDS
 from .figures import many
-from .findings import CONSUMED, ONCE, hits, summary
+from .findings import CONSUMED, ONCE, TESTED, hits, summary
 from .plan import SERVICE_TIME_LIMIT_S, Plan
-from .record import FOR_PROGRAMS, FOR_SERVICES, INTERRUPTED, OF_WORKERS, ProgramRecord, RunRecord
+from .record import (
+    FOR_PROGRAMS,
+    FOR_SERVICES,
+    INTERRUPTED,
+    LOSE_RESPONSES,
+    OF_WORKERS,
+    ProgramRecord,
+    RunRecord,
+)
 from .shrink import MAX_RUNS, Kinds, fails_alike, shrink
+from .situations import coverage
 from .toxiproxy_program import SERVER, find_toxiproxy
 
 # Imported because it adds its faults to the catalogue.
@@ -28,6 +37,7 @@ CATALOGUE = (faults_network,)
 # The group has three brokers.
 _OF_CLUSTER = tuple(kind.name for kind in KINDS.values() if kind.least_nodes <= 3)
 _POSSIBLE = [*FOR_PROGRAMS, *FOR_SERVICES, *_OF_CLUSTER]
+_MAX_SEEDS = 100
 
 
 def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None) -> int:
@@ -38,6 +48,11 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 
 
 @click.command(context_settings={"allow_interspersed_args": False})
+@click.option(
+    "--setup", metavar="COMMAND",
+    help="A shell command that prepares each run, such as its topics or its database. It runs when"
+    " the cluster is up, before the workers, and must exit with 0.",
+)  # fmt: skip
 @click.option(
     "--worker", "workers", multiple=True, metavar="COMMAND",
     help="A shell command that runs until it is stopped; may be repeated. It starts before the"
@@ -50,9 +65,9 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 )  # fmt: skip
 @click.option(
     "--time-limit", type=click.IntRange(1), metavar="SECONDS",
-    help="End the program after this time, which fails a run without --check. The backlog and the"
-    f" check each get the same time. By default {SERVICE_TIME_LIMIT_S} with --worker or --check,"
-    " else no limit.",
+    help="End the program after this time, which fails a run without --check. The set-up, the"
+    f" backlog and the check each get the same time. By default {SERVICE_TIME_LIMIT_S} with"
+    " --worker or --check, else no limit.",
 )  # fmt: skip
 @click.option(
     "--shrink", "shrinks", is_flag=True,
@@ -69,10 +84,11 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
     help="Leave out the faults for programs and for services, such as 'deliver again'.",
 )  # fmt: skip
 @click.option(
-    "--expect", "expected", multiple=True, type=click.Choice([CONSUMED, ONCE]),
+    "--expect", "expected", multiple=True, type=click.Choice([CONSUMED, ONCE, TESTED]),
     help="Exit with 1 unless the audit confirms this; may be repeated. consumed: no consumer group"
     " leaves messages or dead letters. once: the program never sends the same keys, tag and body"
-    " again as a new message, except after a failed send. A run without messages fails both.",
+    " again as a new message, except after a failed send. tested: a service lacks none of the"
+    " situations that expose its bugs. A run without messages fails all three.",
 )  # fmt: skip
 @click.option(
     "--faults", type=click.IntRange(1), metavar="NUMBER",
@@ -82,6 +98,11 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
     "--seed", callback=_seed, metavar="NUMBER",
     help="Repeat the faults of an earlier run, though not the timing of its processes; by default"
     " a random seed.",
+)  # fmt: skip
+@click.option(
+    "--seeds", type=click.IntRange(1, _MAX_SEEDS), default=1, metavar="NUMBER",
+    help="Run this many seeds, from --seed on, each on a fresh cluster. The exit code is the first"
+    " that is not 0.",
 )  # fmt: skip
 @click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path), default="chaos-report",
@@ -94,6 +115,7 @@ def _seed(_context: click.Context, _parameter: click.Parameter, text: str | None
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def chaos(
     *,
+    setup: str | None,
     workers: tuple[str, ...],
     check: str | None,
     time_limit: int | None,
@@ -103,6 +125,7 @@ def chaos(
     expected: tuple[str, ...],
     faults: int | None,
     seed: int,
+    seeds: int,
     out: Path,
     toxiproxy: Path | None,
     command: tuple[str, ...],
@@ -114,23 +137,57 @@ def chaos(
     if an --expect fails, if the brokers do not recover from a fault within 60 s, or if no fault hit
     the traffic of a run with --worker or --check.
     """
-    from .report import write_report  # noqa: PLC0415 (slow to import)
-
     if not shutil.which(command[0]):
         raise WrongArgumentError(f"There is no program '{command[0]}' to run.")
     if no_program_faults and kinds:
         raise WrongArgumentError("--only names all faults of the run: omit --no-program-faults.")
     if toxiproxy and not os.access(toxiproxy, os.X_OK):
         raise WrongArgumentError(f"--toxiproxy {toxiproxy} is not executable. Run chmod +x on it.")
-    if not all(line.strip() for line in (*workers, "true" if check is None else check)):
-        raise WrongArgumentError("--worker or --check is empty. Give a command line, in quotes.")
+    if any(line is not None and not line.strip() for line in (setup, *workers, check)):
+        raise WrongArgumentError(
+            "--setup, --worker or --check is empty. Give a command line, in quotes."
+        )
+    if TESTED in expected and not (workers or check):
+        raise WrongArgumentError(f"--expect {TESTED} is for a service. Give --worker or --check.")
     if not workers and (needing := [kind for kind in kinds if kind in OF_WORKERS]):
         raise WrongArgumentError(f"--only '{needing[0]}' has no victim. Name one with --worker.")
     server = _toxiproxy_for(kinds, toxiproxy)
     _prepare_folder(out)
     chosen = _OF_CLUSTER if no_program_faults else kinds or None
-    plan = Plan(command, seed, faults, chosen, server, expected, workers, check, time_limit)
-    _tell(f"Starting two name servers, three brokers and mqproxy; seed {seed:#x} ...")
+    plan = Plan(command, seed, faults, chosen, server, expected, workers, check, time_limit, setup)
+    if seeds > 1:
+        sys.exit(_run_seeds(plan, seeds, toxiproxy, out, shrinks=shrinks))
+    sys.exit(verdict.exit_code(*_run_and_report(plan, toxiproxy, out, shrinks=shrinks)))
+
+
+def _run_seeds(plan: Plan, seeds: int, toxiproxy: Path | None, out: Path, *, shrinks: bool) -> int:
+    """Run consecutive seeds, and shrink only the first failure; return the exit code."""
+    from .report import seed_folder, write_report  # noqa: PLC0415 (slow to import)
+
+    runs: list[tuple[RunRecord, ProgramRecord]] = []
+    for seed in range(plan.seed, plan.seed + seeds):
+        folder = out / seed_folder(seed)
+        record, program = _run_and_report(
+            replace(plan, seed=seed), toxiproxy, folder, shrinks=shrinks
+        )
+        runs.append((record, program))
+        page = write_report(out, [record for record, _ in runs])
+        shrinks &= not record.violations
+        if program.own_exit_code == INTERRUPTED:
+            break
+    for record, program in runs:
+        _tell(f"Seed {record.seed:#x}: {verdict.verdict_text(record, program)}")
+    code = next(filter(None, (verdict.exit_code(*run) for run in runs)), 0)
+    _tell(f"Exit code {code}, {many(len(runs), 'seed')}: {page}")
+    return code
+
+
+def _run_and_report(
+    plan: Plan, toxiproxy: Path | None, out: Path, *, shrinks: bool
+) -> tuple[RunRecord, ProgramRecord]:
+    from .report import write_report  # noqa: PLC0415 (slow to import)
+
+    _tell(f"Starting two name servers, three brokers and mqproxy; seed {plan.seed:#x} ...")
     record, program = _run(plan, toxiproxy)
     _tell_result(record, program)
     page = write_report(out, [record])
@@ -140,7 +197,7 @@ def chaos(
         write_report(out, [record])
     code = verdict.exit_code(record, program)
     _tell(f"Exit code {code}, {many(len(record.faults), 'fault')}: {page}")
-    sys.exit(code)
+    return record, program
 
 
 def _run(plan: Plan, toxiproxy: Path | None) -> tuple[RunRecord, ProgramRecord]:
@@ -161,6 +218,7 @@ def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
         "--expect": plan.expected,
         "--faults": [plan.faults],
         "--toxiproxy": [toxiproxy],
+        "--setup": [plan.setup],
         "--worker": plan.workers,
         "--check": [plan.check],
         "--time-limit": [plan.time_limit_s],
@@ -173,14 +231,20 @@ def _command_line(plan: Plan, toxiproxy: Path | None) -> str:
 def _tell_result(record: RunRecord, program: ProgramRecord) -> None:
     for line in summary(record, program.audit):
         _tell(line)
+    for each in coverage(record):
+        _tell(each.text)
     for warning in program.warnings:
         _tell(f"WARNING: {warning}")
     for violation in record.violations:
         _tell(f"FAILED: {violation}")
     if failure := verdict.failure(record, program):
         _tell(verdict.faults_text(record, failure))
+        if failure.bugs:
+            _tell(verdict.bugs_text(failure))
     if verdict.verdict(record, program) == verdict.NOT_TESTED:
         _tell(f"NOT TESTED: {verdict.NO_HIT}")
+    elif program.is_service:
+        _tell(f"Verdict: {verdict.verdict_text(record, program)}")
 
 
 def _shrink(
@@ -236,6 +300,8 @@ def _toxiproxy_for(kinds: tuple[str, ...], named: Path | None) -> Path | None:
             raise WrongArgumentError(f"'{on_links[0]}' is not possible here. {e}") from e
         if not kinds:
             _tell(f"{e} This run has all other faults.")
+        elif LOSE_RESPONSES in kinds:
+            _tell(f"{e} Without it, '{LOSE_RESPONSES}' pauses the followers.")
         return None
 
 

@@ -10,10 +10,8 @@ from ledgermq import MessageExt
 from .figures import MS
 from .record import Span, TopicAudit
 
-# A send on a connection that stays open fails only by its timeout, which is at least this long.
-_MIN_TIMEOUT_NS = 500 * MS
 # Big-endian and unsigned, so that the bytes sort as the numbers do.
-_PACKED = struct.Struct(">4Q")
+_PACKED = struct.Struct(">3Q")
 _MASK = (1 << 64) - 1
 
 
@@ -23,11 +21,10 @@ class _Send(NamedTuple):
     content: int
     born_ns: int
     msg_id: int
-    connection: int
 
 
 class Duplicates:
-    """The messages of one topic, in about 80 bytes each.
+    """The messages of one topic, in about 70 bytes each.
 
     Args:
         unconfirmed: the times in which a broker could store a send without a response.
@@ -45,7 +42,6 @@ class Duplicates:
             hash((message.key, *message.keys, message.tag, message.body)),
             max(0, message.born_timestamp_ms * MS + self._shift_ns),
             hash(message.msg_id),
-            hash((message.born_host, message.store_host)),
         )
         self._sends.append(_PACKED.pack(*(number & _MASK for number in send)))
 
@@ -59,16 +55,13 @@ class Duplicates:
             for send in copies:  # noqa: B031 (it continues after the first copy)
                 if send.msg_id in ids:
                     topic.retried += 1
-                elif self._may_have_failed(previous, send):
+                elif self._may_have_failed(previous):
                     topic.resent += 1
                 else:
                     topic.sent_twice += 1
                 ids.add(send.msg_id)
                 previous = send
 
-    def _may_have_failed(self, first: _Send, repeat: _Send) -> bool:
-        """Whether the program may have got an error for `first`, although it was stored."""
-        timed_out = repeat.born_ns - first.born_ns >= _MIN_TIMEOUT_NS
-        return (timed_out or first.connection != repeat.connection) and any(
-            span.begun_ns <= first.born_ns <= span.ended_ns for span in self._unconfirmed
-        )
+    def _may_have_failed(self, send: _Send) -> bool:
+        """Whether the program may have got an error for a send, although it was stored."""
+        return any(span.begun_ns <= send.born_ns <= span.ended_ns for span in self._unconfirmed)

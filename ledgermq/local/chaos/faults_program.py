@@ -4,26 +4,42 @@ They are generators as in `faults`. One that yields no victims may find some lat
 """
 
 import re
-from collections.abc import Collection, Iterator
+import time
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPException
 from random import Random
 
-from ledgermq import QueueLag
+from ledgermq import MessageExt, MessageQueue, QueueLag
+from ledgermq.base.clock import wall_ms
+from ledgermq.local.cluster import FIRST_GROUP
 from ledgermq.local.layout import Node
 from ledgermq.local.settings import LOCAL_HOST
 from ledgermq.remoting.bodies.consumer import ConsumerConnection
 
 from . import redelivery
+from .backlog import filter_of
 from .faults import Kind, Victims
 from .field import Field
-from .record import DELIVER_AGAIN, KILL_PROXY, REBALANCE, STORE_TWICE
+from .record import (
+    DELIVER_AGAIN,
+    KILL_PROXY,
+    REBALANCE,
+    REPEATED,
+    STORE_TWICE,
+    Occurrence,
+    Place,
+    reading,
+)
 from .traffic import Traffic, Unanswered, is_own_topic
-from .watch import Progress, Watch
+from .waiting import Waiting
+from .watch import Progress, Watch, may_be_ordered
 
 _MOST_BACK_S = 3.0
 _MOST_COPIES = 5
+# Messages of a queue that are read to see whether a filter passes any of them.
+_MOST_READ = 100
 _METRICS_TIMEOUT_S = 3.0
 _HAS_CLIENTS = re.compile(rb"(?m)^ledgermq_proxy_clients\b.* [1-9]\d*(\.0)?$")
 
@@ -63,7 +79,9 @@ def _deliver_again(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -
                 topics = sorted(filter(is_own_topic, progress.floors))
             if not connected or progress.audit.broadcasts:
                 continue
-            for topic in rng.sample(topics, len(topics)):
+            lacking = watch.lacking(REPEATED)
+            topics = rng.sample(topics, len(topics))
+            for topic in sorted(topics, key=lambda topic: reading(group, topic) not in lacking):
                 lags = traffic.admin.lag(group, topic)
                 with watch.lock:
                     progress.note_offsets(lags)
@@ -74,8 +92,34 @@ def _deliver_again(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -
                     if count := redelivery.deliver_again(traffic, group, lags, seconds, floor):
                         progress.audit.delivered_again += count
                         victims.append(group)
+                        _note_reset(traffic, watch, progress, lags, count, _reset_doubt(connected))
                         break
     yield tuple(sorted(victims))
+
+
+def _reset_doubt(connected: ConsumerConnection) -> str:
+    languages = {member.language for member in connected.connection_set}
+    is_unsure = connected.consume_type == "CONSUME_ACTIVELY" and languages != {"PYTHON"}
+    return "a pull consumer may ignore the reset of its offsets" if is_unsure else ""
+
+
+def _note_reset(
+    traffic: Traffic, watch: Watch, progress: Progress, lags: list[QueueLag], count: int, doubt: str
+) -> None:
+    """Record the messages that a consumer group gets again; `lags` are from before the reset."""
+    watch.repeated_until_ms, topic = wall_ms(), lags[0].queue.topic
+    if filter_of(progress.subscriptions.get(topic)):
+        # It has moved back by `count` in all, and by about the same time in each queue.
+        each = min(count // len(lags), _MOST_READ)
+        reads = (traffic.read(q.queue, max(0, q.committed - each), q.committed) for q in lags)
+        count = _subscribed(progress, topic, (message for read in reads for message in read))
+    subject = reading(progress.audit.name, topic)
+    watch.note(Occurrence(REPEATED, subject, time.monotonic_ns(), count, doubt))
+
+
+def _subscribed(progress: Progress, topic: str, messages: Iterable[MessageExt]) -> int:
+    wants = filter_of(progress.subscriptions.get(topic))
+    return sum(wants is None or wants(message) for message in messages)
 
 
 def _has_moved_back(
@@ -99,33 +143,39 @@ def _store_twice(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> 
     unordered: set[str] = set()
     ordered: set[str] = set()
     for progress in _groups(watch, rng):
-        (ordered if _may_be_ordered(traffic, progress) else unordered).update(progress.audit.topics)
+        is_ordered = may_be_ordered(traffic, progress.audit)
+        (ordered if is_ordered else unordered).update(progress.audit.topics)
+    floor_ms = int(watch.floor.timestamp() * 1000)
     for topic in unordered - ordered:
         with suppress(*Unanswered):
-            for place in redelivery.store_twice(traffic, topic, count):
+            for place in redelivery.store_twice(traffic, topic, count, floor_ms):
                 watch.copies.add(place)
                 victims.add(topic)
+                _note_copy(traffic, watch, place)
     yield tuple(sorted(victims))
 
 
-def _may_be_ordered(traffic: Traffic, progress: Progress) -> bool:
-    """Remember what a member says: after a failover, the leader may know none for a while."""
-    group = progress.audit.name
-    with suppress(*Unanswered):
-        if progress.is_ordered is None and (members := traffic.admin.members(group)):
-            progress.is_ordered = traffic.is_orderly(group, members[0].client_id)
-    return progress.is_ordered is not False
+def _note_copy(traffic: Traffic, watch: Watch, place: Place) -> None:
+    watch.repeated_until_ms = wall_ms()
+    queue = MessageQueue(place.topic, FIRST_GROUP, place.queue_id)
+    copy = list(traffic.read(queue, place.offset, place.offset + 1))
+    for progress, topic in watch.readings():
+        if topic == place.topic:
+            subject, count = reading(progress.audit.name, topic), _subscribed(progress, topic, copy)
+            watch.note(Occurrence(REPEATED, subject, time.monotonic_ns(), count))
 
 
 def _rebalance(traffic: Traffic, watch: Watch, _field: Field, rng: Random) -> Iterator[Victims]:
     """Join each consumer group, take a share of its queues, and leave."""
-    victims = []
+    victims, waiting = [], Waiting(traffic, watch)
     with ExitStack() as stack:
         for progress in _groups(watch, rng):
             with suppress(*Unanswered):
                 stack.enter_context(redelivery.idle_member(traffic, progress.audit.name))
                 victims.append(progress.audit.name)
         yield tuple(sorted(victims))
+        if victims:
+            waiting.note()
 
 
 def _kill_proxy(_traffic: Traffic, _watch: Watch, field: Field, _rng: Random) -> Iterator[Victims]:

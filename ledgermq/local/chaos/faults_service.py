@@ -1,75 +1,109 @@
 """Faults that end a user's workers, or make sends fail. They are generators as in `faults`."""
 
 import signal
+import time
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from random import Random
 
 from ledgermq.local.cluster import wait_for
+from ledgermq.local.layout import Node
 
+from .aim import Aim
 from .faults import KINDS, Kind, Victims, leader
 from .field import CLIENTS, GROUP, Field
-from .record import KILL_WORKER, LONG_OUTAGE, LOSE_RESPONSES, STOP_WORKER
+from .record import (
+    FAILING_SENDS,
+    IN_HAND,
+    KILL_WORKER,
+    LONG_OUTAGE,
+    LOSE_RESPONSES,
+    STOP_WORKER,
+    Occurrence,
+)
 from .toxiproxy import poisoned
-from .watch import Watch
-from .workers import Worker
+from .waiting import Waiting
 
 # Seconds. By default a client gives up a send after 3 s, or after three attempts of 3 s.
 _OUTAGE_S = 10.0, 11.0
 _LOST_RESPONSES_S = 4.0, 5.0
+# Added for a half message, so that none of these attempts succeeds.
+_GIVE_UP_S = 6.0
 _WORKER_DOWN_S = 0.5, 1.5
+# A killed worker stays down for so many more pauses, until the backlog has this size.
+_BACKLOG_PAUSES, _BACKLOG_PAUSE_S, _ENOUGH_BACKLOG = 6, 0.5, 10
 _CATCH_UP_S = 10.0
 
 
-def service_faults(
-    workers: Sequence[Worker], watch: Watch, seed: int, names: Collection[str]
-) -> list[Kind]:
+def service_faults(aim: Aim, seed: int, names: Collection[str]) -> list[Kind]:
     """Return the faults with these names, in the order of a seed."""
     kinds = [
         Kind(LONG_OUTAGE, KINDS["kill all"].bring, *_OUTAGE_S),
-        Kind(LOSE_RESPONSES, contextmanager(_lose_responses), *_LOST_RESPONSES_S),
+        Kind(LOSE_RESPONSES, contextmanager(partial(_lose_responses, aim)), *_LOST_RESPONSES_S),
     ]
-    for name in (KILL_WORKER, STOP_WORKER) if workers else ():
-        bring = partial(_end_worker, workers, watch, gracefully=name == STOP_WORKER)
+    for name in (KILL_WORKER, STOP_WORKER) if aim.workers else ():
+        bring = partial(_end_worker, aim, gracefully=name == STOP_WORKER)
         kinds.append(Kind(name, contextmanager(bring), *_WORKER_DOWN_S))
     Random(f"{seed} service").shuffle(kinds)
+    # After an outage, clients may send through a follower, where no half message can be caught.
+    first, second = (place for place, kind in enumerate(kinds) if kind.name in FAILING_SENDS)
+    if kinds[first].name == LONG_OUTAGE:
+        kinds[first], kinds[second] = kinds[second], kinds[first]
     return [kind for kind in kinds if kind.name in names]
 
 
-def _end_worker(
-    workers: Sequence[Worker], watch: Watch, _field: Field, rng: Random, *, gracefully: bool
-) -> Iterator[Victims]:
+def _end_worker(aim: Aim, _field: Field, rng: Random, *, gracefully: bool) -> Iterator[Victims]:
     """End all processes of a worker, and start it again."""
     # In turns, so that a long run ends every worker.
-    worker = min(rng.sample(workers, len(workers)), key=lambda each: each.record.times_ended)
-    with worker.stopped(gracefully=gracefully) as was_running:
-        worker.record.times_ended += was_running
+    shuffled = rng.sample(aim.workers, len(aim.workers))
+    worker = min(shuffled, key=lambda each: each.record.times_ended)
+    waiting = Waiting(aim.traffic, aim.watch)
+    with ExitStack() as down:
+        with nullcontext() if gracefully else aim.at_ack(worker) as ack:
+            was_running = down.enter_context(worker.stopped(gracefully=gracefully))
         # A redelivery of the messages that the worker has just lost would hide that loss.
-        watch.protect_stored()
-        yield (worker.record.name,) if was_running else ()
+        aim.watch.protect_stored()
+        if not was_running:
+            yield ()
+            return
+        worker.record.times_ended += 1
+        if ack:
+            aim.watch.note(Occurrence(IN_HAND, ack.subject, time.monotonic_ns(), 1, ack.doubt))
+        yield (worker.record.name,)
+        for _ in range(0 if gracefully else _BACKLOG_PAUSES):
+            if sum(waiting.counts().values()) >= _ENOUGH_BACKLOG or aim.halt.wait(_BACKLOG_PAUSE_S):
+                break
+        waiting.note()
 
 
-def _lose_responses(field: Field, rng: Random) -> Iterator[Victims]:
+def _lose_responses(aim: Aim, field: Field, rng: Random) -> Iterator[Victims]:
     """Let the leader store sends, but no acknowledgement reach the clients."""
-    if field.links:
-        links = field.between([CLIENTS], [GROUP, *field.names])
-        with poisoned(links, "timeout", streams=["downstream"], timeout=0):
-            yield (CLIENTS,)
-    else:
-        yield from _commit_late(field, rng)
-
-
-def _commit_late(field: Field, rng: Random) -> Iterator[Victims]:
-    """Pause both followers: the leader commits its sends after the clients have given up."""
     first = leader(field, rng)
     followers = [node for node in field.brokers if node is not first]
-    field.send_signal(followers, signal.SIGSTOP)
     try:
-        yield tuple(node.name for node in followers)
-        # Together the followers could elect one of them, which would drop these sends.
-        end = field.log_end(first) or 0
-        field.send_signal(followers[:1], signal.SIGCONT)
-        wait_for(lambda: (field.log_end(followers[0]) or 0) >= end or None, _CATCH_UP_S)
+        has_half = aim.catch_half(field, first, followers)
+        with (_drop_responses if field.links else _commit_late)(field, first, followers) as victims:
+            yield victims
+            aim.halt.wait(_GIVE_UP_S if has_half else 0)
     finally:
         field.send_signal(followers, signal.SIGCONT)
+
+
+@contextmanager
+def _drop_responses(field: Field, _first: Node, followers: Sequence[Node]) -> Iterator[Victims]:
+    links = field.between([CLIENTS], [GROUP, *field.names])
+    with poisoned(links, "timeout", streams=["downstream"], timeout=0):
+        field.send_signal(followers, signal.SIGCONT)
+        yield (CLIENTS,)
+
+
+@contextmanager
+def _commit_late(field: Field, first: Node, followers: Sequence[Node]) -> Iterator[Victims]:
+    """Pause both followers: the leader commits its sends after the clients have given up."""
+    field.send_signal(followers, signal.SIGSTOP)
+    yield tuple(node.name for node in followers)
+    # Together the followers could elect one of them, which would drop these sends.
+    end = field.log_end(first) or 0
+    field.send_signal(followers[:1], signal.SIGCONT)
+    wait_for(lambda: (field.log_end(followers[0]) or 0) >= end or None, _CATCH_UP_S)

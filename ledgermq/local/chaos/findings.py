@@ -20,8 +20,9 @@ from .record import (
     Span,
     TopicAudit,
 )
+from .situations import NOT_TESTED, coverage
 
-CONSUMED, ONCE = "consumed", "once"
+CONSUMED, ONCE, TESTED = "consumed", "once", "tested"
 NO_TRAFFIC = (
     "the program sent and received nothing. It must connect to the name servers in NAMESRV_ADDR,"
     " or to the gRPC endpoint in ROCKETMQ_ENDPOINT"
@@ -34,7 +35,7 @@ _EARLY_NS = S
 # soon after the recovery.
 _BEFORE_NS, _AFTER_NS = 2 * S, 10 * S
 # While the probe waits this long, a send of the program may time out.
-_OUTAGE_NS = 500 * MS
+_OUTAGE_NS = 200 * MS
 
 
 def causes(faults: Sequence[Fault], span: Span, usual_ns: int = 0) -> list[str]:
@@ -94,13 +95,18 @@ def hits(record: RunRecord, audit: Audit) -> list[Fault]:
     ]
 
 
-def unconfirmed(record: RunRecord) -> list[Span]:
-    """Return the times in which a send could be stored without its sender learning that."""
+def unconfirmed(record: RunRecord, frozen: Sequence[Span] = ()) -> list[Span]:
+    """Return the times in which a send could be stored without its sender learning that.
+
+    `frozen`: the times in which the sender was stopped.
+    """
     harmless = {*DUPLICATES, REBALANCE}
     faults = [(f.begun_ns, f.healed_ns) for f in record.faults if f.kind not in harmless]
     outages = [(a, b) for a, b in pairwise(record.answers_ns) if b - a >= _OUTAGE_NS]
     # Each client notices the start and the end at a time of its own.
-    return [Span(begun - _EARLY_NS, ended + _EARLY_NS) for begun, ended in faults + outages]
+    margins = [(span, _EARLY_NS) for span in (*faults, *frozen)]
+    margins += [((a, b), min(b - a, _EARLY_NS)) for a, b in outages]
+    return [Span(begun - margin, ended + margin) for (begun, ended), margin in margins]
 
 
 def summary(record: RunRecord, audit: Audit) -> Iterator[str]:
@@ -202,6 +208,8 @@ def unmet(record: RunRecord, program: ProgramRecord, expected: Collection[str]) 
             problems.append("the program sent no message")
         elif name == CONSUMED:
             problems += _not_consumed(record, program)
+        elif name == TESTED:
+            problems += [each.text for each in coverage(record) if each.state == NOT_TESTED]
         else:
             problems += [
                 f"the program sent {many(topic.sent_twice, 'message')} twice to {topic.name}"

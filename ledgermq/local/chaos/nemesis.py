@@ -12,7 +12,7 @@ from ledgermq.local.layout import Node
 
 from .faults import KINDS, Kind
 from .field import Field
-from .record import DUPLICATES, FAILING_SENDS, CatchUp, Fault, RunRecord
+from .record import DUPLICATES, FAILING_SENDS, MAIN_FAULTS, CatchUp, Fault, RunRecord
 
 TOGETHER = 0.3
 # Number of answers after which the group counts as recovered.
@@ -21,6 +21,8 @@ RECOVERY_S = 60
 # Smaller catch-ups are too short to measure a rate.
 WORTH_TELLING_BYTES = 1 << 20
 _NO_VICTIM_PAUSE_S = 0.2
+# Maximum number of faults of one kind before the first fault of the cluster.
+_MOST_TURNS = 4
 
 _now = time.monotonic_ns
 
@@ -34,8 +36,8 @@ class Nemesis:
             the others; one without a victim is tried again at the next turn.
         await_traffic: waits until a fault would hit the program's traffic, or for its argument.
             With it, each fault for the program comes once before the first of the others.
-
-    Attributes:
+        lacks: whether a kind of fault has missed a situation. Unless the number of faults is
+            given, that kind then comes again before the first of the others.
         halt: set it to repair the present fault and inject no more.
     """
 
@@ -47,6 +49,9 @@ class Nemesis:
         kinds: Sequence[str] | None = None,
         for_program: Sequence[Kind] = (),
         await_traffic: Callable[[threading.Event], None] | None = None,
+        *,
+        lacks: Callable[[str], bool] = lambda _kind: False,
+        halt: threading.Event | None = None,
     ) -> None:
         self._field = field
         self._rng = rng
@@ -57,7 +62,8 @@ class Nemesis:
         self._deck: list[Kind] = []
         self._for_program = list(for_program)
         self._await_traffic = await_traffic
-        self.halt = threading.Event()
+        self._lacks = lacks
+        self.halt = halt or threading.Event()
 
     def _suits(self, kind: Kind) -> bool:
         has_links = bool(self._field.links)
@@ -79,9 +85,8 @@ class Nemesis:
         def goes_on() -> bool:
             return not self.halt.is_set() and (count is None or len(self._record.faults) < count)
 
-        unused = self._for_program.copy() if self._await_traffic else []
-        while unused and goes_on() and (kind := self._bring_for_program(unused, numbered)):
-            unused.remove(kind)
+        if self._await_traffic:
+            self._bring_each_for_program(goes_on, numbered, may_repeat=count is None)
         while goes_on():
             if not self._kinds and not self._for_program:
                 raise TrialError("None of these faults is possible here.")
@@ -99,6 +104,16 @@ class Nemesis:
                 # Never two of a kind at once: two killed leaders would be a majority of three.
                 self.bring(list(dict.fromkeys(kinds)), numbered)
 
+    def _bring_each_for_program(
+        self, goes_on: Callable[[], bool], tell: Callable[[int, str], None], *, may_repeat: bool
+    ) -> None:
+        """Inject each fault for the program; one that lacks a situation follows the main ones."""
+        unused = self._for_program.copy()
+        while unused and goes_on() and (kind := self._bring_for_program(unused, tell)):
+            unused.remove(kind)
+            if may_repeat and self._turn(kind) < _MOST_TURNS and self._lacks(kind.name):
+                unused.insert(sum(each.name in MAIN_FAULTS for each in unused), kind)
+
     def _bring_for_program(
         self, kinds: Sequence[Kind], tell: Callable[[int, str], None]
     ) -> Kind | None:
@@ -109,8 +124,7 @@ class Nemesis:
                 return None
         for kind in kinds:
             # Not `_rng`: a seed brings the same other faults with and without these.
-            turn = sum(fault.kind == kind.name for fault in self._record.faults)
-            rng = Random(f"{self._record.seed} {kind.name} {turn}")
+            rng = Random(f"{self._record.seed} {kind.name} {self._turn(kind)}")
             hold_s, tried_ns = rng.uniform(kind.least_s, kind.most_s), _now()
             with kind.bring(self._field, rng) as victims:
                 if not victims:
@@ -126,6 +140,9 @@ class Nemesis:
                 self._recover([kind])
             return kind
         return None
+
+    def _turn(self, kind: Kind) -> int:
+        return sum(fault.kind == kind.name for fault in self._record.faults)
 
     def _draw(self) -> Kind:
         """Draw a kind; none is repeated before all others were drawn."""

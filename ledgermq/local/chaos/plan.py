@@ -17,7 +17,7 @@ class Plan:
         kinds: names of the faults; None: all that are possible.
         toxiproxy: the server's program; None: no faults of links.
         expected: the values of `--expect`.
-        workers, check: command lines for the shell.
+        workers, check, setup: command lines for the shell.
         time_limit_s: the value of `--time-limit`.
     """
 
@@ -30,6 +30,7 @@ class Plan:
     workers: tuple[str, ...] = ()
     check: str | None = None
     time_limit_s: int | None = None
+    setup: str | None = None
 
     @property
     def is_service(self) -> bool:
@@ -38,5 +39,5 @@ class Plan:
 
     @property
     def limit_s(self) -> float:
-        """The time limit of the program, of the backlog and of the check, each."""
+        """The time limit of each step: the set-up, the program, the backlog and the check."""
         return self.time_limit_s or (SERVICE_TIME_LIMIT_S if self.is_service else float("inf"))

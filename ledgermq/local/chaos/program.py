@@ -16,6 +16,7 @@ from ledgermq.local.errors import TrialError
 from ledgermq.local.keeper import temporary
 
 from . import findings
+from .aim import Aim
 from .audit import read_audit
 from .children import Child
 from .faults_program import program_faults
@@ -72,6 +73,9 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
         record = RunRecord(plan.seed, tuple(field.names), _now())
         record.program = program = _program_record(plan)
         env = _environment(field, folder / "program")
+        if program.setup and not Service([], record).run(program.setup, env, plan.limit_s):
+            program.ended_ns = record.ended_ns = _now()
+            return record
         workers = [Worker(each, env) for each in program.workers]
         service = Service(workers, record)
         pause_s = _SERVICE_PROBE_PAUSE_S if plan.is_service else _PROBE_PAUSE_S
@@ -80,11 +84,12 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
                 running.enter_context(worker)
             watch = running.enter_context(watching(name_servers, record.answers_ns))
             service.await_workers(traffic)
-            nemesis = _nemesis(plan, field, traffic, watch, workers, record)
+            aim = Aim(traffic, watch, workers)
+            nemesis = _nemesis(plan, field, aim, record)
             with ThreadPoolExecutor(1) as thread:
                 faults = thread.submit(nemesis.run, plan.faults, _CALM_S, tell)
                 try:
-                    _run_program(plan, env, service, program, faults)
+                    _run_program(plan, env, service, aim, program, faults)
                 finally:
                     nemesis.halt.set()
             if not plan.is_service:
@@ -95,11 +100,18 @@ def run(plan: Plan, tell: Callable[[str], None]) -> RunRecord:
                 _finish_service(plan, env, service, watch, program, tell)
         record.ended_ns = _now()
         program.audit = Audit(incomplete=[problem]) if problem else _audit(env, watch, record)
+    _conclude(plan, record, program, workers)
+    return record
+
+
+def _conclude(
+    plan: Plan, record: RunRecord, program: ProgramRecord, workers: Sequence[Worker]
+) -> None:
+    """Add the warnings, and the violations of `--expect`."""
     program.warnings = findings.warnings(record, program.audit, plan.kinds)
     program.warnings += [text for worker in workers for text in sorted(worker.warnings)]
     program.warnings += findings.unchecked(program.audit, plan.expected)
     record.violations += findings.unmet(record, program, plan.expected)
-    return record
 
 
 def _program_record(plan: Plan) -> ProgramRecord:
@@ -108,6 +120,7 @@ def _program_record(plan: Plan) -> ProgramRecord:
         _now(),
         workers=[CommandRecord(f"worker {n}", line) for n, line in enumerate(plan.workers, 1)],
         check=CommandRecord("check", plan.check) if plan.check else None,
+        setup=CommandRecord("setup", plan.setup) if plan.setup else None,
     )
 
 
@@ -125,26 +138,29 @@ def _environment(field: Field, folder: Path) -> dict[str, str]:
     }
 
 
-def _nemesis(
-    plan: Plan,
-    field: Field,
-    traffic: Traffic,
-    watch: Watch,
-    workers: Sequence[Worker],
-    record: RunRecord,
-) -> Nemesis:
+def _nemesis(plan: Plan, field: Field, aim: Aim, record: RunRecord) -> Nemesis:
     names = plan.kinds if plan.kinds is not None else FOR_SERVICES if plan.is_service else ()
-    added = service_faults(workers, watch, plan.seed, names)
-    own = program_faults(traffic, watch, plan.seed, plan.kinds) + added
+    added = service_faults(aim, plan.seed, names)
+    own = program_faults(aim.traffic, aim.watch, plan.seed, plan.kinds) + added
     own.sort(key=lambda kind: (kind.name not in DUPLICATES, kind.name not in MAIN_FAULTS))
-    await_traffic = watch.await_traffic if added or plan.is_service else None
-    return Nemesis(field, Random(plan.seed), record, plan.kinds, own, await_traffic)
+    await_traffic = aim.watch.await_traffic if added or plan.is_service else None
+    return Nemesis(
+        field,
+        Random(plan.seed),
+        record,
+        plan.kinds,
+        own,
+        await_traffic,
+        lacks=aim.lacks,
+        halt=aim.halt,
+    )
 
 
 def _run_program(
     plan: Plan,
     env: Mapping[str, str],
     service: Service,
+    aim: Aim,
     program: ProgramRecord,
     faults: "Future[None]",
 ) -> None:
@@ -152,6 +168,7 @@ def _run_program(
     own_group = plan.is_service or plan.time_limit_s is not None
     program.begun_ns = _now()
     with Child(plan.command, env, program.printed, own_group=own_group) as child:
+        aim.program = child if plan.is_service else None
 
         def is_over() -> bool | None:
             is_broken = faults.done() and faults.exception() is not None
@@ -183,7 +200,7 @@ def _finish_service(
     tell("The faults have ended; waiting until the backlog is consumed ...")
     try:
         if service.await_backlog(env["NAMESRV_ADDR"], watch, plan.limit_s) and program.check:
-            service.check(program.check, env, plan.limit_s)
+            service.run(program.check, env, plan.limit_s)
     except KeyboardInterrupt:
         program.exit_code, program.was_stopped = INTERRUPTED, False
 
@@ -208,7 +225,8 @@ def _await_recovery(record: RunRecord, faults: "Future[None]") -> str:
 
 def _audit(env: Mapping[str, str], watch: Watch, record: RunRecord) -> Audit:
     try:
-        return read_audit(env["NAMESRV_ADDR"], watch, unconfirmed=findings.unconfirmed(record))
+        unconfirmed = findings.unconfirmed(record, watch.frozen)
+        return read_audit(env["NAMESRV_ADDR"], watch, unconfirmed=unconfirmed)
     except KeyboardInterrupt:
         return Audit(incomplete=[_AUDIT_INTERRUPTED])
 

@@ -23,6 +23,12 @@ FAILING_SENDS = (LONG_OUTAGE, LOSE_RESPONSES)
 FOR_SERVICES = (*OF_WORKERS, *FAILING_SENDS)
 # These find the common bugs of a service, so they come first.
 MAIN_FAULTS = (*DUPLICATES, KILL_WORKER, *FAILING_SENDS)
+# The situations that expose those bugs.
+REPEATED = "a handler gets a message again"
+IN_HAND = "a worker is killed with a message in hand"
+FAILED_SEND = "a send fails and stores nothing"
+BACKLOG = "a consumer returns to a backlog"
+CHECKED = "an open transaction is checked"
 
 
 def clock_shift_ns() -> int:
@@ -101,6 +107,32 @@ class Span(NamedTuple):
         """Its length."""
         return self.ended_ns - self.begun_ns
 
+    def overlaps(self, other: "Span") -> bool:
+        """Whether both have a moment in common."""
+        return self.begun_ns <= other.ended_ns and other.begun_ns <= self.ended_ns
+
+
+class Occurrence(NamedTuple):
+    """A situation has occurred.
+
+    Attributes:
+        subject: a topic, or the result of `reading`.
+        times: the number of messages that it concerned.
+        doubt: why it may not have exposed the bug; "" if it has.
+    """
+
+    situation: str
+    subject: str
+    at_ns: int
+    times: int = 1
+    doubt: str = ""
+    lasted_ns: int = 0
+
+
+def reading(group: str, topic: str) -> str:
+    """Return the name of a topic as one consumer group reads it."""
+    return f"{topic} in group {group}"
+
 
 @dataclass(slots=True)
 class TopicAudit:
@@ -114,6 +146,7 @@ class TopicAudit:
         sent_twice: other messages with the keys, tag and body of another, and an id of their own.
         gap: the longest time between two messages.
         usual_gap_ns: the median of these times.
+        is_keyed: each message has a key for its order, and some share theirs.
     """
 
     name: str
@@ -124,6 +157,7 @@ class TopicAudit:
     gap: Span = field(default_factory=Span)
     usual_gap_ns: int = 0
     resent: int = 0
+    is_keyed: bool = False
 
     @property
     def duplicates(self) -> int:
@@ -144,6 +178,7 @@ class GroupAudit:
             back; it also repeats those that it had handled and not committed.
         stall: the longest time in which it had a backlog and its offsets did not move.
         backlog: times and numbers of unfinished messages.
+        is_ordered: whether it consumes in order; None until a member has said so.
     """
 
     name: str
@@ -156,6 +191,7 @@ class GroupAudit:
     delivered_again: int = 0
     stall: Span = field(default_factory=Span)
     backlog: list[tuple[int, int]] = field(default_factory=list)
+    is_ordered: bool | None = None
 
 
 @dataclass(slots=True)
@@ -167,6 +203,8 @@ class Audit:
         delayed: delayed messages that are not due yet.
         incomplete: why some figures may be too low; empty if all was counted.
         active_ns: times at which the program stored or consumed messages, ascending.
+        transactional: the topics with transactions.
+        occurrences: of the situations that expose bugs.
     """
 
     topics: list[TopicAudit] = field(default_factory=list)
@@ -175,6 +213,8 @@ class Audit:
     delayed: int = 0
     incomplete: list[str] = field(default_factory=list)
     active_ns: list[int] = field(default_factory=list)
+    transactional: set[str] = field(default_factory=set)
+    occurrences: list[Occurrence] = field(default_factory=list)
 
     @property
     def redeliveries(self) -> int:
@@ -184,10 +224,10 @@ class Audit:
 
 @dataclass(slots=True)
 class CommandRecord:
-    """What a worker or the check did during a run.
+    """What the set-up command, a worker or the check did during a run.
 
     Attributes:
-        name: "worker 1" or "check".
+        name: "setup", "worker 1" or "check".
         command: its command line.
         printed: its last lines.
         exits: when it ended by itself.
@@ -228,16 +268,17 @@ class ProgramRecord:
     check: CommandRecord | None = None
     was_stopped: bool = False
     shrunk: str = ""
+    setup: CommandRecord | None = None
 
     @property
     def commands(self) -> list[CommandRecord]:
-        """The workers and the check."""
-        return [*self.workers, *filter(None, [self.check])]
+        """The set-up command, the workers and the check."""
+        return list(filter(None, [self.setup, *self.workers, self.check]))
 
     @property
     def is_service(self) -> bool:
         """Whether it has a worker or a check."""
-        return bool(self.commands)
+        return bool(self.workers or self.check)
 
     @property
     def own_exit_code(self) -> int:

@@ -83,8 +83,10 @@ def deliver_again(
     return sum(max(0, lag.committed - moved.get(lag.queue, lag.committed)) for lag in lags)
 
 
-def store_twice(traffic: Traffic, topic: str, count: int) -> Iterator[Place]:
+def store_twice(traffic: Traffic, topic: str, count: int, floor_ms: int = 0) -> Iterator[Place]:
     """Store the newest messages of a topic again, as a client's retry does; yield the copies.
+
+    It spares the messages that were stored until `floor_ms`.
 
     Raises:
         NoVictimError: it has no messages.
@@ -101,7 +103,7 @@ def store_twice(traffic: Traffic, topic: str, count: int) -> Iterator[Place]:
                 raise ForbiddenFaultError(
                     f"A late copy would reorder the topic {topic}: it is sent by key."
                 )
-            if not message.unpack_error:
+            if not message.unpack_error and message.store_timestamp_ms > floor_ms:
                 found.append((message.physical_offset, queue, message.queue_offset))
     if not found:
         raise NoVictimError(f"The topic {topic} has no messages yet.")

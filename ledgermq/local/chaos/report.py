@@ -7,15 +7,15 @@ from pathlib import Path
 from .figures import MS, Figures, Outages, S, end_ns, figures, leader_changes, many, outage_ms
 from .record import RunRecord
 from .report_program import (
-    HEADLINES,
     facts,
+    headline_of,
     output_table,
     problem_list,
     program_facts,
     program_json,
 )
 from .timeline import escaped, timeline_svg
-from .verdict import verdict
+from .verdict import PASSED, verdict_text
 
 # Size of the picture of one kind's outages, in px.
 STRIP_WIDTH, STRIP_HEIGHT = 260, 18
@@ -72,6 +72,11 @@ def write_report(folder: Path, records: Sequence[RunRecord]) -> Path:
     page = folder / "report.html"
     page.write_text(as_html(records), "utf-8")
     return page
+
+
+def seed_folder(seed: int) -> str:
+    """Return the name of the folder for the report of one of several runs of a program."""
+    return f"seed-{seed:#x}"
 
 
 def as_json(records: Sequence[RunRecord]) -> dict[str, object]:
@@ -133,14 +138,19 @@ def _verdict(found: Figures, records: Sequence[RunRecord]) -> Iterator[str]:
         headline = f"<span>&#10005;</span> {many(found.violations, 'violation')}"
     elif idle or not records:
         headline = f"Nothing was acknowledged in {many(idle, 'run')}" if idle else "No run"
-    elif program := records[-1].program:
-        headline = HEADLINES[verdict(records[-1], program)]
+    elif programs := [(record, record.program) for record in records if record.program]:
+        # That of the first run that has not passed in full.
+        headline = headline_of(*min(programs, key=lambda run: verdict_text(*run) == PASSED))
     else:
         headline = "<span>&#10003;</span> Every promise was kept"
     yield f"<header><h1>{headline}</h1>"
     if len(records) == 1 and records[0].program:
         yield from program_facts(records[0], records[0].program)
         return
+    for record in records:
+        if record.program:
+            link = f'<a href="{seed_folder(record.seed)}/report.html">Seed {record.seed:#x}</a>'
+            yield f"<p>{link}: {escaped(verdict_text(record, record.program))}</p>"
     broken = [r for r in records if r.violations]
     if broken:
         links = ", ".join(f'<a href="#run-{r.seed:#x}">{r.seed:#x}</a>' for r in broken)

@@ -6,14 +6,23 @@ from . import verdict
 from .figures import MS, S
 from .findings import gap_causes, hits, pause_text, stall_causes
 from .record import Audit, Printed, ProgramRecord, RunRecord, Span
+from .situations import coverage
 from .timeline import escaped
 
 # The headlines of runs without a violation.
-HEADLINES = {
+_HEADLINES = {
     verdict.PASSED: "<span>&#10003;</span> Exit code 0",
     verdict.NOT_TESTED: f"Not tested: {escaped(verdict.NO_HIT)}",
     verdict.WAS_INTERRUPTED: "Interrupted",
 }
+
+
+def headline_of(record: RunRecord, program: ProgramRecord) -> str:
+    """Return the headline of a run without a violation; a check mark means that all was tested."""
+    word = verdict.verdict(record, program)
+    if word == verdict.PASSED and verdict.gaps_text(record):
+        return "Exit code 0, but not all was tested"
+    return _HEADLINES[word]
 
 
 def program_json(record: RunRecord, program: ProgramRecord) -> dict[str, object]:
@@ -37,7 +46,18 @@ def program_json(record: RunRecord, program: ProgramRecord) -> dict[str, object]
             "output": failure.output,
             "at_s": failure.at_ns and second(failure.at_ns),
             "faults": [fault.kind for fault in failure.faults],
+            "likely_bugs": [bug.name for bug in failure.bugs],
         },
+        "situations": [
+            {
+                "bug": each.bug.name,
+                "situation": each.bug.situation,
+                "state": each.state,
+                "times": each.times,
+                "reason": each.reason,
+            }
+            for each in coverage(record)
+        ],
         "shrunk": program.shrunk,
         "warnings": program.warnings,
         "audit": _audit_json(record, program.audit),
@@ -102,6 +122,8 @@ def program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
         if failure.output:
             output = "\n".join(map(escaped, failure.output))
             yield f'<p class="faint">The last output of {failure.source}:</p><pre>{output}</pre>'
+        if failure.bugs:
+            yield f"<p><b>{escaped(verdict.bugs_text(failure))}</b></p>"
         yield f"<p>{escaped(verdict.faults_text(record, failure))}</p>"
         advice = "<code>--shrink</code> finds the smallest set of faults that still fails."
         yield f"<p>{escaped(program.shrunk) or advice}</p>"
@@ -118,6 +140,13 @@ def program_facts(record: RunRecord, program: ProgramRecord) -> Iterator[str]:
         }
     )
     yield "</header>"
+    yield from _audit_table(
+        ("Situation", "Times", "Result"),
+        {
+            each.bug.situation: ((each.times,), f"{each.state}{each.reason and ': '}{each.reason}")
+            for each in coverage(record)
+        },
+    )
     yield from _audit_table(
         (
             "Topic",

@@ -95,16 +95,17 @@ class Service:
         ]
         return empty_since_s is not None
 
-    def check(self, check: CommandRecord, env: Mapping[str, str], limit_s: float) -> None:
-        """Run the check; add a violation unless it ends with exit code 0."""
-        with Child.in_shell(check, env) as child:
+    def run(self, command: CommandRecord, env: Mapping[str, str], limit_s: float) -> bool:
+        """Run the set-up or the check; unless its exit code is 0, add a violation: False."""
+        with Child.in_shell(command, env) as child:
             code = self.wait(child.exit_code, limit_s)
         if code is not None:
-            check.exits.append(Exit(time.monotonic_ns(), code))
+            command.exits.append(Exit(time.monotonic_ns(), code))
         if code != 0 and not self.has_failed:
-            check.has_failed = True
+            command.has_failed = True
             self._record.violations.append(
-                f"the check ended with exit code {code}"
+                f"the {command.name} ended with exit code {code}"
                 if code
-                else f"the check did not end within {limit_s:.0f} s; raise --time-limit"
+                else f"the {command.name} did not end within {limit_s:.0f} s; raise --time-limit"
             )
+        return code == 0

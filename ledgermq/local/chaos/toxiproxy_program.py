@@ -20,6 +20,10 @@ _BUILD_IN = "LEDGERMQ_TOXIPROXY_FOLDER"
 _GO_FOLDER = "/usr/local/go/bin"
 _CONDAS = ("micromamba", "mamba", "conda")
 _BUILD_S = 600
+_GET_SERVER = (
+    f"{SERVER} on the PATH, or in --toxiproxy; download it from"
+    " https://github.com/Shopify/toxiproxy/releases, or let `./fast-try.sh chaos` build it."
+)
 
 
 def find_toxiproxy(named: Path | None, tell: Callable[[str], None], *, may_build: bool) -> Path:
@@ -32,15 +36,13 @@ def find_toxiproxy(named: Path | None, tell: Callable[[str], None], *, may_build
         raise TrialError("Network faults need Linux, for its loopback addresses.")
     if not importlib.util.find_spec("toxiproxy"):
         raise TrialError(
-            "Network faults need the extra chaos: install ledgermq again, as '.[chaos]'."
+            "Network faults need the extra chaos: install ledgermq again, as '.[chaos]'. They also"
+            f" need {_GET_SERVER}"
         )
     if found := named or shutil.which(SERVER):
         return Path(found).absolute()
     if not may_build or not (folder := os.environ.get(_BUILD_IN)):
-        raise TrialError(
-            f"Network faults need {SERVER} on the PATH, or in --toxiproxy; download it from"
-            " https://github.com/Shopify/toxiproxy/releases."
-        )
+        raise TrialError(f"Network faults need {_GET_SERVER}")
     program = Path(folder).absolute() / f"{SERVER}-{VERSION}"
     if not program.exists():
         try:

@@ -6,17 +6,19 @@ from typing import Self
 
 from ledgermq import MessageExt, MessageQueue, sync
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.local.cluster import FIRST_GROUP, wait_for
 from ledgermq.local.confs import GROUP_CLUSTER
 from ledgermq.local.name_server import NameServer, Server
 from ledgermq.remoting import names
 from ledgermq.remoting.bodies.consumer import ConsumerConnection, ConsumerRunningInfo
-from ledgermq.remoting.bodies.group import ConsumerOffsetTable
+from ledgermq.remoting.bodies.group import ConsumerOffsetTable, SubscriptionGroupTable
 from ledgermq.remoting.bodies.registration import TopicConfigSerializeWrapper
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import ConsumerConnectionRequest, ConsumerRunningInfoRequest
+from ledgermq.remoting.headers.offset import QueueOffsetRequest
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.message import decode_record
 
@@ -50,6 +52,33 @@ def is_own_topic(name: str) -> bool:
     return name not in _OTHERS_TOPICS and not name.startswith(_OTHERS_PREFIXES)
 
 
+def ask(
+    server: Server, code: RequestCode, header: Header | None, body: bytes = b""
+) -> RemotingCommand:
+    """Return a broker's successful response."""
+    response = server.ask(request(code, header.to_ext() if header else {}, body))
+    if response.code != ResponseCode.SUCCESS:
+        raise PeerError(response.code, response.remark or "no reason given")
+    return response
+
+
+def committed_offsets(leader: Server) -> dict[GroupQueue, int]:
+    """Return the offsets of all consumer groups; `admin.lag` omits buffered ones."""
+    body = ask(leader, RequestCode.GET_ALL_CONSUMER_OFFSET, None).body
+    return {
+        GroupQueue(group, topic, queue_id): offset
+        for name, queues in ConsumerOffsetTable.decode(body).offset_table.items()
+        for topic, _, group in [name.partition("@")]
+        for queue_id, offset in queues.items()
+    }
+
+
+def queue_end(leader: Server, topic: str) -> int:
+    """Return the next offset of an internal topic, which has one queue."""
+    header = QueueOffsetRequest(topic=topic, queue_id=0)
+    return int(ask(leader, RequestCode.GET_MAX_OFFSET, header).ext["offset"])
+
+
 class Traffic:
     """Blocking clients of a cluster with one broker group; all calls may raise `Unanswered`.
 
@@ -79,15 +108,16 @@ class Traffic:
                 return found
         raise ConnectionError("no name server lists a leader")
 
+    def leader(self) -> closing[Server]:
+        """Return a connection to the leader, for a `with` block."""
+        return closing(Server(self.brokers()[names.LEADER_ID]))
+
     def ask_leader(
         self, code: RequestCode, header: Header | None, body: bytes = b""
     ) -> RemotingCommand:
         """Return the leader's successful response, on a connection of its own."""
-        with closing(Server(self.brokers()[names.LEADER_ID])) as leader:
-            response = leader.ask(request(code, header.to_ext() if header else {}, body))
-        if response.code != ResponseCode.SUCCESS:
-            raise PeerError(response.code, response.remark or "no reason given")
-        return response
+        with self.leader() as leader:
+            return ask(leader, code, header, body)
 
     def topics(self) -> list[str]:
         """Return the leader's topics; a name server learns of a new one later."""
@@ -99,10 +129,9 @@ class Traffic:
         return [t for t in self.topics() if is_own_topic(t) and t not in _PREDEFINED_TOPICS]
 
     def committed_topics(self, group: str) -> set[str]:
-        """Return the topics with offsets of a consumer group; `admin.lag` omits buffered ones."""
-        body = self.ask_leader(RequestCode.GET_ALL_CONSUMER_OFFSET, None).body
-        pairs = (name.partition("@") for name in ConsumerOffsetTable.decode(body).offset_table)
-        return {topic for topic, _, owner in pairs if owner == group}
+        """Return the topics with offsets of a consumer group."""
+        with self.leader() as leader:
+            return {queue.topic for queue in committed_offsets(leader) if queue.group == group}
 
     def connected(self, group: str) -> ConsumerConnection | None:
         """Return the members of a consumer group and how they consume; None if it has none."""
@@ -122,7 +151,11 @@ class Traffic:
         return ConsumerRunningInfo.decode(body)
 
     def is_orderly(self, group: str, client_id: str) -> bool:
-        """Ask a member of a consumer group whether it consumes in order."""
+        """Whether a consumer group is ordered by key, or a member says that it keeps the order."""
+        body = self.ask_leader(RequestCode.GET_ALL_SUBSCRIPTIONGROUP_CONFIG, None).body
+        config = SubscriptionGroupTable.decode(body).subscription_group_table.get(group)
+        if config and config.is_ordered_by_key:
+            return True
         try:
             info = self.running_info(group, client_id)
         except PeerError as e:
@@ -140,7 +173,7 @@ class Traffic:
         """
         if offset >= end:
             return
-        with closing(Server(self.brokers()[names.LEADER_ID])) as leader:
+        with self.leader() as leader:
             while offset < end:
                 records, at = self._pull(leader, queue, offset, end - offset), 0
                 while at < len(records):

@@ -6,12 +6,15 @@ from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
 
+from . import situations
 from .figures import S
 from .findings import hits
 from .record import INTERRUPTED, Fault, Printed, ProgramRecord, RunRecord
+from .suspects import likely_bugs
 
 PASSED, FAILED, NOT_TESTED, WAS_INTERRUPTED = "passed", "failed", "not tested", "interrupted"
 NO_HIT = "no fault hit the program's traffic"
+_CHECK, _PROGRAM = "the check", "the program"
 _SHOWN_LINES = 12
 _SHOWN_FAULTS = 3
 _TIME = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:[.,]\d+)?(?:Z|[+-]\d\d:?\d\d)?")
@@ -25,12 +28,14 @@ class Failure(NamedTuple):
         output: its last lines.
         at_ns: the time of the first failure; None if that is unknown.
         faults: those nearest to that time, the nearest first; without it, all that hit traffic.
+        bugs: the likely ones.
     """
 
     source: str
     output: list[str]
     at_ns: int | None
     faults: list[Fault]
+    bugs: list[situations.Bug]
 
 
 def verdict(record: RunRecord, program: ProgramRecord) -> str:
@@ -42,6 +47,23 @@ def verdict(record: RunRecord, program: ProgramRecord) -> str:
     # An incomplete audit has a warning of its own, and does not know all traffic.
     is_unknown = bool(record.faults and program.audit.incomplete)
     return PASSED if is_unknown or hits(record, program.audit) else NOT_TESTED
+
+
+def verdict_text(record: RunRecord, program: ProgramRecord) -> str:
+    """Return the verdict; that of a passed run names the situations that it may have lacked."""
+    word = verdict(record, program)
+    return f"{word}. {gaps}" if word == PASSED and (gaps := gaps_text(record)) else word
+
+
+def gaps_text(record: RunRecord) -> str:
+    """Name the situations that never occurred, and those in doubt; "" if there are none."""
+    found = situations.coverage(record)
+    states = situations.NOT_TESTED, situations.UNKNOWN
+    return " ".join(
+        f"{state.capitalize()}: {names}."
+        for state in states
+        if (names := situations.named(found, state))
+    )
 
 
 def exit_code(record: RunRecord, program: ProgramRecord) -> int:
@@ -56,12 +78,23 @@ def failure(record: RunRecord, program: ProgramRecord) -> Failure | None:
     if not record.violations:
         return None
     source, lines, at_ns = _failed_command(program)
-    at_ns = min(_times_named(lines, record), default=at_ns)
+    named_ns, symptom = min(_times_named(lines, record), default=(None, ""))
+    at_ns = at_ns if named_ns is None else named_ns
     if at_ns is None:
         faults = hits(record, program.audit)
     else:
         faults = sorted(record.faults, key=lambda f: _distance_ns(f, at_ns))[:_SHOWN_FAULTS]
-    return Failure(source, [line.text for line in lines[-_SHOWN_LINES:]], at_ns, faults)
+    texts = [line.text for line in lines]
+    # Only these two judge the results, and the program also prints its errors of sends.
+    judged = {_CHECK: [symptom, *texts], _PROGRAM: [symptom, *texts[-1:]]}.get(source)
+    bugs = likely_bugs(situations.coverage(record), judged, named_ns) if judged else []
+    return Failure(source, texts[-_SHOWN_LINES:], at_ns, faults, bugs)
+
+
+def bugs_text(found: Failure) -> str:
+    """Suggest the likely bugs of a failure, with their fixes; "" if there is none."""
+    bugs = ". Or: ".join(f"{bug.name}; {bug.fix}" for bug in found.bugs)
+    return bugs and f"Likely bug: {bugs}."
 
 
 def faults_text(record: RunRecord, found: Failure) -> str:
@@ -84,25 +117,27 @@ def faults_text(record: RunRecord, found: Failure) -> str:
 
 def _failed_command(program: ProgramRecord) -> tuple[str, list[Printed], int | None]:
     """Return the name, the output and the time of the first exit of the command that failed."""
+    if program.setup and program.setup.has_failed:
+        return "the setup", list(program.setup.printed), None
     for worker in program.workers:
         if worker.has_failed:
             return worker.name, list(worker.printed), worker.exits[0].at_ns
     if program.check and program.check.has_failed:
-        return "the check", list(program.check.printed), None
+        return _CHECK, list(program.check.printed), None
     if program.own_exit_code:
-        return "the program", list(program.printed), program.ended_ns
+        return _PROGRAM, list(program.printed), program.ended_ns
     return "", [], None
 
 
-def _times_named(lines: Sequence[Printed], record: RunRecord) -> Iterator[int]:
-    """Yield the ISO 8601 times of the run that lines name."""
+def _times_named(lines: Sequence[Printed], record: RunRecord) -> Iterator[tuple[int, str]]:
+    """Yield the ISO 8601 times of the run that lines name, each with its line."""
     for line in lines:
         for text in _TIME.findall(line.text):
             with suppress(ValueError, OverflowError):
                 at_ns = int(datetime.fromisoformat(text).timestamp() * S) + record.shift_ns
                 # The time stamp of a log line is the time of the output, not of the failure.
                 if record.begun_ns <= at_ns < line.at_ns - S:
-                    yield at_ns
+                    yield at_ns, line.text
 
 
 def _distance_ns(fault: Fault, at_ns: int) -> int:

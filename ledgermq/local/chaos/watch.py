@@ -5,21 +5,23 @@ import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 from ledgermq import MessageQueue, QueueLag
+from ledgermq.base.clock import wall_ms
 from ledgermq.remoting.bodies.heartbeat import SubscriptionData
 
 from .backlog import FilteredBacklog, Read, filter_of
 from .figures import S
-from .record import GroupAudit, Place, Span
+from .record import GroupAudit, Occurrence, Place, Span, reading
 from .traffic import Traffic, Unanswered, is_own_topic
 
 MAX_GROUPS = 100
 MAX_TOPICS = 100
 MAX_SAMPLES = 2000
+MAX_OCCURRENCES = 10_000
 _PAUSE_S = 0.5
 _TIMEOUT_S = 1.0
 # An advance of the offsets that is this many times the previous one may be a seek.
@@ -45,7 +47,7 @@ class Progress:
         steady_ns: when the offsets last advanced without a jump.
         busy_ns: the last times at which they advanced, and a backlog remained.
         backlog: the number of unfinished messages in the last sample.
-        is_ordered: whether it consumes in order; None until a member has said so.
+        pops: its members pop, so its offsets do not show their acknowledgements.
         subscriptions: by topic, the last one that a member had.
     """
 
@@ -55,7 +57,7 @@ class Progress:
         self.floors: dict[str, datetime] = {}
         self.steady_ns = self.backlog = 0
         self.busy_ns = deque[int](maxlen=MAX_SAMPLES)
-        self.is_ordered: bool | None = None
+        self.pops = False
         self.subscriptions: dict[str, SubscriptionData] = {}
         self._offsets: dict[tuple[str, int], int] = {}
         self._last_advance, self._ends = Counter[str](), Counter[str]()
@@ -157,7 +159,11 @@ class Watch:
         has_all_groups: there were no more.
         copies: the messages that the fault "store twice" has stored.
         witnesses: by topic, for the first MAX_TOPICS.
-        floor: the fault "deliver again" spares the messages that were stored until then.
+        floor: the faults that repeat messages spare those that were stored until then.
+        repeated_until_ms: a fault may make handlers get the messages twice that were stored until
+            then.
+        occurrences: of the situations that faults have caused, the first MAX_OCCURRENCES.
+        frozen: the times in which the user's commands were stopped to aim a fault.
         lock: held to change the `Progress` of a consumer group.
     """
 
@@ -168,13 +174,34 @@ class Watch:
         self.copies: set[Place] = set()
         self.witnesses: dict[str, Witness] = {}
         self.floor = datetime.fromtimestamp(0, UTC)
+        self.repeated_until_ms = 0
+        self.occurrences: list[Occurrence] = []
+        self.frozen: list[Span] = []
         self.lock = threading.Lock()
         # The number of messages in all topics, and when it last changed.
         self._stored = self._stored_ns = 0
 
     def protect_stored(self) -> None:
-        """Keep the fault "deliver again" from all messages that are stored now."""
-        self.floor = datetime.now(UTC)
+        """Keep the faults that repeat messages from all that are stored now."""
+        self.floor, self.repeated_until_ms = datetime.now(UTC), wall_ms()
+
+    def note(self, occurrence: Occurrence) -> None:
+        """Record that a fault has caused a situation."""
+        if occurrence.times and len(self.occurrences) < MAX_OCCURRENCES:
+            self.occurrences.append(occurrence)
+
+    def readings(self) -> list[tuple[Progress, str]]:
+        """Return each consumer group that has offsets, with each of its topics with messages."""
+        groups = [each for each in self.groups.copy().values() if not each.audit.broadcasts]
+        return [
+            (g, t) for g in groups for t in sorted(g.audit.topics.copy()) if t in self.witnesses
+        ]
+
+    def lacking(self, situation: str, *, surely: bool = False) -> set[str]:
+        """Return the consumers' subjects that have not had a situation; `surely`: without doubt."""
+        found = (each for each in self.occurrences if each.situation == situation)
+        had = {each.subject for each in found if not (surely and each.doubt)}
+        return {reading(progress.audit.name, topic) for progress, topic in self.readings()} - had
 
     def await_traffic(self, halt: threading.Event) -> None:
         """Wait until the program is at work again; at most 10 s, and until `halt`."""
@@ -217,6 +244,7 @@ class Watch:
                 audit = progress.audit
                 if connected := traffic.connected(audit.name):
                     audit.broadcasts = connected.message_model == "BROADCASTING"
+                    progress.pops = connected.consume_type == "CONSUME_POP"
                     audit.topics |= set(filter(is_own_topic, connected.subscription_table))
                     progress.subscriptions |= connected.subscription_table
                 if not audit.broadcasts:
@@ -240,6 +268,14 @@ class Watch:
                 self.witnesses[topic] = witness_of(traffic, max(ends, key=ends.__getitem__))
         if stored != self._stored:
             self._stored, self._stored_ns = stored, time.monotonic_ns()
+
+
+def may_be_ordered(traffic: Traffic, audit: GroupAudit) -> bool:
+    """Remember what a member says: after a failover, the leader may know none for a while."""
+    with suppress(*Unanswered):
+        if audit.is_ordered is None and (members := traffic.admin.members(audit.name)):
+            audit.is_ordered = traffic.is_orderly(audit.name, members[0].client_id)
+    return audit.is_ordered is not False
 
 
 def witness_of(traffic: Traffic, queue: MessageQueue) -> Witness:

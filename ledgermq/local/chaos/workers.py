@@ -1,5 +1,6 @@
 """Keeps a user's workers running, as a process supervisor does."""
 
+import signal
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -65,6 +66,11 @@ class Worker:
             self._end(gracefully=gracefully)
             yield True
             self._start()
+
+    def send_signal(self, number: signal.Signals) -> None:
+        """Send a signal to all its processes, if it runs."""
+        if child := self._child:
+            child.send_signal(number)
 
     def _on_exit(self, code: int, *, may_exit: bool) -> str:
         now_ns, name = time.monotonic_ns(), self.record.name

@@ -13,21 +13,21 @@ FAULTS = [Fault("kill all", (), 10 * S, 11 * S), Fault("deliver again", (), 20 *
 RUN = RunRecord(1, (), 0, 30 * S, faults=FAULTS, answers_ns=[9 * S, 15 * S])
 
 
-def sent(born_s: float, msg_id: str, port: int = 1) -> SimpleNamespace:
+def sent(born_s: float, msg_id: str) -> SimpleNamespace:
     return SimpleNamespace(
         key=None, keys=(), tag=None, body=b"order", born_timestamp_ms=int(born_s * 1000),
-        msg_id=msg_id, born_host=f"client:{port}", store_host="broker",
+        msg_id=msg_id,
     )  # fmt: skip
 
 
 @pytest.mark.parametrize(
     ("messages", "cause"),
     [
-        pytest.param([sent(10, "a"), sent(10, "a", 2)], "retried", id="the same id"),
+        pytest.param([sent(10, "a"), sent(10, "a")], "retried", id="the same id"),
         pytest.param([sent(10, "a"), sent(13, "b")], "resent", id="after a timeout"),
-        pytest.param([sent(10, "a"), sent(10.1, "b", 2)], "resent", id="after a lost connection"),
+        pytest.param([sent(10, "a"), sent(10.1, "b")], "resent", id="after a short timeout"),
         pytest.param([sent(14, "a"), sent(17, "b")], "resent", id="before the recovery"),
-        pytest.param([sent(10, "a"), sent(10.1, "b")], "sent_twice", id="at once"),
+        pytest.param([sent(5, "a"), sent(5.1, "b")], "sent_twice", id="at once"),
         pytest.param([sent(5, "a"), sent(10, "b")], "sent_twice", id="confirmed before a fault"),
         pytest.param([sent(20, "a"), sent(22, "b")], "sent_twice", id="a fault that fails no send"),
     ],

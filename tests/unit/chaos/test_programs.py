@@ -14,8 +14,10 @@ import pytest
 
 from ledgermq import MessageQueue, QueueLag
 from ledgermq.local.chaos import findings, program, redelivery, watch
+from ledgermq.local.chaos.aim import Aim
 from ledgermq.local.chaos.command import chaos
 from ledgermq.local.chaos.faults import KINDS, Kind
+from ledgermq.local.chaos.faults_service import service_faults
 from ledgermq.local.chaos.figures import MS, S, outage_ms
 from ledgermq.local.chaos.nemesis import Nemesis
 from ledgermq.local.chaos.plan import Plan
@@ -207,9 +209,27 @@ def test_a_service_gets_each_of_its_faults_first_and_only_with_traffic() -> None
     assert len(waits) == 5
 
 
+def test_a_fault_that_lacks_its_situation_comes_again_after_the_main_ones() -> None:
+    record, field = RunRecord(5, (), 0), SimpleNamespace(links={}, brokers=[None] * 3)
+    own = [kind_with_victims_after(n, 0) for n in ("kill a worker", "store twice", "rebalance")]
+    planner = Planner(field, Random(5), record, None, own, id, lacks="kill a worker".__eq__)
+    planner.run(None, 0, lambda text: "rebalance" in text and planner.halt.set())
+    assert [fault.kind for fault in record.faults] == [
+        *("kill a worker", "store twice"),
+        *["kill a worker"] * 3,
+        "rebalance",
+    ]
+
+
+def test_responses_are_lost_before_an_outage_changes_the_leader() -> None:
+    for seed in range(8):
+        kinds = service_faults(Aim(None, None, []), seed, FOR_SERVICES)
+        assert [kind.name for kind in kinds] == ["lose responses", "long outage"]
+
+
 def test_a_command_line_without_a_service_keeps_the_faults_of_its_seed() -> None:
     field = SimpleNamespace(links={}, brokers=[None] * 3)
-    nemesis = program._nemesis(Plan(("true",), 5), field, None, None, [], RunRecord(5, (), 0))
+    nemesis = program._nemesis(Plan(("true",), 5), field, Aim(None, None, []), RunRecord(5, (), 0))
     # As in 0.2.0.
     assert [kind.name for kind in nemesis._for_program] == [
         "store twice",
@@ -287,6 +307,8 @@ def test_an_unusable_path_is_rejected_before_the_run(
         (["--only", "kill a worker"], "Name one with --worker"),
         (["--worker", " "], "is empty"),
         (["--check", ""], "is empty"),
+        (["--setup", ""], "is empty"),
+        (["--expect", "tested"], "is for a service"),
     ],
 )
 def test_an_unusable_service_is_rejected(options: list[str], expected: str) -> None:

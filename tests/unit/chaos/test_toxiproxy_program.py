@@ -56,3 +56,6 @@ def test_one_line_says_what_is_missing(tools: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.delenv("LEDGERMQ_TOXIPROXY_FOLDER")
     with pytest.raises(TrialError, match="download it from"):
         find_toxiproxy(None, print, may_build=True)
+    monkeypatch.setattr(toxiproxy_program.importlib.util, "find_spec", lambda _name: None)
+    with pytest.raises(TrialError, match=r"the extra chaos.* download it from"):
+        find_toxiproxy(None, print, may_build=True)

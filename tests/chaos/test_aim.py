@@ -1,0 +1,88 @@
+"""One aimed fault exposes the bug of a service that does one thing at a time."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from .shop import make_shop, report, run, toxiproxy
+
+pytestmark = pytest.mark.chaos
+
+# It is nearly always in a local transaction, and its handler nearly always idle.
+TILL = """
+import os, sys, time
+from contextlib import suppress
+from pathlib import Path
+from ledgermq import ClientError, sync
+
+BUG = os.environ["BUG"]
+paid, shipped = (Path(os.environ["LEDGERMQ_CHAOS_FOLDER"], name) for name in ("paid", "shipped"))
+
+def is_paid(message):
+    return BUG == "always-commits" or (paid / message.body.decode()).exists()
+
+def setup():
+    paid.mkdir()
+    shipped.mkdir()
+    with sync.Admin() as admin:
+        admin.create_topic("Payments", queues=2)
+
+def load():
+    with sync.TransactionProducer("till", check=is_paid) as till:
+        for number in range(40):
+            with suppress(ClientError), till.begin("Payments", str(number)):
+                time.sleep(0.3)
+                (paid / str(number)).touch()
+
+def ship(consumer, message):
+    if BUG == "acknowledges-first":
+        consumer.ack(message)
+    time.sleep(0.05)
+    (shipped / message.body.decode()).touch()
+    consumer.ack(message)
+
+def worker():
+    with sync.SimpleConsumer("ship", "Payments", start="earliest") as consumer:
+        while True:
+            with suppress(ClientError):
+                for message in consumer.receive(invisible=5):
+                    ship(consumer, message)
+
+def check():
+    sent, done = set(os.listdir(paid)), set(os.listdir(shipped))
+    print(f"lost: {len(sent - done)}, unpaid: {len(done - sent)}")
+    sys.exit(sent != done)
+
+globals()[sys.argv[1]]()
+"""
+
+
+def run_till(folder: Path, bug: str, options: str) -> dict[str, Any]:
+    shop = make_shop(folder)
+    (shop / "till.py").write_text(TILL)
+    roles = " ".join(f"--{role} 'python till.py {role}'" for role in ("setup", "worker", "check"))
+    command = f"ledgermq chaos --faults 1 {options} {roles} -- python till.py load"
+    done = run(shop, f"env BUG={bug} {command}")
+    assert done.returncode == bool(bug), done.stdout + done.stderr
+    found: dict[str, Any] = report(shop)["program"]
+    return found
+
+
+@pytest.mark.parametrize("has_toxiproxy", [False, True])
+def test_a_check_that_always_commits_fails(tmp_path: Path, has_toxiproxy: bool) -> None:
+    option = f"--toxiproxy {toxiproxy()}" if has_toxiproxy else ""
+    found = run_till(tmp_path, "always-commits", f"--only 'lose responses' {option}")
+    assert found["failure"]["likely_bugs"] == ["the transaction check always commits"]
+
+
+def test_a_check_that_rolls_back_is_tested(tmp_path: Path) -> None:
+    found = run_till(tmp_path, "", "--only 'lose responses'")
+    states = [each["state"] for each in found["situations"]]
+    assert (states[1], states[4]) == ("not tested", "tested")
+
+
+def test_the_kill_follows_an_early_ack(tmp_path: Path) -> None:
+    found = run_till(tmp_path, "acknowledges-first", "--only 'kill a worker'")
+    assert found["failure"]["likely_bugs"] == ["the handler acknowledges before its work"]
+    assert found["situations"][1]["state"] == "tested"
