@@ -272,6 +272,7 @@ def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Comm
         rows.JAVA_ALONE: java.fetch,
         rows.JAVA_5_ALONE: lambda: java.fetch(java.VERSION_5),
         rows.JAVA_PROXY: proxy.class_path,
+        rows.JAVA_5_PROXY: lambda: (java.fetch(java.VERSION_5), proxy.class_path()),
         rows.KAFKA: kafka.class_path,
         rows.NATS: tools.build_nats,
         rows.NATS_SYNC: tools.build_nats,

@@ -34,6 +34,8 @@ KAFKA = "kafka"
 PROXY, JAVA_PROXY, PROXY_FLOOR = "mqproxy", "java-proxy", "proxy-floor"
 # With users, and TLS from the clients to the proxy and from there on.
 PROXY_SECURED = "mqproxy-secured"
+# RocketMQ's proxy in front of a single master of Java.
+JAVA_5_PROXY = "java5-proxy"
 NATS, NATS_SYNC, NATS_SECURED = "nats", "nats-sync", "nats-secured"
 ECHO = "echo"
 RAFT_OURS, RAFT_PYSYNCOBJ = "raft-ours", "raft-pysyncobj"
@@ -234,6 +236,20 @@ def _fleet_group(size: str, topics: int, consumers: int) -> Group:
     secured = Row(f"{name}-grpc-secured-cpu", name, "grpc", "all_cpu_us", PROXY_SECURED, PROXY,
                   bar=1.5, at_most=True, detailed=True)  # fmt: skip
     return Group(name, (OURS, PROXY, PROXY_SECURED), tuple(loads), (*rows, secured))
+
+
+def _fleet_peers_group() -> Group:
+    """The gRPC load of `fleet-few` beside Java, and beside a flow of NATS with an ack for each."""
+    name = "fleet-peers"
+    flow = Load("flow", "flow", in_flight=FLOW_IN_FLIGHT, size=1024)
+    grpc = replace(flow, name="grpc", kind="fleet", variant="grpc", connections=4)
+    rows = tuple(
+        Row(f"{name}-{peer}-{figure}", name, grpc.name, metric, PROXY, side, load.name,
+            at_most=metric != "per_s", detailed=metric != "per_s")
+        for peer, side, load in (("java", JAVA_5_PROXY, grpc), ("nats", NATS, flow))
+        for figure, metric in (("cpu", "all_cpu_us"), ("rate", "per_s"))
+    )  # fmt: skip
+    return Group(name, (PROXY, JAVA_5_PROXY, NATS), (grpc, flow), rows)
 
 
 def _lean_group(size: int) -> Group:
@@ -562,6 +578,7 @@ GROUPS: tuple[Group, ...] = (
     _path_group(),
     _fleet_group("few", 1, 4),
     _fleet_group("medium", 500, 1000),
+    _fleet_peers_group(),
     *map(_lean_group, SIZES),
     _latency_group(),
     _cpu_group(),

@@ -22,6 +22,8 @@ Protocol = Literal["remoting", "grpc", "nats", "kafka", "echo", "none"]
 JVM_WARM_UP_S = 45.0
 # Transactions, timers, delay levels and pops each have their own code.
 JAVA_5_WARM_UP_S = 90.0
+# A proxy and a broker share the cores with their compilers.
+JAVA_5_PROXY_WARM_UP_S = 320.0
 # Kafka's three JVMs share the cores with their compilers, which need four minutes on two of them.
 KAFKA_WARM_UP_S = 240.0
 WARM_UP_S = 2.0
@@ -141,6 +143,12 @@ def _java_proxy(folder: Path) -> AbstractContextManager[Any]:
     from .peers import proxies  # noqa: PLC0415 - as above
 
     return proxies.java(folder)
+
+
+def _java_5_with_proxy(folder: Path) -> AbstractContextManager[Any]:
+    from .peers import java, proxies  # noqa: PLC0415 - as above
+
+    return proxies.java(folder, java.single(folder, java.VERSION_5))
 
 
 def _java(folder: Path) -> AbstractContextManager[Any]:
@@ -268,6 +276,14 @@ SIDES = our_sides(ROOT) | {
     rows.PROXY_FLOOR: Side("minimal proxy before ledgermq", "grpc", _proxy_floor),
     rows.JAVA_PROXY: Side(
         "RocketMQ's proxy before ledgermq", "grpc", _java_proxy, 12.0, JVM_WARM_UP_S
+    ),
+    rows.JAVA_5_PROXY: Side(
+        "RocketMQ's proxy before Java 5, single master",
+        "grpc",
+        _java_5_with_proxy,
+        30.0,
+        JAVA_5_PROXY_WARM_UP_S,
+        warm_up=(replace(_FLEETS[0], connections=4),) * 8,
     ),
     rows.NATS: Side("NATS JetStream R3", "nats", _nats(sync_always=False)),
     rows.NATS_SYNC: Side("NATS JetStream R3, sync always", "nats", _nats(sync_always=True)),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.interop import jvm
 from tests.interop.java_peer import DEFAULT_VERSION, RELAXED, JavaLauncher
-from tests.support.cluster import Node
+from tests.support.cluster import CLUSTER_NAME, Node
 
 from . import ours
 
@@ -37,4 +37,5 @@ def group(folder: Path) -> ours.RemotingPeer:
 
 def single(folder: Path, version: str = DEFAULT_VERSION) -> ours.RemotingPeer:
     """Make a name server and one master without replication; that of RocketMQ 5 has 1 GiB."""
-    return ours.single(folder, conf=RELAXED, launcher=_Launcher(version), name=f"java-{version}")
+    conf = {**RELAXED, "brokerClusterName": CLUSTER_NAME}  # the name that a proxy looks for
+    return ours.single(folder, conf=conf, launcher=_Launcher(version), name=f"java-{version}")

@@ -1,4 +1,4 @@
-"""Proxies for gRPC clients, each in front of a compiled group of ledgermq."""
+"""Proxies for gRPC clients, by default in front of a compiled group of ledgermq."""
 
 import os
 import sys
@@ -26,10 +26,10 @@ def mqproxy(folder: Path, checkout: Path) -> Iterator[ours.RemotingPeer]:
 
 
 @contextmanager
-def java(folder: Path) -> Iterator[ours.RemotingPeer]:
+def java(folder: Path, brokers: ours.RemotingPeer | None = None) -> Iterator[ours.RemotingPeer]:
     """Run RocketMQ's, with a heap of 384 MiB."""
     with (
-        _group(folder) as peer,
+        brokers or _group(folder) as peer,
         java_proxy(peer.cluster, folder / "java-proxy", jvm.MODULE_FLAGS) as proxy,
     ):
         peer.proxy_address, peer.proxy_pid = proxy
