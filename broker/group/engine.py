@@ -147,28 +147,10 @@ class GroupEngine(Engine):
             self.metadata,
         )
         self._restore_members()
-        source = GroupSource(
-            self.log, applied=lambda: self.dispatcher.applied, on_damage=self.dispatcher.fail
-        )
         self._history = None if self.archive_store is None else self._make_history()
-        self.reader = MessageReader(
-            source,
-            self.dispatcher,
-            recent_percent=config.access_message_in_memory_max_percent,
-            history=self._history_in_use,
-        )
+        self.reader = self._make_reader()
         self.index = self._make_index(host) if config.message_index_enable else None
-        self._retention = Retention(
-            self.log,
-            config,
-            metadata=self.metadata,
-            applied=lambda: self.dispatcher.applied,
-            disk_used_ratio=disk_used_ratio,
-            append=self.node.forget_before,
-            record_gap=self.node.change,
-            before_removal=events.before_removal,
-            last_store_ms=self.dispatcher.last_store_ms,
-        )
+        self._retention = self._make_retention(disk_used_ratio)
         self.gauge = self._retention.gauge
         self.node.attach(self.log, self.dispatcher, self.gauge.refusal)
         self.member_changes = MemberChanges(self.node)
@@ -181,6 +163,30 @@ class GroupEngine(Engine):
         self._retaining: asyncio.Task[None] | None = None
         self._progress_check: asyncio.TimerHandle | None = None
         self._index_reset: asyncio.Task[None] | None = None
+
+    def _make_reader(self) -> MessageReader:
+        source = GroupSource(
+            self.log, applied=lambda: self.dispatcher.applied, on_damage=self.dispatcher.fail
+        )
+        return MessageReader(
+            source,
+            self.dispatcher,
+            recent_percent=self._config.access_message_in_memory_max_percent,
+            history=self._history_in_use,
+        )
+
+    def _make_retention(self, disk_used_ratio: Callable[[], float]) -> Retention:
+        return Retention(
+            self.log,
+            self._config,
+            metadata=self.metadata,
+            applied=lambda: self.dispatcher.applied,
+            disk_used_ratio=disk_used_ratio,
+            append=self.node.forget_before,
+            record_gap=self.node.change,
+            before_removal=self._events.before_removal,
+            last_store_ms=self.dispatcher.last_store_ms,
+        )
 
     def _make_index(self, host: Host) -> IndexView:
         config = self._config
