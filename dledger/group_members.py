@@ -1,9 +1,9 @@
 """The members of the group, according to this node's log.
 
-A node uses a list of members as soon as its log has the list's entry, and goes back to the previous
-list if the entry is cut off. The list is therefore stored before its entry is written. Until the
-entry is committed, the members of the previous list stay connected: one of them may become the
-leader and cut the entry off.
+A node uses a member list as soon as its log has the list's entry, and returns to the previous list
+if that entry is truncated. The node saves each list in `identity.json` before it writes the entry.
+Until the entry is committed, the members of the previous list stay connected, because one of them
+may become the leader and truncate the entry. docs/internals/glossary.md defines the terms.
 """
 
 import logging
@@ -31,7 +31,7 @@ _READ_BYTES = 4 << 20
 def read_lists(
     ledger: Ledger, first: int, members_in: Callable[[bytes], list[MemberList]]
 ) -> Iterator[MemberList]:
-    """Yield the lists in a log, from entry `first` on.
+    """Yield the member lists in a log, from entry `first` on.
 
     Raises:
         DamagedError: an entry cannot be read.
@@ -52,10 +52,10 @@ def _event_of(known: MemberList) -> GroupChanged:
 
 
 class GroupMembers:
-    """Passes the newest list in the log to the Raft core and to the peer connections.
+    """Passes the newest member list in the log to the Raft core and to the peer connections.
 
     Attributes:
-        newest: the list in use.
+        newest: the member list in use.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class GroupMembers:
         *,
         bootstrap: bool,
     ) -> None:
-        """Load the lists in the store.
+        """Load the member lists that the store has saved.
 
         Args:
             configured: the members in the configuration, used while the log has no list.
@@ -76,27 +76,28 @@ class GroupMembers:
             core: this node's Raft core.
             peers: this node's connections.
             step: passes an event to the core.
-            bootstrap: ignore the lists in the log; use `configured` until the log gets a new one,
-                or this member joins a group that uses them.
+            bootstrap: use `configured` instead of the members in the log, until the log gets a
+                new member list, or this node follows a leader that uses the log's members.
         """
         self.newest = self._configured = configured
-        # The last committed list, and the newer ones.
+        # The last committed member list, and the newer ones.
         self._current: tuple[MemberList, ...] = (configured,)
         self._store = store
         self._core = core
         self._peers = peers
         self._step = step
-        # The lists in the store, in the order of their entries.
+        # The saved member lists, in the order of their entries.
         self._lists = store.lists
-        # `_lists` when `follow` last found no list that could still be cut off or be ignored.
+        # While `_lists` equals this value, `follow` has nothing to do. None while the newest list
+        # is uncommitted, or `bootstrap` ignores it.
         self._settled: tuple[MemberList, ...] | None = ()
-        # With `bootstrap`: the members of lists up to this entry are ignored.
+        # With `bootstrap`: member lists up to this index provide only store ids, not members.
         self._ignored = max(core.last_index, store.snapshots.index) if bootstrap else None
         self._report_stored()
         self.follow()
 
     def find_lists(self, members_in: Callable[[bytes], list[MemberList]]) -> None:
-        """Read the lists behind the newest snapshot from the log, if the store has lost them.
+        """If `identity.json` was lost, read the member lists after the snapshot from the log.
 
         Raises:
             DiskFullError: no room.
@@ -117,7 +118,7 @@ class GroupMembers:
     # --- lists --------------------------------------------------------------------------------
 
     def record(self, found: Sequence[MemberList]) -> None:
-        """Store the lists of entries that are about to be appended.
+        """Save the member lists of entries that are about to be appended.
 
         Raises:
             DiskFullError: no room.
@@ -128,10 +129,10 @@ class GroupMembers:
             self._save((*kept, *found))
 
     def record_leaders_list(self) -> None:
-        """EMPTY follower: store the list of the leader, if it has one, before any of its entries.
+        """EMPTY follower: save the leader's member list, if any, before the first of its entries.
 
-        A log that is partly filled has an old list, or none. The store must not take itself for
-        one of a new group then, also after a restart (docs/adr/0002, R5).
+        A partly filled log has an old member list, or none. The saved list shows, also after a
+        restart, that this node's group is not new (docs/adr/0002, R5).
 
         Raises:
             DiskFullError: no room.
@@ -147,7 +148,7 @@ class GroupMembers:
             self._step(ListKnown())
 
     def rebound(self, stores: Mapping[NodeId, str]) -> MemberList | None:
-        """Leader: return the next entry's list with these store ids; None if nothing changes."""
+        """Leader: return the member list with these store ids, or None if nothing changes."""
         self.follow()
         members = with_stores(self.now, stores)
         index, term = self._core.last_index + 1, self._core.term
@@ -157,11 +158,11 @@ class GroupMembers:
         return MemberList(index, term, members, not _has_members(self._lists), replaced)
 
     def _replaced_by(self, members: Members, term: int, index: int) -> tuple[StoreAt, ...]:
-        """Leader: return the records of the stores that the next list replaces (docs/adr/0011)."""
+        """Leader: return the stores that the next member list replaces (docs/adr/0011)."""
         before = (self._lists[-1] if self._lists else self._configured).binding.stores
         is_restored, bootstraps = not self._core.greeting.is_named, self._core.bootstraps
         if is_restored and not self._store.replaces:
-            # This may be a rehearsal, beside the group that has the other stores.
+            # This may be a rehearsal while the original group runs, so fence none of its stores.
             return tuple(map(StoreAt, sorted({*before.values()} - {*self.stores.values()})))
         after = {i: member.store_id for i, member in members.items()}
         if bootstraps:
@@ -170,13 +171,13 @@ class GroupMembers:
         return tuple(StoreAt(store, term, index) for store in found)
 
     def change(self, new: MemberList, write: Callable[[], None]) -> None:
-        """Leader: use a new list of members; `write` appends its record.
+        """Leader: use a new member list; `write` appends its record.
 
         Raises:
             DiskFullError: no room; nothing has changed.
             StorageError: the disk failed.
         """
-        # Steady replication does not look for lists of members.
+        # Steady replication does not look for member lists.
         self._core.end_steady()
         before = self._lists
         self.record([new])
@@ -190,18 +191,18 @@ class GroupMembers:
 
     @property
     def is_changing(self) -> bool:
-        """Whether a list is stored whose entry the core does not know yet."""
+        """Whether a member list is saved, but the core does not know its entry yet."""
         return bool(self._lists) and self._lists[-1].index > self._core.last_index
 
     @property
     def appended(self) -> GroupChanged | None:
-        """Leader: the list in the entries that `change` is writing, for `Appended`."""
+        """Leader: the member list in the entries that `change` is writing, for `Appended`."""
         return _event_of(self._lists[-1]) if self.is_changing else None
 
     def restore(self, found: MemberList | None, index: int) -> None:
-        """Use the list that the state after entry `index` contains, if any.
+        """Use the member list that the state after entry `index` contains, if any.
 
-        The list need not be stored: the next start gets it from a snapshot, or applies its entry.
+        The list need not be saved: the next start gets it from a snapshot, or applies its entry.
         """
         end = max(index, found.index) if found is not None else index
         later = [known for known in self._lists if known.index > end]
@@ -218,12 +219,12 @@ class GroupMembers:
         self._report_stored()
 
     def on_commit(self) -> None:
-        """Disconnect the members that a list has removed, once it is committed."""
+        """Disconnect the members that a member list has removed, once it is committed."""
         if len(self._current) > 1:
             self.follow()
 
     def follow(self) -> None:
-        """Find the newest list in the log; if it has changed, tell the core and the peers."""
+        """Find the log's newest member list; if it has changed, tell the core and the peers."""
         if self._lists == self._settled:
             return
         known = (self._configured, *filter(self._is_in_log, self._lists))
@@ -246,7 +247,7 @@ class GroupMembers:
         self._peers.follow(self.newest, everyone)
 
     def _in_effect(self, known: MemberList) -> MemberList:
-        """Return the list, or its stores with the members of the configuration."""
+        """Return `known`, or the configured members with its store ids if only those apply."""
         if known is self._configured:
             return known
         # A list from an archive names the nodes of the old group, which may still run.
@@ -265,7 +266,7 @@ class GroupMembers:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the group has removed this node, which it had filled before."""
+        """Whether this node was an admitted member, and the group has removed it."""
         return self._peers.is_outsider and self._core.standing is Standing.MEMBER
 
     @property
@@ -286,7 +287,7 @@ class GroupMembers:
 
     @property
     def originals(self) -> list[tuple[NodeId, str]]:
-        """The ids that the `stores` had before they were copied, as far as they are known here."""
+        """The earlier store ids of copied stores, of this node and of the connected members."""
         hellos = self._peers.greetings.items()
         found = {peer: announced(hello).greeting.originals for peer, hello in hellos}
         found[self._core.self_id] = frozenset(self._store.originals)
@@ -302,14 +303,14 @@ class GroupMembers:
     def unreachable(self) -> list[str]:
         """The voters to which this member has no connection, with their addresses.
 
-        None for a removed member: the others refuse it.
+        Empty if this node was removed, because the others reject its connections.
         """
         missing = set() if self.is_removed else self._peers.unlinked
         return [self._place_of(voter) for voter in self.voters if voter in missing]
 
     @property
     def misplaced(self) -> list[str]:
-        """Those of `unreachable` that connect to this member: they run, but at another address."""
+        """The `unreachable` voters that connect to this member: they run at another address."""
         heard = {self._place_of(voter) for voter in self.voters if self._peers.is_heard(voter)}
         return [place for place in self.unreachable if place in heard]
 
@@ -329,7 +330,7 @@ class GroupMembers:
 
     @property
     def last_announcements(self) -> dict[str, list[str] | None]:
-        """Like `announcements`, but an absent member whose release was too old still is."""
+        """Like `announcements`, but [] for a member that last ran an old release, even if down."""
         old = self._peers.outdated
         return {i: [] if i in old else words for i, words in self.announcements.items()}
 
@@ -344,7 +345,7 @@ class GroupMembers:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether a member with a newer list has greeted this one, and could lead.
+        """Whether a voter has announced a newer member list than this node has.
 
         A learner cannot lead, and the voters of an older list do not ask it for its vote.
         """
@@ -355,7 +356,7 @@ class GroupMembers:
 
     @property
     def logged(self) -> Members:
-        """The members of the log's lists that may count, also if `bootstrap` ignores these."""
+        """All members of the current member lists in the log, even if `bootstrap` ignores them."""
         own = (found for found in self._lists if found.term > self._store.restored_term)
         return {i: m for found in own if found.is_logged for i, m in found.members.items()}
 

@@ -27,7 +27,7 @@ class Standing(IntEnum):
     EMPTY = 1
     # The end of the log may lack entries that this member had acknowledged.
     LOST = 2
-    # Entries that were known to be on disk are damaged, or a LOST end had a list of members.
+    # Entries that were known to be on disk are damaged, or a LOST store lacks a member list.
     DAMAGED = 3
 
     @property
@@ -38,7 +38,7 @@ class Standing(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """The stores that an entry of the log binds to the members' ids; an id may have none yet."""
+    """The store ids in one member list, with its term and index. A member may have none yet."""
 
     term: int
     index: int
@@ -55,10 +55,10 @@ class Greeting(NamedTuple):
         store: id of its store.
         is_new: it asks to be filled and admitted.
         can_bind: its release binds a store before it admits it.
-        version: term and index of its newest list.
-        stores: the voters' stores in that list. If the list names this store or its original, also
-            as a learner, both are included.
-        originals: the stores from which it was copied, until a committed list names it.
+        version: term and index of its newest member list.
+        stores: the voters' store ids in that list. If the list names this store or its original,
+            even as a learner, both store ids are included.
+        originals: its store ids before it was copied; empty once it is admitted.
     """
 
     store: str = ""

@@ -1,8 +1,8 @@
-"""The list of a group's members: ids, addresses and stores.
+"""The member list of a group: member ids, addresses and store ids.
 
 A group starts with the members in dLegerPeers. The first change in the running group appends a list
 to the log. From then on the newest list in the log is used. dLegerPeers then matters only to a node
-that has lost its store. Before that change, the log's lists only bind stores to the ids.
+that has lost its store. Before that change, the log's lists only record store ids.
 """
 
 from collections.abc import Iterable, Mapping
@@ -41,7 +41,7 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     The list in the configuration file has the index NONE.
 
     Attributes:
-        from_file: only its stores count; each node takes the members from its configuration file.
+        from_file: only its store ids apply; each node takes the members from its configuration file.
         replaced: the stores that this list replaces; in a snapshot, those of earlier lists too.
     """
 
@@ -58,12 +58,12 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
 
     @property
     def binding(self) -> Binding:
-        """The stores that the list names."""
+        """The store ids in the list, by member."""
         stores = {i: member.store_id for i, member in self.members.items() if member.store_id}
         return Binding(self.term, self.index, stores)
 
     def applied_to(self, configured: "MemberList") -> "MemberList":
-        """Return the members of a configuration file, with the stores of this list."""
+        """Return the members of a configuration file, with the store ids of this list."""
         members = with_stores(configured.members, self.binding.stores)
         return MemberList(self.index, self.term, members, from_file=True)
 
@@ -90,17 +90,17 @@ def configured(members: dict[NodeId, tuple[str, int]]) -> MemberList:
 
 
 def with_stores(members: Members, stores: Mapping[NodeId, str]) -> Members:
-    """Return the members with these stores; the other members keep theirs."""
+    """Return the members with these store ids; the other members keep theirs."""
     return {i: m._replace(store_id=stores.get(i, m.store_id)) for i, m in members.items()}
 
 
 def replaced_stores(
     before: Mapping[NodeId, str], after: Mapping[NodeId, str], *, gives_up: bool
 ) -> list[str]:
-    """Return the stores of `before` that have other stores in their places `after`.
+    """Return the store ids in `before` whose members have a different store id in `after`.
 
-    With `gives_up`, also those of the ids that are no members any more. Without it, such a node may
-    have been removed, and may be added again.
+    With `gives_up`, include the store ids of members that `after` lacks. Otherwise such a member
+    was only removed, and may be added again with its store.
     """
     return [
         store

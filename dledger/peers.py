@@ -104,9 +104,9 @@ class Peers:
         # The last greeting under each id; only that store has connections.
         self._greeted: dict[NodeId, Greeting] = {}
         self._started = False
-        # Members that have a newer list than this node, with this node in it: that list.
+        # By peer: its member list, if that is newer than this node's and includes this node.
         self.inviting: dict[NodeId, MemberList] = {}
-        # The newest list of a member with a certificate, which vouches for the hosts in it.
+        # The newest member list from a peer with a certificate; the hosts in it are trusted.
         self._vouched: Members = {}
         self._closing = Tasks()
         self._control: dict[NodeId, OutgoingLink] = {}
@@ -223,7 +223,7 @@ class Peers:
         self._callbacks.on_greeted(peer, greeting)
 
     def _drop_other_stores(self, peer: NodeId, store: str) -> None:
-        """Close the connections under an id, unless they are this store's."""
+        """Close the connections of a member id if they belong to another store id."""
         if peer not in self._greeted or self._greeted[peer].store == store:
             return
         del self._greeted[peer]

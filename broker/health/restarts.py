@@ -15,7 +15,7 @@ from .facts import MANY_FAILURES, STUCK, Now, QueueFacts
 class Restarts:
     """Counts how often all members of one group have left."""
 
-    # The client ids of which none may remain for the next count.
+    # The members at the last count; a restart counts when all of them have left.
     _members: frozenset[str] = frozenset()
     # By topic, queue id and head: the count, and since when that is the head.
     _heads: dict[tuple[str, int, int], tuple[int, int]] = field(default_factory=dict)

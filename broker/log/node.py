@@ -379,7 +379,7 @@ class BrokerNode(ABC):
         yield from moved.items()
 
     def empty_offset_table(self) -> ConsumerOffsetTable:
-        """The table for `offset_rows`, without them."""
+        """Return a table with the data version only; the caller adds the `offset_rows`."""
         version = self.metadata.version_of(self.metadata.offset_version)
         return ConsumerOffsetTable(data_version=version)
 

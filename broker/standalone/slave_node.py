@@ -58,7 +58,7 @@ class SlaveNode(StandaloneNode):
 
     @override
     def empty_offset_table(self) -> ConsumerOffsetTable:
-        """A master that starts takes `for_master`."""
+        """Return the table with `for_master`, which the master fetches when it starts."""
         table = super().empty_offset_table()
         table.for_master = to_table(self.for_master) or None
         return table

@@ -1,12 +1,14 @@
 """Decides who a peer is. A member is an id and the store that the log binds to it (docs/adr/0004).
 
-- A vote or an ack counts only if the newest list names its sender's store. Any other store counts
-  as one that has lost everything, until an entry binds it and a leader admits it.
-- Two lists are of the same incarnation of a group if they name a common store. A restore replaces
-  all stores, so it starts a new one. A node that its list names follows no other incarnation.
-- A copy of a store has a new id. While the list names its original, it counts as LOST in its place.
+- A vote or an ack counts only if the newest member list has the sender's store id. Any other store
+  counts as DAMAGED, until a member list binds it and a leader admits it.
+- Two member lists belong to the same incarnation of a group if they have a store id in common. A
+  restore changes all store ids, so it starts a new incarnation. A node whose store id is in its own
+  member list follows no leader of another incarnation.
+- A copy of a store has a new store id. It counts as LOST while the member list names its original.
 
-Addresses and the claims in a greeting only decide which stores may connect.
+Addresses and the claims in a greeting only decide which stores may connect. Below, "the list" is
+this node's newest member list. docs/internals/glossary.md defines the other terms.
 """
 
 from enum import Enum, auto
@@ -19,20 +21,20 @@ from .state import RaftState
 
 
 class Verdict(Enum):
-    """Whether a store may connect under an id."""
+    """Whether a store may connect under a member id."""
 
     ACCEPTED = auto()
-    # The list has another store, or another machine, in its place.
+    # The member list has another store id, or another address, for this member.
     REPLACED = auto()
     OTHER_INCARNATION = auto()
-    # Another store keeps the connections of the id.
+    # Another store is connected under this member id, and stays connected.
     OCCUPIED = auto()
-    # The newer list of the other store has replaced this member's store.
+    # The peer has a newer member list, which replaces this node's own store.
     OUTDATED = auto()
 
 
 class Holder(NamedTuple):
-    """The store that has the connections of an id, and how this member is connected to it.
+    """The store that is connected under a member id, and the state of its connections.
 
     Attributes:
         is_heard: it has a connection to this member.
@@ -47,24 +49,24 @@ class Holder(NamedTuple):
 
 
 def store_of(s: RaftState, node: NodeId) -> str:
-    """Return the store that runs under an id: this member's, or the last one that has greeted."""
+    """Return a member's present store id: this node's own, or that of the last greeting."""
     if node == s.config.self_id:
         return s.store
     return s.greetings[node].store if node in s.greetings else ""
 
 
 def is_named(s: RaftState, node: NodeId) -> bool:
-    """Return whether the list names the store that runs under an id."""
+    """Return whether the member list has a member's present store id."""
     return s.binding.stores.get(node, "") == store_of(s, node)
 
 
 def is_displaced(s: RaftState, node: NodeId) -> bool:
-    """Return whether the list names another store than the one that runs under an id."""
+    """Return whether the member list has a different store id for a member than its present one."""
     return node in s.binding.stores and not is_named(s, node)
 
 
 def is_copy(s: RaftState, node: NodeId) -> bool:
-    """Return whether the list names the original of the store that runs under an id."""
+    """Return whether a member's present store is a copy of the one in the member list."""
     is_own = node == s.config.self_id
     originals = s.originals if is_own else s.greetings.get(node, Greeting()).originals
     return s.binding.stores.get(node) in originals
@@ -113,7 +115,7 @@ def own_greeting(s: RaftState) -> Greeting:
 
 
 def may_follow(own: Greeting, other: Greeting) -> bool:
-    """Return whether the other list is of this node's incarnation, or this node has none yet."""
+    """Return whether both nodes are of one incarnation, or this node's store is not bound yet."""
     return not own.is_named or not own.stores.isdisjoint(other.stores)
 
 
@@ -125,7 +127,7 @@ def trusts(s: RaftState, peer: NodeId) -> bool:
 
 
 def judge(s: RaftState, peer: NodeId, other: Greeting, *, is_reached: bool) -> Verdict:
-    """Return whether a store may connect. No count depends on this; it tells the operator.
+    """Return whether a store may connect. The verdict informs operators; no quorum uses it.
 
     Args:
         s: this member.
@@ -138,11 +140,12 @@ def judge(s: RaftState, peer: NodeId, other: Greeting, *, is_reached: bool) -> V
         return Verdict.ACCEPTED
     if other.is_named and not may_follow(own, other):
         return Verdict.OTHER_INCARNATION
-    # The sender may know better: its list is newer, or this one may still be cut off.
+    # This node's member list may be outdated: the sender has a newer one, or it is uncommitted.
     is_open = other.version > own.version or s.commit < s.binding.index
-    # The log that fills this store may have a list that its members forgot during a rollback.
+    # An EMPTY store may get an old member list from a group that has since been rolled back to
+    # a release without store ids.
     is_open |= s.standing is Standing.EMPTY and not other.stores
-    # A new learner has no store yet. A former machine with its id must not pass for it.
+    # A new learner has no store id yet, so only its address tells it from a former machine.
     is_free = named is None and (is_reached or peer not in s.config.learners)
     return Verdict.ACCEPTED if other.is_new or is_open or is_free else Verdict.REPLACED
 
@@ -157,20 +160,21 @@ def judge_place(
         peer: the id that the store claims.
         other: its greeting.
         holder: the store that has these connections, if any.
-        listed: the store in this member's place, if the other store has a newer list.
+        listed: the store id that the peer's newer member list has for this node; "" if none.
     """
     if holder is not None and _is_occupied(s, peer, other, holder):
         return Verdict.OCCUPIED
-    # A leader of 0.2.0 does not look at the store that answers it, so this member stays away.
+    # A leader of 0.2.0 does not check its followers' store ids, so a replaced node must refuse.
     is_outdated = listed not in {"", s.store} and not own_greeting(s).is_new
     return Verdict.OUTDATED if is_outdated else Verdict.ACCEPTED
 
 
 def _is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) -> bool:
-    """Return whether another store keeps the connections of an id, so that two do not fight.
+    """Return whether the connected store keeps its connections when a second one claims its id.
 
-    It does if it leads, answers at the same address, or has a newer list of the same group.
-    Restored stores prefer each other to an old one, which would refuse them its vote.
+    Otherwise the two would disconnect each other forever. The connected store stays if it leads,
+    responds at the member's address, or has a newer member list of the same incarnation. A restored
+    node prefers a restored peer to an old one, which would not vote for it.
     """
     held = holder.greeting
     if held.store == other.store:
@@ -179,7 +183,7 @@ def _is_occupied(s: RaftState, peer: NodeId, other: Greeting, holder: Holder) ->
         return True
     if is_restored(s) and held.is_new != other.is_new:
         return held.is_new and holder.is_heard
-    # A store that was found at another address gives way, but not to an empty one.
+    # A store that has moved to another address yields to the newcomer, unless that is new.
     if holder.is_up and (not holder.has_moved or other.is_new):
         return True
     is_newer = held.version > other.version and not held.stores.isdisjoint(other.stores)
@@ -209,7 +213,7 @@ def awaits_binding(s: RaftState, node: NodeId) -> bool:
 
 
 def bind_electors(s: RaftState) -> None:
-    """New leader whose store is not named: bind it and its voters' stores, before any message.
+    """New leader with an unbound store: bind it and those of its voters, before any message.
 
     After a bootstrap, the list also records the stores that the group has given up.
     """
@@ -221,7 +225,7 @@ def bind_electors(s: RaftState) -> None:
 
 
 def bind_followers(s: RaftState) -> None:
-    """Leader: bind the stores that are filled, and the MEMBERs of ids without a store.
+    """Leader: bind the filled stores, and those of MEMBERs that the list has no store id for.
 
     A filled store is no MEMBER yet (`check_own_store`), so the entry takes a vote away and adds
     none. It adds one only when the entry is committed and the leader admits the store.
@@ -236,7 +240,10 @@ def bind_followers(s: RaftState) -> None:
 
 
 def _bind(s: RaftState, peers: list[NodeId]) -> None:
-    """Bind this store and those of the peers, but only one copy: two lists then share a store."""
+    """Bind this node's store and those of the peers.
+
+    One entry binds at most one copied store, so that consecutive lists have a store id in common.
+    """
     nodes = [node for node in (s.config.self_id, *sorted(peers)) if awaits_binding(s, node)]
     copy = next((node for node in nodes if is_copy(s, node)), None)
     if stores := {n: store_of(s, n) for n in nodes if n == copy or not is_copy(s, n)}:

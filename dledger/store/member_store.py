@@ -48,9 +48,9 @@ class MemberStore:
         store_id: random, created with the store or with its copy.
         originals: the ids that it had before it was copied.
         marker: its owner advances it as the store changes.
-        lifted_version: lists up to this term and index cannot fence the store; see `fence.py`.
+        lifted_version: member lists up to this term and index cannot fence it; see `fence.py`.
         replaces: it was restored in place of a group that the operator has given up.
-        lost_lists: the file with `lists` was lost, so some may only be in the log.
+        lost_lists: `identity.json` was lost, so some member lists may exist only in the log.
         restored_term: entries up to this term came from an archive; see `restored.py`.
         standing: whether this member's vote and log can be relied on.
         standing_reason: why not, for log messages; "" for a MEMBER.
@@ -164,11 +164,11 @@ class MemberStore:
 
     @property
     def lists(self) -> tuple[MemberList, ...]:
-        """Lists of members whose entries are in the log, or were about to be written, by index."""
+        """Member lists whose entries are in the log, or were about to be written, by index."""
         return self._identity.lists
 
     def save_lists(self, lists: tuple[MemberList, ...]) -> None:
-        """Store lists of members; they are on disk when this returns.
+        """Save member lists; they are on disk when this returns.
 
         Raises:
             DiskFullError: no room.
