@@ -41,7 +41,7 @@ class MemberList(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     The list in the configuration file has the index NONE.
 
     Attributes:
-        from_file: only its store ids apply; each node takes the members from its configuration file.
+        from_file: only its store ids apply; each node takes the members from its configuration.
         replaced: the stores that this list replaces; in a snapshot, those of earlier lists too.
     """
 

@@ -1,6 +1,6 @@
 """The stores that a broker group has replaced, as its nodes and the name servers compare them.
 
-Only a committed list of members replaces a store. A later list may bind the same store again, so
+Only a committed member list replaces a store. A later list may bind the same store again, so
 each store is named together with an entry of the log (docs/adr/0011).
 """
 
@@ -14,7 +14,7 @@ _TEXT: Final = re.compile(r"([^:,]{1,64}):(-1|\d{1,19}):(-1|\d{1,19})")
 
 
 class StoreAt(NamedTuple):
-    """A store id, with the term and index of a list of members.
+    """A store id, with the term and index of a member list.
 
     For a replaced store, that is the list that has replaced it. A node names its own store with its
     newest list. Without a list, the store is *spared*: it belongs to a group of which this one is a
@@ -32,7 +32,7 @@ class StoreAt(NamedTuple):
 
 
 def replacement_of(own: StoreAt, replaced: Iterable[StoreAt]) -> StoreAt | None:
-    """Return the record that fences a store, if one is newer than all that the store knows."""
+    """Return the record that fences a store, if it is newer than that store's member list."""
     return next((found for found in replaced if found.store == own.store and found > own), None)
 
 
