@@ -304,6 +304,10 @@ class PoppedMessages(LeaderService):
         """
         return queue in self._moving or self._is_leased(queue, attempt)
 
+    def has_free_messages(self, queue: GroupQueue) -> bool:
+        """Whether the group has unread messages in a queue, and no lease of it that is running."""
+        return self.has_unread(queue) and not self._is_leased(queue, "")
+
     def pop_in_order(self, note: Popped, attempt: str, on_done: OnWritten) -> OrderedLease:
         """Like `pop`, but the messages stay in their queue: see `ordered_leases.py`."""
         queue, visible_ms = note.handle.queue, note.visible_ms(self.now_ms())

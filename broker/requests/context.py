@@ -98,7 +98,7 @@ class RequestContext(BrokerService):
         self.commit_offsets = commit_offsets
         self.begin_queue = begin_queue
         self.polling = LongPolling()
-        self.waiting_pops = WaitingPops(delivery.popped.has_unread)
+        self.waiting_pops = WaitingPops(delivery.popped.has_free_messages)
         self.unsent_pop_bytes = 0
         self.waiting_notifications = WaitingPops(delivery.popped.has_unread)
         self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)

@@ -1,7 +1,8 @@
 """Holds pops and notification requests that found no message, until one arrives for their group.
 
 If several requests of a group wait for the same queue, each new message wakes only one of them.
-Messages that the group has taken by then wake none: it would find nothing.
+Messages that the group has taken by then wake none, nor do those behind a lease: it would find
+nothing.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -24,7 +25,7 @@ class WaitingPops:
     """
 
     def __init__(self, has_unread: Callable[[GroupQueue], bool]) -> None:
-        """`has_unread` returns whether a group has not popped all messages of a queue."""
+        """`has_unread` returns whether a group's request may find messages in a queue."""
         self._has_unread = has_unread
         self._polling = LongPolling()
         self.names: dict[str, dict[tuple[str, int], str]] = {}

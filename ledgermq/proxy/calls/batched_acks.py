@@ -7,7 +7,7 @@ from typing import Final
 from ledgermq.client.consumer.pop_handle import PopHandle, batch_ack_body
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.requests import read_usual_acks
+from ledgermq.proxy.requests import UsualAcks, read_usual_acks
 from ledgermq.proxy.schema import wire
 from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.codes import RequestCode
@@ -19,12 +19,15 @@ from .leader_call import ready_leader, write_request
 from .settlements import needs_to_ack
 
 _ACK: Final = int(RequestCode.ACK_MESSAGE)
+_BATCH_ACK: Final = int(RequestCode.BATCH_ACK_MESSAGE)
+# Brokers serve fewer acks faster as single requests.
+_MIN_MERGED: Final = 4
 
 
 def merge_acks(
     caller: Caller, responder: BatchResponder, check: Callable[[Sequence[Need]], None]
 ) -> int:
-    """Acknowledge messages of one topic and broker group in one request; see `Method.start_batch`.
+    """Acknowledge messages of one topic and broker group together; see `Method.start_batch`.
 
     It takes only messages that mqproxy renews at one of our brokers. Their handles are valid and
     cannot expire, and all of our brokers know batch acks.
@@ -39,15 +42,15 @@ def merge_acks(
     leader = ready_leader(upstream, acks.topic, handles[0].broker_name) if handles else None
     if leader is None:
         return 0
-    count, connection = len(handles), leader.connection
-    done = partial(_respond, client, responder, acks.message_ids[:count], acks.handles[:count])
-    if count == 1:  # brokers serve a single ack faster than a batch
-        header = handles[0].ack_request(acks.group, acks.topic)
-        write_request(upstream, connection, _ACK, header, caller.left_ms, done)
-    else:
-        body = batch_ack_body(acks.group, acks.topic, handles)
-        connection.call(request(RequestCode.BATCH_ACK_MESSAGE, body=body), caller.left_ms, done)
-    return count
+    respond, left_ms = partial(_respond, client, responder, acks), caller.left_ms
+    if len(handles) >= _MIN_MERGED:
+        command = request(_BATCH_ACK, body=batch_ack_body(acks.group, acks.topic, handles))
+        leader.connection.call(command, left_ms, partial(respond, range(len(handles))))
+        return len(handles)
+    for at, handle in enumerate(handles):
+        header, done = handle.ack_request(acks.group, acks.topic), partial(respond, (at,))
+        write_request(upstream, leader.connection, _ACK, header, left_ms, done)
+    return len(handles)
 
 
 def _stop_renewals(client: Consumer, topic: str, texts: Sequence[str]) -> list[PopHandle]:
@@ -69,15 +72,17 @@ def _stop_renewals(client: Consumer, topic: str, texts: Sequence[str]) -> list[P
 def _respond(
     client: Consumer,
     responder: BatchResponder,
-    message_ids: list[str],
-    texts: list[str],
+    acks: UsualAcks,
+    positions: Sequence[int],
     outcome: Outcome,
 ) -> None:
+    """End the calls of one request to the leader."""
     if not isinstance(outcome, RemotingCommand) or outcome.code:
         # Repeating an ack is harmless. The handler follows the leader, or reports the error.
-        for at in range(len(texts)):
+        for at in positions:
             responder.batch.start(at)
         return
-    for text in texts:
-        client.renewals.remove(text)
-    responder.finish(dict(enumerate(map(wire.acknowledged, message_ids, texts))))
+    ids, texts = acks.message_ids, acks.handles
+    for at in positions:
+        client.renewals.remove(texts[at])
+    responder.finish({at: wire.acknowledged(ids[at], texts[at]) for at in positions})

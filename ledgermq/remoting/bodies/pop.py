@@ -35,6 +35,8 @@ class BatchAck(Body):
 class BatchAckRequest(Body):
     """Request 200151."""
 
+    always_plain = True
+
     broker_name: str = ""
     acks: list[BatchAck] = []
 

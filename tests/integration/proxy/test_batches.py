@@ -125,9 +125,9 @@ async def test_sends_and_acks(tmp_path):
 
         leader = await endpoint.group.leader()
         with patch.object(leader.requests.acks, "add", wraps=leader.requests.acks.add) as add:
-            acks = await client.ack(received[1:]) + await client.ack(received[:1])
+            acks = await client.ack(received[2:]) + await client.ack(received[:2])
         assert [call.args[1].code for call in add.mock_calls] == [RequestCode.BATCH_ACK_MESSAGE]
-        entries = [entry_of(m) | {"status": {"code": OK}} for m in received[1:] + received[:1]]
+        entries = [entry_of(m) | {"status": {"code": OK}} for m in received[2:] + received[:2]]
         assert acks == [pb.AckMessageResponse(status={"code": OK}, entries=[e]) for e in entries]
         assert not leader.requests.popped.invisible()
         assert not endpoint.app._clients._renewal_queue.held
@@ -184,8 +184,7 @@ async def test_mqproxy_enforces_a_changed_rule_although_brokers_check_nothing(tm
 async def test_batches_in_flight_survive_the_end_of_the_leader(tmp_path):
     async with Endpoint(tmp_path, nodes=3) as endpoint, connected(endpoint) as client:
         await endpoint.create("T")
-        for body in (b"a", b"b"):
-            await endpoint.send("T", body)
+        await endpoint.ask("SendMessage", messages=numbered(8)[4:])
         received = await endpoint.receive("T", auto_renew=True)
         leader = await endpoint.group.leader()
         name = next(name for name, app in endpoint.group.apps.items() if app is leader)
@@ -198,7 +197,7 @@ async def test_batches_in_flight_survive_the_end_of_the_leader(tmp_path):
             client.wire.say(h2.reset(streams.pop()))
             assert (len(batched_sends._waiting), client.alone) == (4, 0)
             await endpoint.group.crash(name)
-        assert codes(await acks) == [OK] * 2
+        assert codes(await acks) == [OK] * 4
         assert codes(await client.responses("SendMessage", streams)) == [OK] * 3
         assert sorted(m.body for m in await endpoint.receive("T")) == [b"0", b"1", b"2"]
 

@@ -197,6 +197,16 @@ async def test_the_next_lease_shares_the_commit_of_the_last_ack(served: Served) 
     assert served.app.reader.max_offset(POP_TOPIC, 0) == 2
 
 
+async def test_a_message_behind_a_lease_wakes_no_pop(served: Served, monkeypatch) -> None:
+    first = hold(served, order="true")
+    send(served, b"a")
+    await first.responses()
+    hold(served, order="true")
+    monkeypatch.setattr(batcher._Pop, "run", lambda _pop: pytest.fail("the pop has run"))
+    await send(served, b"b").responses()
+    assert served.app.requests.waiting_pops.count("CG", "T", -1) == 1
+
+
 @only_group
 async def test_notes_do_not_wait_for_the_commit_of_earlier_ones(served: Served) -> None:
     await send(served, b"a", b"b").responses(2)
