@@ -117,9 +117,11 @@ def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
 
 def _may_take_staged(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
     try:
-        _check(broker, p.header)
+        group = _check(broker, p.header)
     except PeerError:
         return False  # the pop gets this error when the messages wake it
+    if group.attributes and group.is_ordered_by_key:
+        return False  # the group got its attribute while the pop was held
     topic = broker.metadata.topics[queue.topic]
     if queue.queue_id >= topic.read_queue_nums or topic.has_priorities:
         return False

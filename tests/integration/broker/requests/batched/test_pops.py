@@ -12,6 +12,7 @@ from ledgermq.broker.delivery import pop_notes
 from ledgermq.broker.delivery.internal_queues import NotStoredError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.requests.pop import batcher
+from ledgermq.broker.requests.pop.key_settings import put_group_settings
 from ledgermq.dledger.raft.effects import Role
 from ledgermq.remoting import frame
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -142,6 +143,17 @@ async def test_a_group_that_was_disabled_takes_nothing(served: Served) -> None:
     send(served, b"a")
     assert (await consumer.responses())[0].code == 16
     assert served.app.delivery.popped.position(QUEUE) == 0
+
+
+@only_group
+async def test_a_group_that_became_ordered_by_key_gets_one_message_of_a_key(served: Served) -> None:
+    consumer, other = hold(served), served.client()
+    by_key = SubscriptionGroupConfig(group_name="CG", attributes={"order.by": "key"})
+    await put_group_settings(served.app.requests, by_key)
+    send(served, b"a1", b"a2", properties="__SHARDINGKEY\x01a\x02")
+    assert bodies((await consumer.responses())[0]) == [b"a1"]
+    other.write(pop())
+    assert (await other.responses())[0].code == 210
 
 
 async def test_a_queue_that_was_closed_for_reading_gives_nothing(served: Served) -> None:
