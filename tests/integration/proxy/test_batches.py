@@ -9,6 +9,7 @@ from unittest.mock import patch
 import hpack
 import pytest
 
+from ledgermq.broker.delivery.popped import too_many_requests
 from ledgermq.proxy.calls import batched_sends
 from ledgermq.proxy.http2.running_calls import RunningCalls
 from ledgermq.proxy.schema import pb
@@ -145,6 +146,17 @@ async def test_sends_and_acks(tmp_path):
         assert codes(await client.ack(again[:3])) == [OK, 40013, OK]
 
 
+async def test_the_acks_of_a_refused_batch_are_repeated_alone(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.ask("SendMessage", messages=numbered(4))
+        received = await endpoint.receive("T", auto_renew=True)
+        requests = (await endpoint.group.leader()).requests
+        with patch.object(requests.acks, "add", side_effect=too_many_requests()):
+            assert codes(await client.ack(received)) == [OK] * 4
+        assert (client.alone, requests.popped.invisible()) == (4, [])
+
+
 async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
     async with Endpoint(tmp_path, config=PROXY, **WITH_USERS) as endpoint:
         await set_up(endpoint)
@@ -154,7 +166,13 @@ async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
             assert codes(await client.send(numbered(1), shop)) == [OK]
             assert codes(await client.send(numbered(3), shop)) == [OK] * 3
             assert client.alone == 1
-            assert codes(await client.send([message("T"), message("Bills")], shop)) == [OK, 40300]
+            # With a cached route, only the check of mqproxy keeps a send from the broker.
+            (shared,) = endpoint.app._clients._open
+            await shared.upstream.route("Bills", 3000)
+            await endpoint.app._metadata.types("Bills", 3000)
+            responses = await client.send([message("T"), message("Bills")], shop)
+            assert codes(responses) == [OK, 40300]
+            assert responses[1].status.message == "shop has no permission for topic Bills"
             # One write, in which only the signature changes.
             streams = [
                 *client.start("SendMessage", sends(numbered(1)), shop),
