@@ -27,6 +27,7 @@ from .header_block import HeaderBlock, check_priority
 from .header_decoder import Field, HeaderDecoder
 from .limits import Allowance, Limits
 from .messages import MessageReader
+from .pairing import pair_frames
 from .receiver import STREAM_WINDOW, Receiver
 from .request_headers import check_trailers, content_length, deadline_ms, request_headers
 from .response_headers import NOT_GRPC, NOT_GRPC_TEXT, trailers
@@ -278,11 +279,14 @@ class Session:
 
     def _take_frames(self, data: bytes, at: int = 0) -> int:
         """Process the complete frames; return the position after them."""
-        end, unpack_head = len(data), frames.HEAD.unpack_from
+        end, unpack_head, is_paired = len(data), frames.HEAD.unpack_from, False
         while end - at >= frames.HEAD_BYTES:
             high, low, kind, flags, stream_id = unpack_head(data, at)
             if kind == frames.HEADERS and (after := self._take_calls(data, at)):
                 at = after
+                continue
+            if kind == frames.HEADERS and not is_paired:
+                data, is_paired = pair_frames(data, at), True
                 continue
             begin = at + frames.HEAD_BYTES
             size = high << 8 | low
@@ -292,10 +296,7 @@ class Session:
                 break
             at = begin + size
             stream_id &= frames.MAX_ID
-            if self._block.is_open and kind != frames.CONTINUATION:
-                raise wrong("sends other frames between those of its headers")
-            if not (self._has_settings or kind == frames.SETTINGS):
-                raise wrong("does not start with its settings")
+            self._check_expected(kind)
             take = self._frame_handlers.get(kind)
             if not take:
                 self._allowance.take(self._now_ms, "unknown frames")
@@ -307,6 +308,12 @@ class Session:
             except StreamFault as e:
                 self._reset(stream_id, e)
         return at
+
+    def _check_expected(self, kind: int) -> None:
+        if self._block.is_open and kind != frames.CONTINUATION:
+            raise wrong("sends other frames between those of its headers")
+        if not (self._has_settings or kind == frames.SETTINGS):
+            raise wrong("does not start with its settings")
 
     def _take_calls(self, data: bytes, at: int) -> int:
         """Process whole calls in one step; return the position after them, 0 for other frames."""
