@@ -243,7 +243,7 @@ class PoppedMessages(LeaderService):
     def unfinished(self, queue: GroupQueue) -> Unfinished | None:
         """Return what the group has popped from a queue and not acknowledged; None: nothing."""
         if (table := self.keys.table(queue)) is not None and table.rows:
-            return table.unfinished()
+            return table.unfinished(next((row for _, row in self.keys.oldest(queue)), None))
         leased = self._invisible.get(lease_key(queue))
         lease = leased.note.lease if leased else None
         if lease is not None and lease.waiting and lease.first == self.position(queue):

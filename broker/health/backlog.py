@@ -152,9 +152,10 @@ class Backlogs:
         if (offset or 0) < end:
             first = self._reader.known_first_offset(topic, queue_id)
             found.head = found.fetched = min(max(offset or 0, first), end)
+        found.is_at_key_limit = queue in self._popped.keys.full
         if popped := self._popped.unfinished(queue):
             found.fetched = min(max(found.head, popped.following), end)
-            found.head, found.in_flight = min(found.head, popped.first), popped.number
+            found.head, found.in_flight = min(found.fetched, popped.first), popped.number
             found.is_popped, found.lease_failures = True, popped.failures
             found.passed = popped.passed
         elif found.head < end and not reading.is_popped:

@@ -51,6 +51,7 @@ class Backlog(Struct, gc=False):
         lease_failures: the failed deliveries of the head, if an ordered pop leases it; else None.
         has_offset: the group has committed an offset; else `head` is the queue's first message.
         is_readable: the queue is among the read queues of its topic.
+        is_at_key_limit: the group is ordered by key, and has no room for the queue's next key.
     """
 
     topic: str
@@ -65,6 +66,7 @@ class Backlog(Struct, gc=False):
     lease_failures: int | None = None
     has_offset: bool = True
     is_readable: bool = True
+    is_at_key_limit: bool = False
 
     @property
     def lag(self) -> int:

@@ -60,11 +60,18 @@ async def add_consumer_groups(
 ) -> None:
     """Add the metrics; no states while a new leader recovers the popped messages."""
     with suppress(PeerError):
+        reports = await watch.reports()
         figures.gauge(
             "ledgermq_consumer_group_state",
             "1 for the state of a consumer group, once for each cause of its problems",
-            _states(await watch.reports()),
+            _states(reports),
         )
+        # A key is part of a message, so it is as secret.
+        is_public = not (config.acl_enable or config.authentication_enabled)
+        if is_public and (keys := list(_stuck_keys(reports))):
+            figures.gauge(
+                "ledgermq_consumer_stuck_key", "1 for each of the oldest stuck keys", keys
+            )
     rows = await _Scrape(watch, reader).rows()
     for kind, meaning, value in _GAUGES:
         # RocketMQ 5.2 to 5.3.3 append the unit, 5.1 does not.
@@ -131,3 +138,10 @@ def _states(reports: Mapping[str, GroupReport]) -> Iterator[Sample]:
     for group, report in reports.items():
         for kind in dict.fromkeys(cause.kind for cause in report.causes) or [""]:
             yield {"consumer_group": group, "state": report.state, "cause": kind}, 1
+
+
+def _stuck_keys(reports: Mapping[str, GroupReport]) -> Iterator[Sample]:
+    for group, report in reports.items():
+        keys = ((cause.topic, key) for cause in report.causes for key in cause.stuck_keys)
+        for topic, key in dict.fromkeys(keys):
+            yield {"consumer_group": group, "topic": topic, "key": key}, 1

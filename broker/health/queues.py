@@ -1,11 +1,14 @@
 """Turns the backlog of a consumer group into the facts of a survey: ages, history and counts."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple
+from itertools import islice
+from typing import Final, NamedTuple
 
 from msgspec.structs import astuple
 
 from ledgermq.base import budget
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.leases import KeyLeases
 from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state import topics
 from ledgermq.broker.state.clients import ClientTable
@@ -13,11 +16,13 @@ from ledgermq.remoting.bodies.health import Cause
 from ledgermq.remoting.connection import Connection
 
 from .backlog import Backlogs, Reading
-from .facts import MANY_FAILURES, Backlog, Now, QueueFacts
+from .facts import MANY_FAILURES, STALL, Backlog, Now, QueueFacts
 from .messages import read_message, read_store_time
 from .outcomes import Outcomes, Totals
 
 Place = tuple[str, int]
+# A cause names at most so many keys.
+_MAX_KEYS: Final = 5
 
 
 class Survey(NamedTuple):
@@ -149,6 +154,20 @@ class Queues:
             queue.waiting_ms = queue.stored_ms
         elif queue.fetched < before.end and not queue.is_awaited:
             queue.waiting_ms = await read_store_time(self._reader, *queue.place, queue.fetched)
+
+    async def stuck_keys(self, keys: KeyLeases, group: str, cause: Cause, now: Now) -> list[str]:
+        """Return the keys with the oldest messages in the queues of a cause, if these are old."""
+        rows = {
+            (queue_id, row.first): key
+            for queue_id in cause.queue_ids[:_MAX_KEYS]
+            for key, row in islice(keys.oldest(GroupQueue(group, cause.topic, queue_id)), _MAX_KEYS)
+        }
+        ages = [
+            (now.age_ms(await read_store_time(self._reader, cause.topic, *at)), key)
+            for at, key in rows.items()
+        ]
+        old = sorted((one for one in ages if one[0] >= STALL * now.round_ms), reverse=True)
+        return [key for _, key in old[:_MAX_KEYS]]
 
     async def often_failed(
         self, group: str, queues: Iterable[QueueFacts], now: Now

@@ -78,6 +78,7 @@ OF_ANY_STALL: Final[StallRules] = (
     Rule(lambda s: s.obstacle.denial, CONFIRM, Kind.MISSING_RIGHTS),
     Rule(lambda s: s.obstacle.cut and s.group.moves, 0, _FINE),
     Rule(lambda s: s.obstacle.cut, CONFIRM, Kind.CUT),
+    Rule(lambda s: s.queue.is_at_key_limit and not s.group.moves, CONFIRM, Kind.KEY_LIMIT),
     Rule(lambda s: s.is_within_timeout and s.has_failed_often, CONFIRM, Kind.RETRIED_MESSAGE),
     Rule(lambda s: s.is_within_timeout and s.has_waited, 0, _FINE),
     Rule(lambda s: s.is_within_timeout, 0, IN_TIME),

@@ -24,7 +24,7 @@ from ledgermq.broker.state import topics
 from ledgermq.broker.state.attributes import max_wait_ms
 from ledgermq.broker.state.clients import ClientTable, ConsumerGroup
 from ledgermq.remoting.bodies.group import MUTED, SubscriptionGroupConfig
-from ledgermq.remoting.bodies.health import GroupReport, State
+from ledgermq.remoting.bodies.health import GroupReport, Kind, State
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import PERM_READ, POP_GROUP, SCHEDULE_GROUP
 
@@ -195,7 +195,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         track.measured(queues, max_wait_ms(settings), now)
         progress = await self._progress(group, track, ids, lag, max_wait_ms(settings), now)
         is_muted = settings.attributes.get(MUTED) == "true"
-        report = await self._report(track, progress, is_muted=is_muted)
+        report = await self._report(group, track, progress, is_muted=is_muted)
         report.topics = [t for t in self.backlogs.subscribed(group) if not topics.is_retry(t)]
         tracks[group], track.report = track, report
         known = self._clients.consumer_group(group)
@@ -227,7 +227,9 @@ class ConsumerWatch(LeaderTask, BrokerService):
             crashes=track.restarts.causes(ids, late, now),
         )
 
-    async def _report(self, track: Track, progress: Progress, *, is_muted: bool) -> GroupReport:
+    async def _report(
+        self, group: str, track: Track, progress: Progress, *, is_muted: bool
+    ) -> GroupReport:
         if is_muted:
             return replace(progress.report([]), state=State.MUTED, left_ms=0)
         track.surveyed.replace(rules.of_group(rules.OF_PROGRESS, progress), progress.now)
@@ -237,6 +239,9 @@ class ConsumerWatch(LeaderTask, BrokerService):
             if cause.offset >= 0:
                 place = cause.topic, cause.queue_ids[0], cause.offset
                 (await read_message(self._engine.reader, *place)).add_to(cause, progress.now)
+            if cause.kind in {Kind.BLOCKING_MESSAGE, Kind.RETRIED_MESSAGE}:
+                keys = self._popped.keys
+                cause.stuck_keys = await self._queues.stuck_keys(keys, group, cause, progress.now)
         return report
 
     # --- inspections --------------------------------------------------------------------------

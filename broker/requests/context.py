@@ -1,7 +1,7 @@
 """The broker's components and shared state, as its request handlers see them."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from ledgermq.base.iteration_limit import sweep
@@ -22,6 +22,7 @@ from ledgermq.broker.services import BrokerService, Job, Services
 from ledgermq.broker.state.clients import ClientTable
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.broker.state.stale_marks import Holder
+from ledgermq.broker.state.topics import is_retry
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.replication import ReplicationInfo
 from ledgermq.remoting.connection import Connection
@@ -30,7 +31,8 @@ from ledgermq.remoting.message import peek_record
 from .consumers.answered_reset import AnsweredReset
 from .consumers.client_manager import ClientManager
 from .pop.ack_batcher import AckBatcher
-from .pop.waiting_pops import WaitingPops
+from .pop.lite_groups import LiteGroups
+from .pop.waiting_pops import ANY_QUEUE, WaitingPops
 from .pull.leader_hint import LeaderHint
 from .pull.long_polling import LongPolling
 from .send.appender import SendAppender
@@ -57,6 +59,7 @@ class RequestContext(BrokerService):
         waiting_pops: the held pops.
         unsent_pop_bytes: size of the records that wait for the commit of their pops.
         waiting_notifications: the held requests that ask whether a pop would find a message.
+        lite: the subscribers of lite consumer groups.
         acks: batches the acks of popped messages.
         backlogs: measures what each consumer group has not finished.
         consumer_watch: finds the state of each consumer group.
@@ -101,6 +104,7 @@ class RequestContext(BrokerService):
         self.waiting_pops = WaitingPops(delivery.popped.has_free_messages)
         self.unsent_pop_bytes = 0
         self.waiting_notifications = WaitingPops(delivery.popped.has_unread)
+        self.lite = LiteGroups(engine.metadata, engine.reader, delivery.popped, self.waiting_pops)
         self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
@@ -120,9 +124,13 @@ class RequestContext(BrokerService):
         self.leader_hint = LeaderHint(config.dleger_self_id)
         self.last_reset: AnsweredReset | None = None
         self.running_queries: set[tuple[Connection, tuple[str, ...]]] = set()
-        delivery.popped.on_lease_end = self._lease_ended
-        delivery.popped.keys.on_ready = lambda queue, _keys: self._lease_ended(queue)
-        delivery.popped.has_held_pop = self.waiting_pops.holds_any_queue
+        self._follow_pops()
+
+    def _follow_pops(self) -> None:
+        self.popped.on_lease_end = self._lease_ended
+        self.popped.keys.on_ready = self._keys_ready
+        self.popped.keys.is_wanted = self.lite.is_wanted
+        self.popped.has_held_pop = self.waiting_pops.holds_any_queue
 
     def has_expired(self, record: bytes) -> bool:
         """Whether a message has expired, although the log or the archive still has it."""
@@ -139,6 +147,7 @@ class RequestContext(BrokerService):
     @override
     def lead(self, ready: bool) -> None:
         self.layouts.lead(ready)
+        self.lite.lead(ready)
         if ready:
             self.recent.take_over(self.engine.unanswered_records())
         else:
@@ -151,6 +160,7 @@ class RequestContext(BrokerService):
         """Respond to the held pops."""
         self.waiting_pops.close()
         self.waiting_notifications.close()
+        await self.lite.close()
         await self.layouts.close()
 
     def topic_changed(self, name: str) -> None:
@@ -204,6 +214,14 @@ class RequestContext(BrokerService):
         if arrivals is None or self.waiting_pops.names or self.waiting_notifications.names:
             self.waiting_pops.arrived(arrivals)
             self.waiting_notifications.arrived(arrivals)
+
+    def _keys_ready(self, queue: GroupQueue, keys: Sequence[str]) -> None:
+        """Wake the held requests that may get these keys; without keys, one that scans."""
+        if keys and self.lite.has_subscribers(queue.group):
+            queue_id = ANY_QUEUE if is_retry(queue.topic) else queue.queue_id
+            self.lite.wake(self.lite.subscribers.of(queue.group, keys), queue_id)
+        else:
+            self._lease_ended(queue)
 
     def _lease_ended(self, queue: GroupQueue) -> None:
         """Wake the held requests that wait for the end of a queue's ordered lease."""

@@ -6,14 +6,22 @@ from typing import Final
 from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.bodies.group import (
     BY_KEY,
+    EXCLUSIVE,
+    LITE_MODEL,
+    LITE_QUOTA,
+    LITE_TOPIC,
+    LITE_WILDCARD,
     MAX_WAIT,
     MUTED,
     ORDER_BY,
     PRIORITY_FACTOR,
+    RESET_AT_REMOVAL,
+    RESET_AT_REPLACEMENT,
     SubscriptionGroupConfig,
 )
 from ledgermq.remoting.bodies.registration import (
     KEEP_UNREAD_FOR,
+    LITE_EXPIRATION,
     MESSAGE_TYPE,
     RESERVE_TIME,
     RESTORING,
@@ -21,19 +29,22 @@ from ledgermq.remoting.bodies.registration import (
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.message import whole_number
 
-from .topics import group_name_problem
+from .topics import group_name_problem, topic_name_problem
 
 # Topic attributes of 5.x -> (values that are served here, values that only upstream serves).
 # BatchCQ has one id and offset range per batch; COMPACTION keeps only the last message of each key.
 _OF_TOPICS: Final[dict[str, tuple[tuple[str, ...], tuple[str, ...]]]] = {
     MESSAGE_TYPE: (
-        ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"),
-        ("LITE",),
+        ("UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"),
+        (),
     ),
     "queue.type": (("SimpleCQ",), ("BatchCQ",)),
     "cleanup.policy": (("DELETE",), ("COMPACTION",)),
 }
 _MAX_FACTOR: Final = 100
+MAX_LITE_QUOTA: Final = 20_000
+# 30 days, as in RocketMQ.
+_MAX_MINUTES: Final = 43_200
 # As for fileReservedTime: 100 years.
 _MAX_HOURS: Final = 24 * 365 * 100
 _SHOWN_CHARS: Final = 300
@@ -49,7 +60,16 @@ _OF_GROUPS: Final[dict[str, tuple[Callable[[str], bool], str]]] = {
         lambda value: _duration_ms(value) > 0,
         "use a whole number above 0 with the unit s, m, h or d, such as 26h",
     ),
-    MUTED: (lambda value: value in ("true", "false"), "use true or false"),
+    LITE_TOPIC: (lambda value: not topic_name_problem(value), "use the name of a lite topic"),
+    LITE_MODEL: (lambda value: value in ("Shared", EXCLUSIVE), f"use Shared or {EXCLUSIVE}"),
+    LITE_QUOTA: (
+        lambda value: _is_number_up_to(value, MAX_LITE_QUOTA),
+        f"use a whole number from 0 to {MAX_LITE_QUOTA}",
+    ),
+    **dict.fromkeys(
+        (MUTED, LITE_WILDCARD, RESET_AT_REPLACEMENT, RESET_AT_REMOVAL),
+        (lambda value: value in ("true", "false"), "use true or false"),
+    ),
 }
 
 
@@ -134,8 +154,11 @@ def _topic_problem(name: str, value: str) -> str | None:
     if name == RESERVE_TIME:
         is_valid = value == "-1" or _is_number_up_to(value, _MAX_HOURS)
         return None if is_valid else f"use whole hours up to {_MAX_HOURS}, or -1 for the default"
+    if name == LITE_EXPIRATION:
+        is_valid = value == "-1" or _is_number_up_to(value, _MAX_MINUTES)
+        return None if is_valid else f"use whole minutes up to {_MAX_MINUTES}, or -1 for never"
     if name not in _OF_TOPICS:
-        names = ", ".join((*_OF_TOPICS, KEEP_UNREAD_FOR, RESERVE_TIME))
+        names = ", ".join((*_OF_TOPICS, KEEP_UNREAD_FOR, LITE_EXPIRATION, RESERVE_TIME))
         return f"unknown attribute; use one of {names}"
     served, others = _OF_TOPICS[name]
     if value in others:

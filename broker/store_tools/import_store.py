@@ -95,8 +95,8 @@ async def _fill(config: BrokerConfig, java: JavaStore, report: Report) -> None:
     begins.close()
     tables = JavaTables(java)
     for _, topic in tables.topics:
-        if topic.attributes.get("message.type") == "LITE":
-            report(f"{topic.topic_name} is served as an ordinary topic, not as a LITE topic")
+        if topic.is_lite:
+            report(f"{topic.topic_name} is a lite topic: its names start at their first messages")
     ledger = open_ledger(target, config.mapped_file_size_commit_log, config.dledger_data_dir)
     try:
         async with LogCopy(config, ledger, tables.topics) as copy:

@@ -74,6 +74,12 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "An ordered group must finish all messages from before a change of the topic's queues",
         "Consume that queue, or start its broker group: mqadmin cutStatus -t {topic}",
     ),
+    Kind.KEY_LIMIT: (
+        "is stuck on {topic}: too many keys have unfinished messages",
+        "A group that is ordered by key takes no further key at its limit; nothing is dropped",
+        "Fix the handlers of the waiting keys. In a lite topic, subscribe to the unread names, or"
+        " let them expire: mqadmin updateTopic -t {topic} -c CLUSTER -a +lite.topic.expiration=60",
+    ),
     Kind.UNREAD_QUEUE: (
         "does not read all queues of {topic}",
         "Members disagree about their shares, for example because they subscribe other topics, use"
@@ -128,6 +134,10 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "To use them, add queues (mqadmin help spreadTopic), or let the group pop",
     ),
 }
+_SKIP_KEY: Final = (
+    "Only these keys wait. Fix their handler, or give it a timeout. To dead-letter the oldest"
+    " message: mqadmin skipKey -g {group} -t {topic} -k {key}"
+)
 _NEWER: Final = ("has the problem {kind}", "A newer broker reports it", "Upgrade this program")
 
 
@@ -151,6 +161,7 @@ class GroupFinding:
         time_left: for "retention", the seconds until the message may be removed.
         detail: the part of `evidence` that has no attribute.
         stack: where the handler hangs, if the client reports that.
+        stuck_keys: of a group that is ordered by key, the oldest first.
     """
 
     kind: str
@@ -168,6 +179,7 @@ class GroupFinding:
     time_left: float | None
     detail: str
     stack: str
+    stuck_keys: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,6 +239,8 @@ def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     # A client chooses its id, and an operator may paste the command into a shell.
     client = shlex.quote(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
+    if cause.stuck_keys:
+        names["key"], repair = shlex.quote(cause.stuck_keys[0]), _SKIP_KEY
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
     return GroupFinding(
         kind=str(cause.kind),
@@ -244,6 +258,7 @@ def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
         time_left=cause.left_ms / 1000 if cause.kind == Kind.RETENTION else None,
         detail=cause.detail,
         stack=stack,
+        stuck_keys=tuple(cause.stuck_keys),
     )
 
 
@@ -261,6 +276,7 @@ def _evidence(cause: Cause) -> list[str]:
     removal = f"in {_span(cause.left_ms)}" if cause.left_ms else "at any time"
     return [
         cause.detail,
+        f"the oldest stuck keys: {', '.join(map(repr, cause.stuck_keys))}" * bool(cause.stuck_keys),
         f"the message {' '.join(filter(None, message))}" if any(message) else "",
         f"{cause.failures} deliveries have failed" if cause.failures else "",
         f"it may be removed {removal}" if cause.kind == Kind.RETENTION else "",

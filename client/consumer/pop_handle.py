@@ -170,15 +170,19 @@ def decode_popped(
     return found
 
 
+def delivery_counts(header: PopMessageResponse) -> dict[tuple[str, str], int]:
+    """Return how often messages of a pop in order were delivered before; see its header."""
+    rows = (row.split(" ") for row in (header.order_count_info or "").split(";") if row)
+    return {(retry, name): int(times) for retry, name, times in rows}
+
+
 def count_deliveries(reply: RemotingCommand, found: list[tuple[MessageExt, PopHandle]]) -> None:
     """Set `reconsume_times` of messages that were popped in order: their records lack it.
 
     Raises:
         PeerError, ValueError: the reply is malformed; see `PopMessageResponse`.
     """
-    text = PopMessageResponse.of(reply).order_count_info or ""
-    rows = (row.split(" ") for row in text.split(";") if row)
-    before = {(retry, name): int(times) for retry, name, times in rows}
+    before = delivery_counts(PopMessageResponse.of(reply))
     for message, handle in found:
         of_queue = before.get((handle.retry, str(message.queue_id)), 0)
         name = f"qo{message.queue_id}%{message.queue_offset}"

@@ -17,6 +17,7 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
+from ledgermq.remoting.bodies.group import LITE_TOPIC
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
 from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
@@ -33,6 +34,7 @@ from .queue_calls import QueueCalls
 from .renewal import Renewals
 from .running_info import reported_ms
 from .start_offset import Start, StartOffsets, consume_from_where
+from .subscribed_names import SubscribedNames
 
 log = get_logger(__name__)
 
@@ -82,6 +84,10 @@ class Pops:
             consumer_data=self._consumer_data, on_route=self._route_changed, registry=registry
         )
         self.calls = QueueCalls(self.instance, group)
+        self.names: SubscribedNames | None = None
+        if topic := attributes.get(LITE_TOPIC):
+            on_lost = partial(log.info, "another consumer of %s has taken %s", group)
+            self.names = SubscribedNames(self.calls, group, topic, uuid4().hex, on_lost)
         self._subscriptions = subscriptions
         self._start = start
         self._start_offsets = StartOffsets(self.calls, start)
@@ -196,7 +202,7 @@ class Pops:
         self._pops[pop] = source
         try:
             async with pop:
-                found = await self._pop(source, header)
+                found = await self._pop_names(source, header)
         except TimeoutError:
             if not pop.expired():
                 raise
@@ -217,6 +223,12 @@ class Pops:
         else:
             return True
         return False
+
+    async def _pop_names(self, source: MessageQueue, header: PopMessageRequest) -> list[MessageExt]:
+        if self.names is None:
+            return await self._pop(source, header)
+        send = partial(self._pop, source)
+        return await self.names.pop(source.broker_name, header, send, self.timeout_ms)
 
     async def _pop(self, source: MessageQueue, header: PopMessageRequest) -> list[MessageExt]:
         timeout_ms, on_late = header.poll_time + self.timeout_ms, partial(self._return_all, source)

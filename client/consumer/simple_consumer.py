@@ -12,15 +12,17 @@ from ledgermq.client.arguments import Seconds, check_functions, pause_s, result_
 from ledgermq.client.async_with import enter, leave
 from ledgermq.client.connection.encryption import Tls
 from ledgermq.client.connection.signing import keys_of
-from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.errors import InvalidArgument, WrongType
 from ledgermq.client.hooks import Hooks, checked_hooks, observed
 from ledgermq.client.outgoing import check_group
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.nameservers import NameServer
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.client.subscription import parse
-from ledgermq.remoting.bodies.group import BY_KEY, ORDER_BY
+from ledgermq.remoting.bodies.group import BY_KEY, EXCLUSIVE, LITE_MODEL, LITE_TOPIC, ORDER_BY
+from ledgermq.remoting.bodies.lite import Action, NameStart
 from ledgermq.remoting.message import MessageExt
+from ledgermq.remoting.names import lite_name_problem
 
 from .handler import Handler, check_concurrency, check_handler, check_outcome, handler_timeout_s
 from .pop_work import Call, Limits, PopWork
@@ -33,7 +35,7 @@ from .push_consumer import (
     MAX_RETRIES,
 )
 from .settlement import RetryRules
-from .start_offset import Start
+from .start_offset import Start, since_ms
 from .stop_signals import run_until, stop_on_signal
 
 DEFAULT_TIMEOUT_S = 3.0
@@ -59,6 +61,9 @@ class SimpleConsumer:
         timeout: seconds for the start and for each acknowledgement.
         ordered: one consumer at a time gets the messages of a `key`, in their order. A new group
             gets the attribute `order.by=key`, and a group that is in use must have it.
+        keys: get only these keys of a lite topic, in order, and those that `subscribe` adds. A new
+            group is bound to the topic, and starts each key at its first message.
+        exclusive: with `keys`: a key's new subscriber replaces the old one.
         lease: seconds for which a message of `run` stays with a consumer that has died.
         max_retries: for `run`, and with `ordered` also for `receive`; see `Consumer`.
         concurrency, retry_delay, drain_timeout, hooks: for `run`; see `Consumer`.
@@ -80,6 +85,8 @@ class SimpleConsumer:
         access_key: str | None = None,
         secret_key: str | None = None,
         ordered: bool = False,
+        keys: Iterable[str] | None = None,
+        exclusive: bool = False,
         concurrency: int = DEFAULT_CONCURRENCY,
         lease: Seconds = DEFAULT_LEASE_S,
         max_retries: int = MAX_RETRIES,
@@ -94,14 +101,19 @@ class SimpleConsumer:
         check_functions(deserializer=deserializer)
         self.group = group
         self.concurrency = concurrency
-        name, keys = f'SimpleConsumer "{group}"', keys_of(access_key, secret_key)
+        self._first_keys = [] if keys is None else _checked_keys(keys)
+        subscriptions = parse(topics, group, wall_ms(), retries=False, sql=sql)
+        attributes = {ORDER_BY: BY_KEY} if ordered else {}
+        if keys is not None or exclusive:
+            attributes = _lite_attributes(list(subscriptions), keys, exclusive=exclusive)
+        name, account = f'SimpleConsumer "{group}"', keys_of(access_key, secret_key)
         self._pops = Pops(
             group,
-            parse(topics, group, wall_ms(), retries=False, sql=sql),
-            partial(Instance, name, nameserver, tls=tls, keys=keys),
-            start=start,
+            subscriptions,
+            partial(Instance, name, nameserver, tls=tls, keys=account),
+            start=start if keys is None else "earliest",
             timeout_ms=to_ms("timeout", timeout),
-            attributes={ORDER_BY: BY_KEY} if ordered else {},
+            attributes=attributes,
             max_retries=max_retries,
             deserializer=deserializer,
         )
@@ -132,6 +144,9 @@ class SimpleConsumer:
         """
         if not self._instance.running:  # else messages since the first call could be skipped
             await self._pops.start()
+            if self._first_keys:
+                async with self._instance.closed_on_error():
+                    await self._change("add", self._first_keys)
         return self
 
     async def close(self) -> None:
@@ -144,6 +159,57 @@ class SimpleConsumer:
             await self._instance.close()
 
     __aenter__, __aexit__ = enter, leave
+
+    # --- keys of a lite topic -----------------------------------------------------------------
+
+    async def subscribe(
+        self,
+        key: str,
+        *,
+        start: Start | None = None,
+        offset: int | None = None,
+        last: int | None = None,
+    ) -> None:
+        """Get the messages of a further key; the consumer needs `keys`.
+
+        The key continues where the group is, unless one of the arguments moves it for the group.
+
+        Args:
+            key: up to 64 letters, digits, - and _.
+            start: "earliest", "latest", a datetime or ms since 1970.
+            offset: skip so many of the key's messages, from its first retained one on.
+            last: begin with so many of its latest messages.
+
+        Raises:
+            BrokerRefused: too many keys, or `offset` is beyond the end; others: see `receive`.
+        """
+        starts = [NameStart(by="offset", value=offset)] if offset is not None else []
+        starts += [NameStart(by="tail", value=last)] if last is not None else []
+        if start is not None:
+            by_time = NameStart(by="time", value=since_ms(start))
+            starts.append(NameStart(by="tail") if start == "latest" else by_time)
+        if len(starts) > 1:
+            raise InvalidArgument("several of start, offset and last", "Give one of them")
+        await self._change("add", _checked_keys([key]), *starts)
+
+    async def unsubscribe(self, key: str) -> None:
+        """Get no further messages of a key; they wait for its next subscriber."""
+        await self._change("remove", _checked_keys([key]))
+
+    def subscribed(self) -> set[str]:
+        """Return its keys, without those that another consumer is known to have taken."""
+        return self._pops.names.names() if self._pops.names else set()
+
+    async def _change(
+        self, action: Action, keys: list[str], start: NameStart | None = None
+    ) -> None:
+        self._instance.check()
+        pops = self._pops
+        if pops.names is None:
+            raise InvalidArgument("this consumer gets all keys", "Create it with keys=[]")
+        route = await self._instance.routes.get(pops.names.topic, pops.timeout_ms)
+        await pops.begin()
+        await pops.names.change(route.brokers, action, keys, start, pops.timeout_ms)
 
     # --- handlers -----------------------------------------------------------------------------
 
@@ -267,3 +333,20 @@ class SimpleConsumer:
         self._instance.check()
         invisible_ms, pops = to_ms("seconds", seconds, least_ms=0), self._pops
         await pops.hide(message, invisible_ms, timeout_ms=pops.timeout_ms, failed=failed)
+
+
+def _checked_keys(keys: Iterable[str]) -> list[str]:
+    found = list(keys)
+    if isinstance(keys, str) or not all(isinstance(key, str) for key in found):
+        raise WrongType(f"keys={keys!r}", 'Give a list of strings, such as ["session-7"]')
+    if problem := next(filter(None, map(lite_name_problem, found)), None):
+        raise InvalidArgument(problem, "Choose another key")
+    return found
+
+
+def _lite_attributes(topics: list[str], keys: object, *, exclusive: bool) -> dict[str, str]:
+    if keys is None:
+        raise InvalidArgument("exclusive=True without keys", "Add keys=[]")
+    if len(topics) != 1:
+        raise InvalidArgument(f"keys with {len(topics)} topics", "Give one lite topic")
+    return {LITE_TOPIC: topics[0]} | ({LITE_MODEL: EXCLUSIVE} if exclusive else {})

@@ -14,7 +14,7 @@ from ledgermq.client.errors import ClientClosed
 from ledgermq.client.hooks import observed
 from ledgermq.client.stats import ConsumerStats
 
-from .blocking import BlockingClient, blocking, constructor_of
+from .blocking import BlockingClient, blocking, constructor_of, plain
 from .handler_threads import call_blocking_handler, check_blocking_handler
 from .message import MessageExt
 
@@ -35,6 +35,9 @@ class SimpleConsumer(BlockingClient[simple_consumer.SimpleConsumer]):
     receive = blocking(simple_consumer.SimpleConsumer.receive)
     ack = blocking(simple_consumer.SimpleConsumer.ack)
     change_invisible = blocking(simple_consumer.SimpleConsumer.change_invisible)
+    subscribe = blocking(simple_consumer.SimpleConsumer.subscribe)
+    unsubscribe = blocking(simple_consumer.SimpleConsumer.unsubscribe)
+    subscribed = plain(simple_consumer.SimpleConsumer.subscribed)
 
     @property
     def stats(self) -> ConsumerStats:

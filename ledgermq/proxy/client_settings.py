@@ -7,12 +7,15 @@ from ledgermq.remoting.bodies.group import (
     GroupRetryPolicy,
     SubscriptionGroupConfig,
 )
+from ledgermq.remoting.names import MAX_LITE_NAME_CHARS
 
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
 # The language that the Node.js client reports.
 NODE: Final = "HTTP"
+# The client types of lite consumers.
+LITE_PUSH, LITE_SIMPLE = 5, 6
 # Defaults of the two retry policies. Source: CustomizedRetryPolicy and ExponentialRetryPolicy of
 # RocketMQ.
 _MINUTES: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 60, 120)
@@ -43,6 +46,9 @@ def consumer_settings(
     subscription, policy = result.subscription, result.backoff_policy
     # A FIFO consumer of Java handles a response in sequence, so one key would delay the others.
     subscription.fifo = group.consume_message_orderly and not group.is_ordered_by_key
+    if requested.client_type in {LITE_PUSH, LITE_SIMPLE}:
+        subscription.fifo, subscription.lite_subscription_quota = True, group.lite_quota
+        subscription.max_lite_topic_size = MAX_LITE_NAME_CHARS
     subscription.receive_batch_size = config.grpc_client_consumer_long_polling_batch_size
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     set_ms(subscription.long_polling_timeout, wait_ms)

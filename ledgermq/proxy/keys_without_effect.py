@@ -56,7 +56,7 @@ _NAMES: Final = {
         renewSchedulePeriodMillis tlsCertWatchIntervalMs""",
     "delayed messages wait as timer messages": "useDelayLevel messageDelayLevel",
     "it follows from maxMessageSize and maxUserPropertySize": "grpcMaxInboundMessageSize",
-    "there are no lite topics": """
+    "lite topics have fixed limits, and a quota in their consumer group": """
         maxLiteTopicSize maxLiteRenewNumPerChannel maxSyncLiteSubscriptionRate""",
     "each request is signed with its client's account": "enableAclRpcHookForClusterMode",
     "a send goes to the queue's leader, and waits while there is none": """

@@ -22,13 +22,14 @@ from ledgermq.remoting.message import (
 from ledgermq.remoting.message.compression import decompress_all
 from ledgermq.remoting.message.priority import MAX_PRIORITY, priority_of
 from ledgermq.remoting.message.priority import PRIORITY as PRIORITY_PROPERTY
+from ledgermq.remoting.names import lite_name_problem
 
 from .config import ProxyConfig
 from .names import check_topic_name
 from .schema import pb, set_ms, to_ms
 from .status import Code, Rejection
 
-NORMAL, FIFO, DELAY, TRANSACTION, PRIORITY = 1, 2, 3, 4, 6
+NORMAL, FIFO, DELAY, TRANSACTION, LITE, PRIORITY = 1, 2, 3, 4, 5, 6
 _UNSPECIFIED = 0
 _PLAIN, _GZIP = 1, 2
 # Accepts a gzip or a zlib header: clients send both as gzip.
@@ -46,7 +47,7 @@ _RESERVED_NAMES: Final = """
     TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_ENQUEUE_MS TIMER_DEQUEUE_MS TIMER_ROLL_TIMES TIMER_OUT_MS
     TIMER_DEL_UNIQKEY TIMER_DELAY_LEVEL __BORNHOST BORN_TIMESTAMP DLQ_ORIGIN_TOPIC
     DLQ_ORIGIN_MESSAGE_ID __CRC32# __SHARDINGKEY TRACE_CONTEXT CHECK_IMMUNITY_TIME_IN_SECONDS
-    TRANSACTION_CHECK_TIMES __transactionId__ _SYS_MSG_PRIORITY_
+    TRANSACTION_CHECK_TIMES __transactionId__ _SYS_MSG_PRIORITY_ __LITE_TOPIC
 """
 RESERVED: Final = frozenset(_RESERVED_NAMES.split())
 _CONTROL: Final = re.compile(r"[\0-\x1f\x7f]")
@@ -70,13 +71,16 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     check_topic_name(topic)
     if not message_id:
         raise Rejection(Code.ILLEGAL_MESSAGE_ID, "the message has no id")
-    if not _UNSPECIFIED <= kind <= TRANSACTION and kind != PRIORITY:
+    if not _UNSPECIFIED <= kind <= PRIORITY:
         reason = (
-            f"message type {kind} (5: LITE) is not supported; send a"
-            " normal, FIFO, delayed, transactional or priority message"
+            f"message type {kind} is not supported; send a"
+            " normal, FIFO, delayed, transactional, lite or priority message"
         )
         raise Rejection(Code.NOT_SUPPORTED, reason)
     properties = _system_properties(system, group, config, now_ms)
+    if kind == LITE:
+        group = _lite_name(system)
+        properties[PropertyName.LITE_TOPIC] = properties[PropertyName.SHARDING_KEY] = group
     if entries := message.user_properties:
         properties = _user_properties(entries, config) | properties
     properties[PropertyName.PGROUP] = topic  # gRPC producers have no producer group
@@ -94,6 +98,20 @@ def outgoing(message: pb.Message, config: ProxyConfig, now_ms: int) -> Outgoing:
     sys_flag = SysFlag.TRANSACTION_PREPARED if is_half else 0
     body = _body(message.body, system.body_encoding, config)
     return Outgoing(topic, body, 0, sys_flag, text, message_id, group)
+
+
+def check_lite_name(name: str) -> None:
+    """Reject an invalid name in a lite topic."""
+    if problem := lite_name_problem(name):
+        raise Rejection(Code.ILLEGAL_LITE_TOPIC, problem)
+
+
+def _lite_name(system: pb.SystemProperties) -> str:
+    if system.message_group or system.HasField("delivery_timestamp") or system.HasField("priority"):
+        reason = "a lite message cannot have a message group, a delay or a priority"
+        raise Rejection(Code.BAD_REQUEST, reason)
+    check_lite_name(system.lite_topic)
+    return system.lite_topic
 
 
 class UsualSend(Struct, gc=False):

@@ -33,7 +33,7 @@ from ledgermq.remoting.names import SELF_TEST_TOPIC
 
 from .config import ProxyConfig
 from .group_settings import Reports, chosen, is_automatic, merged
-from .messages import DELAY, FIFO, NORMAL, PRIORITY, TRANSACTION
+from .messages import DELAY, FIFO, LITE, NORMAL, PRIORITY, TRANSACTION
 from .settings_versions import SettingsVersions, Source
 from .status import Code, Rejection
 from .upstream import Upstream
@@ -50,6 +50,7 @@ _TYPES: Final = {
     "DELAY": (DELAY,),
     "TRANSACTION": (TRANSACTION,),
     "PRIORITY": (PRIORITY,),
+    "LITE": (LITE,),
     "MIXED": ALL_TYPES,
 }
 # Responses that are no failures. Brokers before 5.0 support neither request.

@@ -6,13 +6,20 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from ledgermq.base.errors import PeerError
-from ledgermq.client.consumer.pop_handle import PopHandle, decode_popped, start_offsets
+from ledgermq.client.consumer.pop_handle import (
+    PopHandle,
+    count_deliveries,
+    decode_popped,
+    delivery_counts,
+    start_offsets,
+)
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
 from ledgermq.remoting.message import MessageExt, decode_properties, host_text
+from ledgermq.remoting.message.properties import order_key
 
-from .messages import RESERVED, delivered
+from .messages import LITE, RESERVED, delivered
 from .receipts import Receipt
 from .schema import pb, set_ms
 from .status import Code, Rejection
@@ -67,7 +74,8 @@ class Popped(Struct):
         topic, group = self.header.topic, self.header.consumer_group
         try:
             found = decode_popped(self.reply, self.broker_name, topic)
-            before = self._delivery_counts(PopMessageResponse.of(self.reply))
+            if self.header.order:
+                count_deliveries(self.reply, found)
         except (PeerError, ValueError, KeyError) as e:
             reason = f"the leader of {self.broker_name} sent an unreadable response: {e}"
             raise Rejection(Code.INTERNAL_SERVER_ERROR, reason) from e
@@ -75,7 +83,7 @@ class Popped(Struct):
             Received(
                 message,
                 Receipt(group, topic, handle, message.physical_offset),
-                1 + _delivered_before(message, handle, before),
+                1 + message.reconsume_times,
             )
             for message, handle in found
         ]
@@ -84,37 +92,25 @@ class Popped(Struct):
         """Return `encode` of `decode`, but faster; None if a message is unusual or not wanted."""
         try:
             pop = PopMessageResponse.of(self.reply)
-            starts, before = start_offsets(pop), self._delivery_counts(pop)
+            starts, before = start_offsets(pop), delivery_counts(pop)
         except (PeerError, ValueError):
             return None
-        if before and any(before.values()):
+        if any(before.values()):
             return None
         return encode_usual(self.reply.body, pop, starts, self.header, self.broker_name, wanted)
 
-    def _delivery_counts(self, pop: PopMessageResponse) -> dict[tuple[str, str], int] | None:
-        """Return how often FIFO messages were delivered before; see `PopMessageResponse`."""
-        if not self.header.order:
-            return None
-        rows = (row.split(" ") for row in (pop.order_count_info or "").split(";") if row)
-        return {(retry, name): int(times) for retry, name, times in rows}
 
-
-def _delivered_before(
-    message: MessageExt, handle: PopHandle, before: dict[tuple[str, str], int] | None
-) -> int:
-    if before is None:
-        return message.reconsume_times
-    of_queue = before.get((handle.retry, str(message.queue_id)), 0)
-    return before.get((handle.retry, f"qo{message.queue_id}%{message.queue_offset}"), of_queue)
-
-
-def encode(messages: Sequence[Received], invisible_ms: int) -> Encoded:
-    """Encode messages that are invisible for this time."""
+def encode(messages: Sequence[Received], invisible_ms: int, *, is_lite: bool = False) -> Encoded:
+    """Encode messages that are invisible for this time; `is_lite`: their keys are names."""
     encoded = Encoded([], [], [])
     for message, receipt, attempt in messages:
         handle = receipt.text()
         converted = delivered(message, handle=handle, attempt=attempt)
-        set_ms(converted.system_properties.invisible_duration, invisible_ms)
+        system = converted.system_properties
+        set_ms(system.invisible_duration, invisible_ms)
+        if is_lite:  # Python's client runs only different message groups in parallel
+            system.lite_topic = system.message_group = order_key(message.properties)
+            system.message_type = LITE
         encoded.responses.append(pb.ReceiveMessageResponse(message=converted).SerializeToString())
         encoded.handles.append(handle)
         encoded.receipts.append(receipt)

@@ -29,6 +29,7 @@ Response = (
     | pb.RecallMessageResponse
     | pb.ReceiveMessageResponse
     | pb.SendMessageResponse
+    | pb.SyncLiteSubscriptionResponse
 )
 
 
@@ -53,6 +54,7 @@ class Code(IntEnum):
     MESSAGE_TYPE_MISMATCH = 40014
     UNRECOGNIZED_CLIENT_TYPE = 40015
     CLIENT_ID_REQUIRED = 40017
+    ILLEGAL_LITE_TOPIC = 40020
     UNAUTHORIZED = 40100
     FORBIDDEN = 40300
     MESSAGE_NOT_FOUND = 40401
@@ -62,6 +64,7 @@ class Code(IntEnum):
     MESSAGE_BODY_EMPTY = 41302
     PROPERTIES_TOO_LARGE = 43101
     TOO_MANY_REQUESTS = 42900
+    TOO_MANY_NAMES = 42902
     INTERNAL_SERVER_ERROR = 50001
     HA_NOT_AVAILABLE = 50002
     NOT_SUPPORTED = 50100

@@ -34,6 +34,7 @@ from .bodies import (
     heartbeat,
     known_consumers,
     layout,
+    lite,
     registration,
     replication,
     route,
@@ -149,6 +150,8 @@ class RequestCode(IntEnum):
         [pop.ChangeInvisibleTimeRequest], [pop.ChangeInvisibleTimeResponse])
     SKIP_KEY = Row(77_050, LEADER, operators(on(Perm.UPDATE, "topic", groups=["consumerGroup"])),
         [pop.SkipKeyRequest], [pop.SkipKeyResponse])
+    SUBSCRIBE_NAMES = Row(77_051, LEADER, clients(who.of_subscription), [lite.SubscribeRequest],
+        [lite.Subscribed])
 
     # Clients and their shares of the queues. Each consumer asks any node, and all must get the same
     # list: a node that has just started lacks the heartbeats of some clients.

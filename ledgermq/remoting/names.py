@@ -1,5 +1,6 @@
 """The names of system topics and consumer groups, and the permission bits of topics."""
 
+import re
 from typing import Final
 
 # The broker id of a leader or master in routes.
@@ -45,3 +46,15 @@ TRANSACTION_GROUP: Final = "CID_RMQ_SYS_TRANS"
 TOOLS_GROUP: Final = "TOOLS_CONSUMER"
 # The producer group of `restoreTopic`, the only writer of a topic with permission 0.
 RESTORE_GROUP: Final = "TOOLS_RESTORE"
+
+MAX_LITE_NAME_CHARS: Final = 64
+_LITE_NAME: Final = re.compile(rf"[a-zA-Z0-9_-]{{1,{MAX_LITE_NAME_CHARS}}}")
+
+
+def lite_name_problem(name: str) -> str | None:
+    """Why a text is not a valid name in a lite topic; None when it is."""
+    if _LITE_NAME.fullmatch(name):
+        return None
+    return (
+        f"the lite name {name[:80]!r} must have 1 to {MAX_LITE_NAME_CHARS} letters, digits, - or _"
+    )

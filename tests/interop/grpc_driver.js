@@ -5,7 +5,7 @@
 const readline = require('node:readline');
 const { setTimeout: sleep } = require('node:timers/promises');
 const {
-  ConsumeResult, FilterExpression, Producer, PushConsumer, SimpleConsumer,
+  ConsumeResult, FilterExpression, LitePushConsumerBuilder, Producer, PushConsumer, SimpleConsumer,
 } = require('rocketmq-client-nodejs');
 const {
   FilterType, TransactionResolution,
@@ -41,7 +41,7 @@ function reportReceived(step, message) {
 }
 
 /** Consumes until the process ends; reports each message, and refuses some. */
-async function consume(label, { topic, group, tag = '*', sql, pause = 0 }) {
+async function consume(label, { topic, group, tag = '*', sql, pause = 0, name }) {
   const wanted = sql ? new FilterExpression(sql, FilterType.SQL) : new FilterExpression(tag);
   const listener = async message => {
     reportReceived(label, message);
@@ -51,6 +51,12 @@ async function consume(label, { topic, group, tag = '*', sql, pause = 0 }) {
     const isRefused = body === 'dead' || (body === 'refused' && message.deliveryAttempt === 1);
     return isRefused ? ConsumeResult.FAILURE : ConsumeResult.SUCCESS;
   };
+  if (name) {
+    const lite = await new LitePushConsumerBuilder().setClientConfiguration(CONFIGURATION)
+      .setConsumerGroup(group).bindTopic(topic).setMessageListener({ consume: listener }).build();
+    await lite.subscribeLite(name);
+    return;
+  }
   await new PushConsumer({
     ...CONFIGURATION,
     consumerGroup: group,
@@ -111,6 +117,7 @@ async function send(label, { topic, kind, bodies, groups = 3, pause = 0 }) {
       properties: new Map([['number', String(number)]]),
     };
     if (kind === 'fifo') message.messageGroup = `é${number % groups}`;
+    if (kind === 'lite') message.liteTopic = `n${number % groups}`;
     if (kind === 'delay' || kind === 'recall') message.deliveryTimestamp = new Date(Date.now() + 3000);
     if (['commit', 'rollback', 'open'].includes(kind)) {
       const transaction = producer.beginTransaction();

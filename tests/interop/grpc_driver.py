@@ -18,6 +18,7 @@ from rocketmq import (
     ConsumeResult,
     Credentials,
     FilterExpression,
+    LitePushConsumer,
     Message,
     MessageListener,
     Producer,
@@ -87,11 +88,23 @@ class Listener(MessageListener):
 
 
 def consume(
-    label: str, topic: str, group: str, tag: str = "*", sql: str = "", pause: str = "0"
+    label: str,
+    topic: str,
+    group: str,
+    tag: str = "*",
+    sql: str = "",
+    pause: str = "0",
+    name: str = "",
 ) -> PushConsumer:
     """Consume until the process ends."""
     wanted = FilterExpression(sql, FilterType.SQL) if sql else FilterExpression(tag)
     listener = Listener(label, float(pause))
+    if name:
+        lite = LitePushConsumer(CONFIGURATION, group, topic, listener, **TLS)
+        lite.startup()
+        lite.subscribe_lite(name)
+        lite.subscribe_lite_all()  # the first call has sent each letter as a name
+        return lite
     consumer = PushConsumer(CONFIGURATION, group, listener, {topic: wanted}, **TLS)
     consumer.startup()
     return consumer
@@ -155,6 +168,8 @@ def send(
         message.add_property("number", str(number))
         if kind == "fifo":
             message.message_group = f"é{number % int(groups)}"
+        if kind == "lite":
+            message.lite_topic = f"n{number % int(groups)}"
         if kind == "priority":
             message.priority = int(body.partition(":p")[2])
         if kind in ("delay", "recall"):

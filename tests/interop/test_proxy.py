@@ -200,6 +200,19 @@ def test_a_failing_key_delays_no_other(cluster: Cluster, clients: Clients, way: 
     assert [message.body for message in stored(cluster, f"%DLQ%G_{topic}")] == [b"dead"]
 
 
+@pytest.mark.parametrize("way", LANGUAGES)
+def test_a_lite_consumer_gets_its_name(cluster: Cluster, clients: Clients, way: str) -> None:
+    session, topic = clients(way), f"lite_{way}"
+    create(cluster, topic, "LITE")
+    group = ["-g", f"G_{topic}", "--attributes", f"+lite.bind.topic={topic}"]
+    cluster.mqadmin("updateSubGroup", "-c", CLUSTER_NAME, *group)
+    session.run(f"send,as={topic}-send,topic={topic},kind=lite,bodies=a refused b c d e f g")
+    session.run(f"consume,as={topic},topic={topic},group=G_{topic},name=n1")
+    session.until(lambda: len(received(session, topic)) >= 4, 60, "the messages")
+    found = [event["body"] for event in received(session, topic)]
+    assert found == ["refused", "refused", "d", "g"]
+
+
 def test_a_message_does_not_come_again_while_its_listener_works(
     cluster: Cluster, clients: Clients
 ) -> None:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import chain, islice, takewhile
 from operator import attrgetter
 from typing import Final
 
@@ -29,7 +29,7 @@ from .table import KeyTable
 
 # Limits of the rows: of a consumer group in a topic, and of all groups.
 MAX_ROWS, MAX_ALL_ROWS = 100_000, 500_000
-# Rows that one step rewrites or recovers.
+# Rows that one step rewrites, recovers or searches.
 _SLICE: Final = 500
 
 Ack = tuple[Handle, Collection[int]]
@@ -66,6 +66,7 @@ class KeyLeases:
         full: the queues whose cursor waits at the limit of rows.
         on_ready: called when pops of a queue may find more: with keys that have become ready, or
             without any if the cursor may move again.
+        is_wanted: returns whether a consumer of a group would get a key.
     """
 
     def __init__(self, notes: PopNotes, offsets: PopOffsets, now_ms: Callable[[], int]) -> None:
@@ -73,6 +74,7 @@ class KeyLeases:
         self.size = 0
         self.full: set[GroupQueue] = set()
         self.on_ready: Callable[[GroupQueue, Sequence[str]], None] = lambda _queue, _keys: None
+        self.is_wanted: Callable[[str, str], bool] = lambda _group, _key: True
         self._notes = notes
         self._offsets = offsets
         self._now_ms = now_ms
@@ -90,6 +92,17 @@ class KeyLeases:
         """Return the table of a queue; None: it has no rows, and its cursor is the offset."""
         kept = self._kept.get(queue)
         return None if kept is None else kept.table
+
+    def queues(self) -> list[GroupQueue]:
+        """Return the queues that have rows."""
+        return list(self._kept)
+
+    def oldest(self, queue: GroupQueue) -> Iterator[tuple[str, Row]]:
+        """Yield those of the oldest rows, then of the leased ones, that a consumer would get."""
+        if (table := self.table(queue)) is not None:
+            for key in chain(islice(table.oldest(), _SLICE), islice(table.leased(), _SLICE)):
+                if self.is_wanted(queue.group, key):
+                    yield key, table.rows[key]
 
     def room(self, queue: GroupQueue) -> int:
         """Return how many further rows a queue may get."""

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from ledgermq.broker.delivery.ordered_leases import OrderedLease
-from ledgermq.remoting.message import PropertyName
+from ledgermq.remoting.message.properties import order_key
 
 _MAX_KEY_CHARS: Final = 96
 _DIGEST_BYTES: Final = 16
@@ -58,7 +58,7 @@ class RowChanges(msgspec.Struct, array_like=True):
 
 def key_of(properties: Mapping[str, str]) -> str:
     """Return the key of a message's row; all messages without a key have the empty one."""
-    return bounded(properties.get(PropertyName.SHARDING_KEY, ""))
+    return bounded(order_key(properties))
 
 
 def bounded(text: str) -> str:

@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import islice, takewhile
+from itertools import count, islice, takewhile
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
@@ -20,7 +20,7 @@ class KeyTable:
         cursor: queue offset of the first message that no row has seen.
         rows: by key; only the methods change them.
         count: the sum of their counts.
-        ready: the ready keys in the order of their turns.
+        ready: the ready keys in the order of their turns, each with a number that rises in it.
         freed: the keys that have become ready; the owner empties it.
     """
 
@@ -28,7 +28,8 @@ class KeyTable:
         self.cursor = cursor
         self.rows: dict[str, Row] = {}
         self.count = 0
-        self.ready: OrderedDict[str, None] = OrderedDict()
+        self.ready: OrderedDict[str, int] = OrderedDict()
+        self._turns = count()
         self.freed: list[str] = []
         self._by_first: SortedList[tuple[int, str]] = SortedList()
         # The running leases, by their end.
@@ -50,11 +51,11 @@ class KeyTable:
         """When the next running lease ends, ms since 1970."""
         return self._running[0][0] if self._running else None
 
-    def unfinished(self) -> Unfinished:
-        """Return the messages of all rows; there must be one."""
-        lease, leased = self.rows[self._by_first[0][1]].lease, len(self._by_offset)
-        failures, passed = lease.times if lease else 0, max(self.count - leased, 0)
-        return Unfinished(self.floor, leased, self.cursor, failures, passed)
+    def unfinished(self, oldest: Row | None) -> Unfinished:
+        """Return the messages of all rows; `oldest` is the first row that a consumer should get."""
+        first, leased = self.cursor if oldest is None else oldest.first, len(self._by_offset)
+        failures = oldest.lease.times if oldest and oldest.lease else 0
+        return Unfinished(first, leased, self.cursor, failures, max(self.count - leased, 0))
 
     def oldest(self) -> Iterator[str]:
         """Yield the keys, from that with the oldest unfinished message on."""
@@ -82,15 +83,22 @@ class KeyTable:
 
     # --- changes ------------------------------------------------------------------------------
 
-    def scan(self, messages: Iterable[tuple[int, str, int]], end: int, room: int) -> None:
+    def scan(
+        self, messages: Iterable[tuple[int, str, int]], end: int, room: int, gap_ms: int = 0
+    ) -> None:
         """Move the cursor to `end`, or to the first message that needs more than `room` new rows.
 
         Args:
             messages: queue offset, key and store time of those from the cursor to `end` that the
                 consumer group wants.
+            gap_ms: a key without a running lease loses the messages before a longer gap; 0: never.
         """
         found: dict[str, list[int]] = {}
         for offset, key, stored_ms in messages:
+            if gap_ms and self._has_expired(key, found.get(key), stored_ms - gap_ms):
+                room += 1
+                found.pop(key, None)
+                self.put(key, None)
             if (seen := found.get(key)) is not None:
                 seen[1:] = offset, seen[2] + 1, stored_ms
                 continue
@@ -99,12 +107,30 @@ class KeyTable:
                 break
             found[key] = [offset, offset, 1, stored_ms]
         self.cursor = end
-        for key, (first, last, count, stored_ms) in found.items():
+        for key, (first, last, more, stored_ms) in found.items():
             row = self.rows.get(key) or Row(first, last, 0, stored_ms)
             lease = row.lease
             if lease is not None and lease.end > row.last:
                 lease = replace(lease, end=first)  # saves the search for it
-            self.put(key, Row(row.first, last, row.count + count, stored_ms, lease, row.failed))
+            self.put(key, Row(row.first, last, row.count + more, stored_ms, lease, row.failed))
+
+    def _has_expired(self, key: str, seen: Sequence[int] | None, oldest_ms: int) -> bool:
+        row = self.rows.get(key)
+        if row is None:
+            return seen is not None and seen[3] < oldest_ms
+        return key in self.ready and (row.stored_ms if seen is None else seen[3]) < oldest_ms
+
+    def drop_idle(self, keys: Iterable[str], oldest_ms: int) -> bool:
+        """Drop those ready keys whose last message is older; return whether there are any."""
+        idle = [key for key in keys if self._has_expired(key, None, oldest_ms)]
+        for key in idle:
+            self.put(key, None)
+        return bool(idle)
+
+    def to_back(self, key: str) -> None:
+        """Give a key, if it is ready, the last turn."""
+        if self.ready.pop(key, None) is not None:
+            self.ready[key] = next(self._turns)
 
     def lease(
         self,
@@ -129,9 +155,9 @@ class KeyTable:
         held = dict(filter(None, (self.holder(offset, pop_ms) for offset in offsets)))
         for key, before in held.items():
             row, after = self.rows[key], before.acknowledged(offsets)
-            count = max(row.count - len(before.waiting) + len(after.waiting), 1)
+            left = max(row.count - len(before.waiting) + len(after.waiting), 1)
             lease = after if after.waiting else None
-            self.put(key, Row(after.first, row.last, count, row.stored_ms, lease, row.failed))
+            self.put(key, Row(after.first, row.last, left, row.stored_ms, lease, row.failed))
         return bool(held)
 
     def skip(self, key: str, first: int, finished: int = 0) -> None:
@@ -190,7 +216,7 @@ class KeyTable:
 
     def _free(self, key: str) -> None:
         if key not in self.ready:
-            self.ready[key] = None
+            self.ready[key] = next(self._turns)
             self.freed.append(key)
 
     def _add_lease(self, key: str, lease: OrderedLease) -> None:

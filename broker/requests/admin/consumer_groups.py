@@ -31,6 +31,7 @@ from ledgermq.remoting.bodies.consumer import (
     ProducerTable,
 )
 from ledgermq.remoting.bodies.group import (
+    LITE_TOPIC,
     ORDER_BY,
     PRIORITY_FACTOR,
     SubscriptionGroupConfig,
@@ -64,7 +65,8 @@ _MAX_SETTINGS_BYTES: Final = 1 << 20
 
 def features_of(command: RemotingCommand) -> Iterator[Feature]:
     """Yield the features that the settings of a consumer group use."""
-    for name, feature in ((PRIORITY_FACTOR, Feature.PRIORITIES), (ORDER_BY, Feature.KEYS)):
+    uses = {PRIORITY_FACTOR: Feature.PRIORITIES, ORDER_BY: Feature.KEYS, LITE_TOPIC: Feature.KEYS}
+    for name, feature in uses.items():
         if f'"+{name}"'.encode() in command.body:
             yield feature
 

@@ -39,8 +39,9 @@ async def group_reports(
 
 def _visible(cause: Cause, allows: Callable[[Need], bool], cluster: str) -> Cause:
     """Return a cause without the message, or the rejected user, if that needs further rights."""
-    if cause.message_id and not allows(Need.topic(cause.topic, Perm.SUB | Perm.GET)):
-        cause = replace(cause, message_id="", keys="")
+    is_named = cause.message_id or cause.stuck_keys
+    if is_named and not allows(Need.topic(cause.topic, Perm.SUB | Perm.GET)):
+        cause = replace(cause, message_id="", keys="", stuck_keys=[])
     is_rejection = cause.kind == Kind.MISSING_RIGHTS and not cause.topic
     if is_rejection and not allows(Need(cluster, Perm.GET, CLUSTER)):
         cause = replace(cause, detail="the broker rejects its clients; broker.log names the user")

@@ -20,6 +20,12 @@ async def prepare(
     """Do all that can fail before senders wait, and show consumers the new queues."""
     plan, me = LayoutPlan.decode(command.body), broker.config.broker_name
     known = _topic(broker, plan.topic)
+    if known.is_lite:
+        raise PeerError(
+            ResponseCode.INVALID_PARAMETER,
+            f"{plan.topic} is a lite topic: names without a subscriber would hold its consumer"
+            " groups at the cut. Create a new topic with the queues that you need",
+        )
     waiting = _ordered_groups(broker, known) | _presumed_groups(broker, plan.topic)
     # Raises if they are too many. At the cut, that would leave the other groups fenced.
     layouts.with_passed(layouts.layout_of(known), dict.fromkeys(waiting, 0), broker.metadata.groups)

@@ -52,6 +52,8 @@ def features_of(command: RemotingCommand) -> Iterator[Feature]:
     changes = command.field("attributes") or ""
     if f"+{MESSAGE_TYPE}=PRIORITY" in changes.split(","):
         yield Feature.PRIORITIES
+    if f"+{MESSAGE_TYPE}=LITE" in changes.split(","):
+        yield Feature.KEYS
     if attributes.sets_reserve_time(changes):
         yield Feature.RESERVE_TIME
 

@@ -241,6 +241,8 @@ class _Pop(Struct, eq=False):
             header.consumer_group, header.topic, header.queue_id, self
         ):
             self._respond(p, ResponseCode.POLLING_FULL)
+        elif (own := p.subscriber) is not None:
+            own.pops = [*(pop for pop in own.pops if pop.queue and pop is not self), self]
 
     def _deliver(self, p: Search) -> None:
         broker, header = self.broker, self.header

@@ -6,20 +6,23 @@ so the pop changes a table only after its reads, and only where the table is sti
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import groupby, islice
 from typing import Final, NamedTuple
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.hashes import Matches
 from ledgermq.broker.delivery.keys.rows import Row, bounded
+from ledgermq.broker.delivery.keys.subscribers import Subscriber
 from ledgermq.broker.delivery.keys.table import KeyTable
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.features import Feature
-from ledgermq.remoting.headers.pop import NotificationRequest
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.headers.pop import NotificationRequest, PopMessageRequest
 
 from .key_reads import Span, place_of, read_span
-from .key_settings import enable, refusal
+from .key_settings import check_binding, enable, outdated_copy, refusal
 from .response import Taken
 from .search import Search, max_bytes, position
 
@@ -31,6 +34,7 @@ _SCAN_COUNT, _SCAN_BYTES = 512, 512 << 10
 MAX_DISTANCE: Final = 100_000
 # Rows that one pop visits in a queue.
 _MAX_VISITS: Final = 64
+_FROM_BEGIN: Final = 0
 
 
 class _Turn(NamedTuple):
@@ -41,22 +45,49 @@ class _Turn(NamedTuple):
     matches: Matches
 
 
-async def check_by_key(broker: RequestContext, p: Search) -> None:
+async def check_by_key(broker: RequestContext, p: Search, group: SubscriptionGroupConfig) -> None:
     """Make a pop one by key, even if it asks for no order; reject it if that cannot work."""
     header = p.header
     if broker.metadata.topics[header.topic].has_priorities:
         problem = f"topic {header.topic} has priorities, which would reorder its keys"
         raise refusal(header.consumer_group, f"{problem}. Read it with another consumer group")
+    if group.lite_topic or header.lmq_client:
+        check_binding(broker, group, header.topic)
+    if group.has_subscribers:
+        p.subscriber, header.init_mode = _subscriber(broker, header), _FROM_BEGIN
     p.by_key = header.order = True
     if not Feature.KEYS.is_in_use(broker.metadata):  # the group is from an imported store
         await p.will_wait()
         await enable(broker)
 
 
+def _subscriber(broker: RequestContext, header: PopMessageRequest) -> Subscriber:
+    """Return the client of a pop, unless the copy of its names must be restored first."""
+    if not header.lmq_client:
+        raise refusal(header.consumer_group, "only lite consumers subscribe to its names; use one")
+    own = broker.lite.subscribers.all.get((header.consumer_group, bounded(header.lmq_client)))
+    if own is None or own.has_news or header.lmq_version not in {None, own.version}:
+        raise outdated_copy()
+    header.lmq_version, own.seen_ms = None, mono_ms()  # a held pop outlasts its client's changes
+    return own
+
+
+def _ready(
+    broker: RequestContext, own: Subscriber | None, queue: GroupQueue, table: KeyTable | None
+) -> Collection[str]:
+    """Return the ready keys that a consumer may get, in the order of their turns."""
+    if table is None:
+        return ()
+    return table.ready if own is None else broker.lite.ready_for(own, queue, table)
+
+
 def may_find(broker: RequestContext, header: NotificationRequest, queue: GroupQueue) -> bool:
     """Whether a pop would find a ready key, or messages to scan."""
     popped, table = broker.popped, broker.popped.keys.table(queue)
-    if table is not None and (table.ready or table.of_attempt(bounded(header.attempt_id))):
+    own = broker.lite.subscribers.all.get((queue.group, bounded(header.lmq_client or "")))
+    if _ready(broker, own, queue, table) or (
+        table and table.of_attempt(bounded(header.attempt_id))
+    ):
         return True
     cursor = table.cursor if table is not None else popped.position(queue) or 0
     return cursor < _scan_end(broker, queue) and queue not in popped.keys.full
@@ -72,13 +103,12 @@ async def take_by_key(broker: RequestContext, p: Search, queue: GroupQueue) -> N
         await _scan(broker, p, queue, cursor)
     if (table := keys.table(queue)) is not None and _has_room(broker, p):
         await _lease(broker, p, queue, table)
+    if table is not None and table.freed:  # later, because the woken pops would wake further ones
+        asyncio.get_running_loop().call_soon(keys.announce, queue, table)
     if not _is_open(broker, p, queue):
         return
     left = 0 if queue in keys.full else max(_scan_end(broker, queue) - _cursor(broker, p, queue), 0)
-    if table is not None:
-        left += len(table.ready)
-        if table.freed:  # later, because the woken pops would wake further ones
-            asyncio.get_running_loop().call_soon(keys.announce, queue, table)
+    left += len(_ready(broker, p.subscriber, queue, table))
     p.rest += left
     p.has_waited |= left > 0
 
@@ -94,7 +124,12 @@ def _is_open(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
 
 
 def _has_room(broker: RequestContext, p: Search) -> bool:
-    return p.count < p.header.max_msg_nums and p.size < max_bytes(broker)
+    return _keys_left(p) > 0 and p.size < max_bytes(broker)
+
+
+def _keys_left(p: Search) -> int:
+    room = p.header.max_msg_nums - p.count
+    return min(room, p.header.lmq_keys - p.keys) if p.header.lmq_keys else room
 
 
 def _cursor(broker: RequestContext, p: Search, queue: GroupQueue) -> int:
@@ -123,7 +158,7 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
     """Move the cursor by one read, unless the pop has enough to choose from."""
     keys, end = broker.popped.keys, _scan_end(broker, queue)
     table = keys.table(queue)
-    ready = 0 if table is None else len(table.ready)
+    ready = len(_ready(broker, p.subscriber, queue, table))
     is_slow = ready and broker.reader.is_archived(*queue[1:], cursor)
     is_full = queue in keys.full and keys.room(queue) <= 0
     if cursor > end >= broker.reader.max_offset(*queue[1:]) and table is None:
@@ -134,7 +169,7 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
     if span is None or not _cursor(broker, p, queue) == cursor < span.offsets.stop:
         return
     table = keys.table(queue) or KeyTable(cursor)
-    table.scan(span.wanted, span.offsets.stop, keys.room(queue))
+    table.scan(span.wanted, span.offsets.stop, keys.room(queue), broker.lite.expiration_ms(queue))
     if table.cursor < span.offsets.stop:
         keys.full.add(queue)
     else:
@@ -160,12 +195,18 @@ async def _lease(broker: RequestContext, p: Search, queue: GroupQueue, table: Ke
         _keep(broker, p, queue, table, turns, messages)
 
 
+def _is_own(p: Search, key: str) -> bool:
+    return p.subscriber is None or key in p.subscriber.names
+
+
 def _turns(
     broker: RequestContext, p: Search, queue: GroupQueue, table: KeyTable, attempt: str
 ) -> list[_Turn]:
     """Choose the keys of a pop, and share its room among them."""
-    keys, room = table.of_attempt(attempt) or table.ready, p.header.max_msg_nums - p.count
-    share = max(min(p.header.lmq_per_key or 1, room // max(len(keys), 1)), 1)
+    repeated = [key for key in table.of_attempt(attempt) if _is_own(p, key)]
+    keys = repeated or _ready(broker, p.subscriber, queue, table)
+    room, most = p.header.max_msg_nums - p.count, min(len(keys), _keys_left(p))
+    share = max(min(p.header.lmq_per_key or 1, room // max(most, 1)), 1)
     place, turns = place_of(broker, queue), list[_Turn]()
     allowed = range(table.cursor)
     for key in islice(keys, _MAX_VISITS):
@@ -182,7 +223,8 @@ def _turns(
         if found := matches.offsets:
             low, high = found[-1] - MAX_DISTANCE + 1, found[0] + MAX_DISTANCE
             allowed = range(max(allowed.start, low), min(allowed.stop, high))
-            if (room := room - len(found)) < share:
+            room, most = room - len(found), most - 1
+            if room < share or not most:
                 break
     return turns
 
@@ -246,11 +288,12 @@ def _keep(
     for turn in turns:
         key, row = turn.key, table.rows.get(turn.key)
         is_free = key in table.ready or key in table.of_attempt(attempt)
-        if row is None or row.first != turn.row.first or not is_free:
-            continue  # another pop has taken it meanwhile
+        if row is None or row.first != turn.row.first or not (is_free and _is_own(p, key)):
+            continue  # another consumer has taken it meanwhile
         own, following = _own(turn, messages)
         if own:
             records |= own
+            p.keys += 1
             times[min(own)] = table.lease(
                 key,
                 list(own),
@@ -262,8 +305,8 @@ def _keep(
             ).times
         elif following > row.first:
             table.skip(key, following)
-        elif p.problem is not None and key in table.ready:
-            table.ready.move_to_end(key)  # keys in the local log must not wait for the archive
+        elif p.problem is not None:
+            table.to_back(key)  # keys in the local log must not wait for the archive
     p.uncommitted += 1
     broker.popped.keys.store(queue, table, p.on_written)
     if offsets := sorted(records):

@@ -4,7 +4,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.topics import KEYS_USED
-from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.bodies.group import LITE_TOPIC, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
 from ledgermq.remoting.codes import ResponseCode
 
@@ -18,13 +18,14 @@ def refusal(group: str, problem: str) -> PeerError:
 
 def check_group(broker: RequestContext, settings: SubscriptionGroupConfig) -> None:
     """Reject new settings of a consumer group that cannot work."""
-    name = settings.group_name
-    if _is_by_key(broker, name) == settings.is_ordered_by_key:
-        return
-    if not settings.is_ordered_by_key:
-        if broker.clients.consumer_ids(name):
+    name, known = settings.group_name, broker.metadata.groups.get(settings.group_name)
+    if known is not None and known.is_ordered_by_key:
+        is_same = settings.is_ordered_by_key and settings.lite_topic == known.lite_topic
+        if not is_same and broker.clients.consumer_ids(name):
             problem = "its consumers rely on the broker for the order. Stop them before this change"
             raise refusal(name, problem)
+        return
+    if not settings.is_ordered_by_key:
         return
     if not broker.config.in_group:
         problem = (
@@ -40,6 +41,31 @@ def check_topic(broker: RequestContext, topic: TopicConfig) -> None:
     """Reject new settings of a topic that cannot work."""
     if _is_by_key(broker, group := topic.attributes.get(KEEP_UNREAD_FOR, "")):
         raise _kept_unread(group, topic)
+    known = broker.metadata.topics.get(topic.topic_name)
+    if topic.is_lite and not (known and known.is_lite):
+        if not broker.config.in_group:
+            raise PeerError(
+                ResponseCode.INVALID_PARAMETER,
+                f"topic {topic.topic_name}: LITE is not served by a standalone broker. Use a broker"
+                " group, which may have a single node",
+            )
+        broker.node.require(Feature.KEYS)
+
+
+def check_binding(broker: RequestContext, group: SubscriptionGroupConfig, topic: str) -> None:
+    """Reject a lite consumer unless its group is bound to its topic, which exists and is lite."""
+    if group.lite_topic != topic:
+        problem = f"{LITE_TOPIC} is {group.lite_topic or 'not set'}, so it cannot read {topic}"
+    elif not (broker.metadata.topics[topic].is_lite and broker.config.in_group):
+        problem = f"{topic} is no lite topic. Run: mqadmin updateTopic -a +message.type=LITE"
+    else:
+        return
+    raise PeerError(ResponseCode.INVALID_PARAMETER, f"consumer group {group.group_name}: {problem}")
+
+
+def outdated_copy() -> PeerError:
+    """Return the error that makes a subscriber restore its names."""
+    return PeerError(ResponseCode.SUBSCRIPTION_NOT_LATEST, "the leader has other subscriptions")
 
 
 async def put_group_settings(broker: RequestContext, settings: SubscriptionGroupConfig) -> None:

@@ -27,6 +27,7 @@ from ledgermq.remoting.message import decode_properties, peek_record
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .by_key import check_by_key, take_by_key
+from .key_settings import check_binding
 from .response import Taken
 from .rules import check_reader, waits_in_order
 from .search import Search, find, max_bytes, position, read_records, without_handles
@@ -70,7 +71,9 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         await popped.ready()
         group = _check(broker, header)
     if group.attributes and group.is_ordered_by_key and broker.config.in_group:
-        await check_by_key(broker, p)
+        await check_by_key(broker, p, group)
+    elif header.lmq_client:
+        check_binding(broker, group, header.topic)
     elif header.lmq_per_key == 1:
         header.max_msg_nums = 1  # a whole queue counts as one key
     if header.exp != "*" or header.exp_type not in {None, "TAG"}:

@@ -10,6 +10,7 @@ from typing import Final
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.subscribers import Subscriber
 from ledgermq.broker.filter.sql import Filter
 from ledgermq.broker.log.history import ArchiveReadError
 from ledgermq.broker.log.stored_message import without_property
@@ -37,6 +38,8 @@ class Search:
         pop_ms: ms since 1970; 0 while it has read no queue.
         by_priority: the queues are priority levels, so each is read to its end before the next.
         by_key: its consumer group is ordered by key.
+        subscriber: the client, if it gets only its names.
+        keys: number of keys taken.
         rest: number of messages that are left in the queues.
         count: number of messages taken.
         size: bytes of their records; an upper bound while they are staged.
@@ -56,6 +59,8 @@ class Search:
     pop_ms: int = 0
     by_priority: bool = False
     by_key: bool = False
+    subscriber: Subscriber | None = None
+    keys: int = 0
     rest: int = 0
     count: int = 0
     size: int = 0

@@ -86,6 +86,7 @@ def _place(ask: Ask, found: GroupFinding) -> dict[str, object]:
         name: value
         for name, value in (
             (t("keys"), found.keys),
+            (t("stuck_keys"), [Code(key) for key in found.stuck_keys]),
             (t("message_age"), found.age and duration(found.age * 1000)),
             (t("deliveries_failed"), found.failures),
             (

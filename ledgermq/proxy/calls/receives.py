@@ -11,7 +11,7 @@ from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.subscription import ALL, SQL, TAG, Subscription
-from ledgermq.proxy.client_settings import max_attempts
+from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
@@ -22,9 +22,11 @@ from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
+from ledgermq.remoting.message.properties import order_key
 
+from .lite import check_binding
 from .polling import has_one_source, poll
-from .pops import Pop
+from .pops import Pop, pop
 from .responder import Responder
 
 log = get_logger(__name__)
@@ -32,6 +34,8 @@ log = get_logger(__name__)
 _SQL_FILTER = 2
 _ANY_QUEUE = -1
 _FROM_END = 1
+_GO: Final = "GO"
+_LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 # A long poll ends this long before the client's deadline, to leave time for the response.
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
@@ -69,7 +73,8 @@ class _Receive:
     """One call from its pop to its response."""
 
     __slots__ = (
-        "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder", "_wanted",
+        "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder", "_settings",
+        "_wanted",
     )  # fmt: skip
 
     def __init__(
@@ -86,8 +91,9 @@ class _Receive:
         client.is_ordered = is_ordered
         call = responder.call
         self._header = _pop_header(caller, call, request, subscription, is_ordered=is_ordered)
-        if settings.is_ordered_by_key:  # a push consumer handles all messages in parallel
-            self._header.lmq_per_key = 1 if request.auto_renew else self._header.max_msg_nums
+        self._settings = settings
+        if settings.is_ordered_by_key or client.kind in _LITE_KINDS:
+            _choose_keys(self._header, client, settings, is_push=request.auto_renew)
         self._broker_name, self._is_push = queue.broker.name, request.auto_renew
         wants = subscription.wants if subscription.tags else None
         self._wanted = Wanted(max_attempts(settings), wants)
@@ -95,7 +101,9 @@ class _Receive:
     def start(self) -> None:
         """Send the pop."""
         client, header = self._client, self._header
-        if self._is_push or has_one_source(client, header.topic):
+        if self._settings.has_subscribers:
+            self._responder.run(self._pop_names)
+        elif self._is_push or has_one_source(client, header.topic):
             pop = Pop(client, header, self._broker_name, self._caller.deadline_ms, self._on_popped)
             self._responder.abandon = pop.cancel
             pop.start()
@@ -106,6 +114,22 @@ class _Receive:
         left_ms = self._caller.left_ms
         self._on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
 
+    async def _pop_names(self) -> None:
+        caller, client, header = self._caller, self._client, self._header
+        request = pop if self._is_push else poll
+
+        async def send(own: PopMessageRequest) -> Popped | None:
+            return await request(client, own, self._broker_name, caller.left_ms)
+
+        await client.shared.upstream.open(caller.left_ms)
+        names = client.names_in(header.topic)
+        self._on_popped(await names.pop(self._broker_name, header, send, caller.left_ms))
+
+    def _encode(self, messages: Sequence[Received]) -> Encoded:
+        return encode(
+            messages, self._header.invisible_time, is_lite=bool(self._settings.lite_topic)
+        )
+
     def _on_popped(self, popped: Popped | Exception | None) -> None:
         responder = self._responder
         responder.abandon = None
@@ -114,10 +138,12 @@ class _Receive:
                 responder.fail(popped)
             elif popped is None:
                 self._deliver(Encoded([], [], []))
-            elif encoded := popped.encode_if_usual(self._wanted):
+            elif not self._settings.lite_topic and (
+                encoded := popped.encode_if_usual(self._wanted)
+            ):
                 self._deliver(encoded)
             elif all(map(self._wanted.includes, found := popped.decode())):
-                self._deliver(encode(found, self._header.invisible_time))
+                self._deliver(self._encode(found))
             else:
                 responder.run(partial(self._settle_and_deliver, found))
         except Exception as e:  # noqa: BLE001 (it would close a connection that clients share)
@@ -127,10 +153,15 @@ class _Receive:
         """Settle the popped messages that the client does not get, and deliver the others."""
         caller, calls, header = self._caller, self._client.calls, self._header
         wanted: list[Received] = []
-        blocked_queues: set[int] = set()
+        # The leases that have a message in this response so far, and those that it has blocked.
+        begun, blocked = set[object](), set[object]()
+        by_key = self._settings.is_ordered_by_key
         for received in found:
             message, receipt, attempt = received
-            if message.queue_id in blocked_queues:
+            lease = receipt.handle.retry, message.queue_id, by_key and order_key(message.properties)
+            is_first = lease not in begun
+            begun.add(lease)
+            if lease in blocked:
                 continue
             if self._wanted.includes(received):
                 wanted.append(received)
@@ -143,13 +174,13 @@ class _Receive:
                 problem = message.unpack_error
                 log.error("cannot deliver %s of %s: %s", message.msg_id, header.topic, problem)
                 # An ordered one fails only at the head of its lease: that ends all renewals.
-                if receipt.is_renewable and (not header.order or _is_first(received, found)):
+                if receipt.is_renewable and (not header.order or is_first):
                     await receipt.change_invisible(calls, header.invisible_time, caller.left_ms)
                 if header.order:
-                    if receipt.handle.retry != "0":
+                    if receipt.handle.retry != "0" and not by_key:
                         break  # a retry queue comes before all other queues
-                    blocked_queues.add(message.queue_id)
-        self._deliver(encode(wanted, header.invisible_time))
+                    blocked.add(lease)
+        self._deliver(self._encode(wanted))
 
     def _deliver(self, encoded: Encoded) -> None:
         messages = encoded.responses
@@ -179,13 +210,23 @@ class _Receive:
         self._responder.call.confirm(partial(set_arrived, True))
 
 
-def _is_first(received: Received, found: Sequence[Received]) -> bool:
-    """Whether no message of the same queue precedes this one."""
-    handle = received.receipt.handle
-    handles = (other.receipt.handle for other in found)
-    return handle is next(
-        h for h in handles if (h.retry, h.queue_id) == (handle.retry, handle.queue_id)
-    )
+def _choose_keys(
+    header: PopMessageRequest, client: Consumer, settings: SubscriptionGroupConfig, *, is_push: bool
+) -> None:
+    """Shape the response of a group that is ordered by key, so that no key delays another."""
+    if client.kind in _LITE_KINDS:
+        check_binding(settings, header.topic)
+    elif client.kind and settings.lite_topic:
+        reason = f"consumer group {settings.group_name} takes only lite consumers; use another"
+        raise Rejection(Code.ILLEGAL_CONSUMER_GROUP, reason)
+    header.lmq_per_key = header.max_msg_nums
+    if settings.lite_topic and client.language == _GO:
+        # Its lite push consumer asks as a simple one does, and passes a message that has failed.
+        header.lmq_keys = header.lmq_per_key = 1
+    elif settings.lite_topic and is_push:
+        header.lmq_keys = 1  # it handles a response in sequence
+    elif is_push:
+        header.lmq_per_key = 1  # it handles a response in parallel
 
 
 def _subscribe(client: Consumer, topic: str, expression: pb.FilterExpression) -> Subscription:

@@ -13,6 +13,7 @@ from ledgermq.remoting.acl.needs import Need
 from .batch_responder import BatchResponder
 from .batched_acks import merge_acks
 from .batched_sends import send_batch
+from .lite import needs_to_subscribe, sync_lite_subscription
 from .receives import needs_to_receive, receive_message
 from .responder import Responder
 from .routes import query_assignment, query_route
@@ -130,6 +131,12 @@ _ALL: Final = (
         pb.ForwardMessageToDeadLetterQueueResponse,
         _in_task(forward_to_dead_letters),
         needs_to_read,
+    ),
+    _method(
+        pb.SyncLiteSubscriptionRequest,
+        pb.SyncLiteSubscriptionResponse,
+        _in_task(sync_lite_subscription),
+        needs_to_subscribe,
     ),
     _method(pb.HeartbeatRequest, pb.HeartbeatResponse, heartbeat),
     _method(

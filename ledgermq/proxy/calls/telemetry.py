@@ -80,7 +80,9 @@ def _checked(
         subscriptions[entry.topic.name] = subscription_of(entry.topic.name, entry.expression)
     needs = [Need.topic(topic, Perm.SUB) for topic in subscriptions]
     accounts.check(caller.keys, remote, [Need.group(requested.group.name), *needs])
-    return partial(_register_consumer, caller, requested.group.name, subscriptions)
+    return partial(
+        _register_consumer, caller, requested.group.name, subscriptions, settings.client_type
+    )
 
 
 def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: Accounts) -> Client:
@@ -91,9 +93,10 @@ def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: 
 
 
 def _register_consumer(
-    caller: Caller, group: str, subscriptions: dict[str, Subscription]
+    caller: Caller, group: str, subscriptions: dict[str, Subscription], kind: int
 ) -> Client:
     client = caller.consumer(group)
+    client.kind = kind
     if subscriptions:  # the Rust client names none
         for topic in client.subscriptions.keys() - subscriptions.keys():
             del client.subscriptions[topic]

@@ -1,17 +1,21 @@
 """A gRPC consumer: its subscriptions, and the messages that it is handling."""
 
 import asyncio
+import weakref
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Final
 
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 from ledgermq.client.consumer.renewal import RenewalQueue
+from ledgermq.client.consumer.subscribed_names import SubscribedNames
 from ledgermq.client.routing.instance import Identity
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.receipts import RELEASE_MS, longest_renewal_ms, new_renewals, renew_last
+from ledgermq.proxy.schema import pb
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
 
@@ -37,6 +41,7 @@ class Consumer(Client):
         calls: sends requests to leaders on these connections.
         subscriptions: by topic.
         is_ordered: its consumer group is a FIFO group.
+        kind: its client type; 0 while this mqproxy has not seen its settings.
         is_bulky: the last response to its pops was large, so the next one must delay nobody else.
         created_ms: the time of its first call, in ms since 1970.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
@@ -59,6 +64,8 @@ class Consumer(Client):
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = self.is_bulky = False
+        self.kind = 0
+        self._names: SubscribedNames | None = None
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
@@ -88,6 +95,13 @@ class Consumer(Client):
             self.subscriptions |= new
             self.shared.roster.register(self)
 
+    def names_in(self, topic: str) -> SubscribedNames:
+        """Return the names of a lite consumer, which has one topic."""
+        if self._names is None or self._names.topic != topic:
+            on_lost = partial(_report_lost, weakref.ref(self))
+            self._names = SubscribedNames(self.calls, self.group, topic, self.id, on_lost)
+        return self._names
+
     @override
     async def close(self, end: End) -> None:
         self.is_closed = True
@@ -113,3 +127,10 @@ class Consumer(Client):
                 "; ".join(receipt.place() for receipt in receipts[:_MAX_NAMED]),
             )
         await self.shared.roster.unregister(self)
+
+
+def _report_lost(reference: "weakref.ref[Consumer]", name: str) -> None:
+    if (client := reference()) is not None and client.streams:
+        command = pb.TelemetryCommand()
+        command.notify_unsubscribe_lite_command.lite_topic = name
+        client.streams[-1].send(command.SerializeToString())

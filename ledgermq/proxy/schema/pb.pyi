@@ -1387,6 +1387,95 @@ class RecallMessageResponse(_message.Message):
 Global___RecallMessageResponse: _TypeAlias = RecallMessageResponse  # noqa: Y015
 
 @_typing.final
+class OffsetOption(_message.Message):
+    """Where a name of a lite topic continues; at most one field is set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POLICY_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    TAIL_N_FIELD_NUMBER: _builtins.int
+    TIMESTAMP_FIELD_NUMBER: _builtins.int
+    policy: _builtins.int
+    """0: where it is, 1: its first message, 2: its end"""
+    offset: _builtins.int
+    """counts the name's messages, from 0"""
+    tail_n: _builtins.int
+    timestamp: _builtins.int
+    """ms since 1970"""
+    def __init__(
+        self,
+        *,
+        policy: _builtins.int | None = ...,
+        offset: _builtins.int | None = ...,
+        tail_n: _builtins.int | None = ...,
+        timestamp: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "policy", b"policy", "tail_n", b"tail_n", "timestamp", b"timestamp"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["offset", b"offset", "policy", b"policy", "tail_n", b"tail_n", "timestamp", b"timestamp"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OffsetOption: _TypeAlias = OffsetOption  # noqa: Y015
+
+@_typing.final
+class SyncLiteSubscriptionRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTION_FIELD_NUMBER: _builtins.int
+    TOPIC_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    LITE_TOPIC_SET_FIELD_NUMBER: _builtins.int
+    OFFSET_OPTION_FIELD_NUMBER: _builtins.int
+    action: _builtins.int
+    """0: add, 1: remove, 2: replace all, 3: remove all"""
+    @_builtins.property
+    def topic(self) -> Global___Resource: ...
+    @_builtins.property
+    def group(self) -> Global___Resource: ...
+    @_builtins.property
+    def lite_topic_set(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def offset_option(self) -> Global___OffsetOption: ...
+    def __init__(
+        self,
+        *,
+        action: _builtins.int | None = ...,
+        topic: Global___Resource | None = ...,
+        group: Global___Resource | None = ...,
+        lite_topic_set: _abc.Iterable[_builtins.str] | None = ...,
+        offset_option: Global___OffsetOption | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "group", b"group", "offset_option", b"offset_option", "topic", b"topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "group", b"group", "lite_topic_set", b"lite_topic_set", "offset_option", b"offset_option", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncLiteSubscriptionRequest: _TypeAlias = SyncLiteSubscriptionRequest  # noqa: Y015
+
+@_typing.final
+class SyncLiteSubscriptionResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STATUS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def status(self) -> Global___Status: ...
+    def __init__(
+        self,
+        *,
+        status: Global___Status | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["status", b"status"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncLiteSubscriptionResponse: _TypeAlias = SyncLiteSubscriptionResponse  # noqa: Y015
+
+@_typing.final
 class Nonce(_message.Message):
     """--- The Telemetry stream ------------------------------------------------------------------------
 
@@ -1481,6 +1570,27 @@ class RecoverOrphanedTransactionCommand(_message.Message):
 Global___RecoverOrphanedTransactionCommand: _TypeAlias = RecoverOrphanedTransactionCommand  # noqa: Y015
 
 @_typing.final
+class NotifyUnsubscribeLiteCommand(_message.Message):
+    """Another client has taken an exclusive name."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LITE_TOPIC_FIELD_NUMBER: _builtins.int
+    lite_topic: _builtins.str
+    def __init__(
+        self,
+        *,
+        lite_topic: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lite_topic", b"lite_topic"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lite_topic", b"lite_topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NotifyUnsubscribeLiteCommand: _TypeAlias = NotifyUnsubscribeLiteCommand  # noqa: Y015
+
+@_typing.final
 class TelemetryCommand(_message.Message):
     """Both sides send it, with the status and at most one other field."""
 
@@ -1494,6 +1604,7 @@ class TelemetryCommand(_message.Message):
     PRINT_THREAD_STACK_TRACE_COMMAND_FIELD_NUMBER: _builtins.int
     VERIFY_MESSAGE_COMMAND_FIELD_NUMBER: _builtins.int
     RECONNECT_ENDPOINTS_COMMAND_FIELD_NUMBER: _builtins.int
+    NOTIFY_UNSUBSCRIBE_LITE_COMMAND_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def status(self) -> Global___Status: ...
     @_builtins.property
@@ -1510,6 +1621,8 @@ class TelemetryCommand(_message.Message):
     def verify_message_command(self) -> Global___VerifyMessageCommand: ...
     @_builtins.property
     def reconnect_endpoints_command(self) -> Global___Nonce: ...
+    @_builtins.property
+    def notify_unsubscribe_lite_command(self) -> Global___NotifyUnsubscribeLiteCommand: ...
     def __init__(
         self,
         *,
@@ -1521,13 +1634,14 @@ class TelemetryCommand(_message.Message):
         print_thread_stack_trace_command: Global___Nonce | None = ...,
         verify_message_command: Global___VerifyMessageCommand | None = ...,
         reconnect_endpoints_command: Global___Nonce | None = ...,
+        notify_unsubscribe_lite_command: Global___NotifyUnsubscribeLiteCommand | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["print_thread_stack_trace_command", b"print_thread_stack_trace_command", "reconnect_endpoints_command", b"reconnect_endpoints_command", "recover_orphaned_transaction_command", b"recover_orphaned_transaction_command", "settings", b"settings", "status", b"status", "thread_stack_trace", b"thread_stack_trace", "verify_message_command", b"verify_message_command", "verify_message_result", b"verify_message_result"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["notify_unsubscribe_lite_command", b"notify_unsubscribe_lite_command", "print_thread_stack_trace_command", b"print_thread_stack_trace_command", "reconnect_endpoints_command", b"reconnect_endpoints_command", "recover_orphaned_transaction_command", b"recover_orphaned_transaction_command", "settings", b"settings", "status", b"status", "thread_stack_trace", b"thread_stack_trace", "verify_message_command", b"verify_message_command", "verify_message_result", b"verify_message_result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["print_thread_stack_trace_command", b"print_thread_stack_trace_command", "reconnect_endpoints_command", b"reconnect_endpoints_command", "recover_orphaned_transaction_command", b"recover_orphaned_transaction_command", "settings", b"settings", "status", b"status", "thread_stack_trace", b"thread_stack_trace", "verify_message_command", b"verify_message_command", "verify_message_result", b"verify_message_result"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["notify_unsubscribe_lite_command", b"notify_unsubscribe_lite_command", "print_thread_stack_trace_command", b"print_thread_stack_trace_command", "reconnect_endpoints_command", b"reconnect_endpoints_command", "recover_orphaned_transaction_command", b"recover_orphaned_transaction_command", "settings", b"settings", "status", b"status", "thread_stack_trace", b"thread_stack_trace", "verify_message_command", b"verify_message_command", "verify_message_result", b"verify_message_result"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TelemetryCommand: _TypeAlias = TelemetryCommand  # noqa: Y015
 
-# Checksum: 26835984bf9952f2aff75b3a563e1bc7b664413d8a9b6220f9c2574a3f943240
+# Checksum: 335cc6b37427168a189a3611888e69755851951b30c3610ab8a83f10e6da02ab

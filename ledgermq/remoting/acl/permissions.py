@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from ledgermq.remoting.bodies.consumer import LockBatchBody
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig, SubscriptionGroupList
 from ledgermq.remoting.bodies.heartbeat import HeartbeatData
+from ledgermq.remoting.bodies.lite import SubscribeRequest
 from ledgermq.remoting.bodies.pop import AssignmentRequest, BatchAckRequest, RequestMode
 from ledgermq.remoting.bodies.registration import TopicConfigList
 from ledgermq.remoting.command import RemotingCommand
@@ -171,6 +172,12 @@ def of_topics(command: RemotingCommand) -> Iterable[Need]:
     """Create on each topic."""
     for topic in TopicConfigList.decode(command.body).topic_config_list:
         yield Need.topic(topic.topic_name, Perm.CREATE)
+
+
+def of_subscription(command: RemotingCommand) -> Iterable[Need]:
+    """Sub on the lite topic and on the consumer group."""
+    body = SubscribeRequest.decode(command.body)
+    return Need.topic(body.topic, Perm.SUB), Need.group(body.consumer_group)
 
 
 def of_group(command: RemotingCommand) -> Iterable[Need]:

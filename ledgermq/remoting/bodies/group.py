@@ -6,6 +6,7 @@ from typing import Final, Literal
 import msgspec
 
 from ledgermq.remoting.headers.base import Int64
+from ledgermq.remoting.message import whole_number
 
 from .base import Body
 from .registration import DataVersion
@@ -17,6 +18,14 @@ ORDER_BY, BY_KEY = "order.by", "key"
 # Further attributes: how long its messages may wait, and whether its problems are ignored.
 MAX_WAIT: Final = "health.max.wait"
 MUTED: Final = "health.muted"
+# The attributes of a lite consumer group; see docs/keys.md.
+LITE_TOPIC: Final = "lite.bind.topic"
+LITE_WILDCARD: Final = "lite.sub.wildcard"
+LITE_QUOTA: Final = "lite.sub.client.quota"
+LITE_MODEL, EXCLUSIVE = "lite.sub.model", "Exclusive"
+RESET_AT_REPLACEMENT: Final = "lite.sub.reset.offset.exclusive"
+RESET_AT_REMOVAL: Final = "lite.sub.reset.offset.unsubscribe"
+DEFAULT_LITE_QUOTA: Final = 2000
 
 
 class ExponentialRetryPolicy(Body):
@@ -75,7 +84,31 @@ class SubscriptionGroupConfig(Body):
     @property
     def is_ordered_by_key(self) -> bool:
         """Whether its pops lease single keys."""
-        return self.attributes.get(ORDER_BY) == BY_KEY
+        return self.attributes.get(ORDER_BY) == BY_KEY or LITE_TOPIC in self.attributes
+
+    @property
+    def lite_topic(self) -> str:
+        """The topic of a lite consumer group; "" for other groups."""
+        return self.attributes.get(LITE_TOPIC, "")
+
+    @property
+    def has_subscribers(self) -> bool:
+        """Whether each client gets only the names to which it subscribes."""
+        return LITE_TOPIC in self.attributes and not self.is_set(LITE_WILDCARD)
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether a new subscriber of a name replaces the old one."""
+        return self.attributes.get(LITE_MODEL) == EXCLUSIVE
+
+    @property
+    def lite_quota(self) -> int:
+        """To how many names a client may subscribe."""
+        return whole_number(self.attributes.get(LITE_QUOTA, ""), DEFAULT_LITE_QUOTA)
+
+    def is_set(self, name: str) -> bool:
+        """Whether an attribute is true."""
+        return self.attributes.get(name) == "true"
 
 
 class SubscriptionGroupList(Body):

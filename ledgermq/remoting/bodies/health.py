@@ -39,6 +39,7 @@ class Kind(StrEnum):
     RETRIED_MESSAGE = "retried_message"
     CRASH_LOOP = "crash_loop"
     CUT = "cut"
+    KEY_LIMIT = "key_limit"
     UNREAD_QUEUE = "unread_queue"
     SHARED_QUEUE = "shared_queue"
     NOT_COMMITTING = "not_committing"
@@ -62,6 +63,7 @@ class Cause(Body):
         failures: how many deliveries of that message have failed.
         left_ms: the time until retention may remove that message.
         detail: further evidence, in English.
+        stuck_keys: of a group that is ordered by key, the oldest first.
     """
 
     kind: str = ""
@@ -77,6 +79,7 @@ class Cause(Body):
     failures: int = 0
     left_ms: int = 0
     detail: str = ""
+    stuck_keys: list[str] = []
 
 
 class GroupReport(Body):

@@ -45,6 +45,8 @@ class DataVersion(Body):
 # A topic attribute of ledgermq: retention keeps the messages that this consumer group has not read.
 KEEP_UNREAD_FOR: Final = "keep.unread.for"
 MESSAGE_TYPE: Final = "message.type"
+# Minutes after which a name of a lite topic expires without a new message; -1: never.
+LITE_EXPIRATION: Final = "lite.topic.expiration"
 # How many hours the messages of a topic are kept; -1 and 0 stand for the broker's default.
 RESERVE_TIME: Final = "reserve.time"
 # A topic has this attribute, and permission 0, while `restoreTopic` fills it: since when, in ms.
@@ -95,6 +97,16 @@ class TopicConfig(Body):
     def has_priorities(self) -> bool:
         """Whether each queue stores the messages of one priority level."""
         return self.attributes.get(MESSAGE_TYPE) == "PRIORITY"
+
+    @property
+    def is_lite(self) -> bool:
+        """Whether the keys of its messages are names to which consumers subscribe."""
+        return self.attributes.get(MESSAGE_TYPE) == "LITE"
+
+    @property
+    def lite_expiration_ms(self) -> int:
+        """How long a name lasts without a new message; 0: for ever."""
+        return whole_number(self.attributes.get(LITE_EXPIRATION, "")) * 60_000
 
     @property
     def is_restoring(self) -> bool:

@@ -54,6 +54,7 @@ class PropertyName:
     RECONSUME_TIME: Final = "RECONSUME_TIME"
     MAX_RECONSUME_TIMES: Final = "MAX_RECONSUME_TIMES"
     SHARDING_KEY: Final = "__SHARDINGKEY"
+    LITE_TOPIC: Final = "__LITE_TOPIC"
     TRAN_MSG: Final = "TRAN_MSG"
     PGROUP: Final = "PGROUP"
     TRANSACTION_ID: Final = "__transactionId__"
@@ -118,6 +119,11 @@ def decode_properties(text: str | bytes) -> dict[str, str]:
         if name and value:
             properties[name] = value
     return properties
+
+
+def order_key(properties: Mapping[str, str]) -> str:
+    """Return the key by which a consumer group orders a message; "" if it has none."""
+    return properties.get(PropertyName.LITE_TOPIC) or properties.get(PropertyName.SHARDING_KEY, "")
 
 
 def whole_number(text: str, otherwise: int = 0) -> int:

@@ -12,7 +12,6 @@ from ledgermq import Admin, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
 from ledgermq.errors import InvalidArgument
 from tests.support import until
 from tests.support.brokers import Brokers
-from tests.support.requests import topic_request
 
 
 class Shop:
@@ -40,15 +39,15 @@ class Shop:
 
     async def dead_letters(self) -> list[tuple[bytes, int, str]]:
         async with Admin(self.where) as admin:
-            return [(d.message.body, d.attempts, d.error) for d in await admin.dead_letters("G")]
+            letters = await until(lambda: admin.dead_letters("G"))  # its route may still be missing
+        return [(letter.message.body, letter.attempts, letter.error) for letter in letters]
 
 
 @asynccontextmanager
-async def opened(folder: Path, attributes: str | None = None) -> AsyncIterator[Shop]:
+async def opened(folder: Path) -> AsyncIterator[Shop]:
     async with Brokers(folder, name_servers=1) as group:
         await group.create_topic("T")
-        if attributes:
-            await group.ask(await group.leader(), topic_request("T", 1, attributes=attributes))
+        await until(lambda: group.name_servers[0].server.table.route("T"))
         where = f"127.0.0.1:{group.name_servers[0].port}"
         async with Producer("shop", where) as producer:
             yield Shop(where, producer)

@@ -470,7 +470,7 @@ async def test_a_stop_waits_neither_for_receives_nor_for_telemetry(tmp_path):
 
 async def test_other_calls_are_not_implemented(tmp_path):
     async with Endpoint(tmp_path) as endpoint:
-        for name in ("PullMessage", "SyncLiteSubscription", "x"):
+        for name in ("PullMessage", "x"):
             with pytest.raises(GrpcError, match="not implemented") as refused:
                 await endpoint.serve(FakeCall(name))
             assert refused.value.status == GrpcStatus.UNIMPLEMENTED

@@ -83,13 +83,27 @@ func consume(s step) error {
 		}
 		return rmq.SUCCESS
 	}
-	consumer, err := rmq.NewPushConsumer(s.config(),
-		rmq.WithPushSubscriptionExpressions(s.wanted()),
-		rmq.WithPushMessageListener(&rmq.FuncMessageListener{Consume: handle}))
+	listener := rmq.WithPushMessageListener(&rmq.FuncMessageListener{Consume: handle})
+	if s["name"] != "" {
+		return consumeName(s, listener)
+	}
+	consumer, err := rmq.NewPushConsumer(s.config(), rmq.WithPushSubscriptionExpressions(s.wanted()), listener)
 	if err != nil {
 		return err
 	}
 	return consumer.Start()
+}
+
+func consumeName(s step, listener rmq.PushConsumerOption) error {
+	bound := rmq.NewLitePushConsumerConfig(s["topic"], 20*time.Second)
+	consumer, err := rmq.NewLitePushConsumer(s.config(), bound, listener)
+	if err == nil {
+		err = consumer.Start()
+	}
+	if err != nil {
+		return err
+	}
+	return consumer.SubscribeLite(s["name"])
 }
 
 func receive(s step) error {
@@ -166,6 +180,8 @@ func send(s step) error {
 		switch s["kind"] {
 		case "fifo":
 			m.SetMessageGroup(fmt.Sprint("é", number%groups))
+		case "lite":
+			m.SetLiteTopic(fmt.Sprint("n", number%groups))
 		case "delay", "recall":
 			m.SetDelayTimestamp(time.Now().Add(3 * time.Second))
 		case "commit", "rollback", "open":

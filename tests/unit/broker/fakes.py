@@ -78,6 +78,8 @@ def client(remote: str = "10.0.0.9:5000") -> Any:
 class NoPops:
     """`PoppedMessages` of a broker without pops."""
 
+    keys = SimpleNamespace(full=())
+
     async def ready(self) -> None:
         pass
 

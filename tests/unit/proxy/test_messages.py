@@ -45,7 +45,7 @@ CONFIG = ProxyConfig(max_message_size=1000, max_user_property_size=100, user_pro
         (40000, {"body": gzip.compress(b"body") + b"garbage", "body_encoding": 2}),
         (41301, {"body": gzip.compress(bytes(600)) * 2, "body_encoding": 2}),
         (40000, {"body_encoding": 3}),
-        (50100, {"kind": 5}),
+        (40020, {"kind": 5}),
         (50100, {"kind": 7}),
     ],
 )

@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
+import shlex
 
 import pytest
 
 from ledgermq import PullConsumer, Reject, SimpleConsumer
+from ledgermq.broker.delivery.keys import leases
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
 from tests.integration.broker.health.test_watch import finding, wait_for_database
@@ -158,3 +160,33 @@ async def test_a_wait_limit_and_muting(site: Site) -> None:
         ("muted=1", "true"),
     ):
         assert advice in (await change(f"+health.{wrong}")).err
+
+
+@pytest.mark.thorough
+async def test_the_oldest_stuck_keys_are_named(site: Site) -> None:
+    await site.run("ledger", wait_for_database, kind=SimpleConsumer, ordered=True)
+    await site.producer.send("Orders", "x", key="it's 7")
+    found = await finding(site.admin, "ledger", "blocking_message")
+    assert found.stuck_keys == ("it's 7",)
+    figures = await (await site.brokers.leader())._metrics._collect()
+    (named,) = (m.samples for m in figures.metrics if m.name == "ledgermq_consumer_stuck_key")
+    assert [labels["key"] for labels, _ in named] == ["it's 7"]
+    *_, command = found.repair.partition("mqadmin skipKey")
+    assert (await mqadmin("skipKey", *shlex.split(command), "-n", site.where)).code == 0
+    (letter,) = await until(lambda: site.admin.dead_letters("ledger"))
+    assert letter.message.key == "it's 7"
+
+
+@pytest.mark.thorough
+async def test_names_without_a_subscriber_are_not_stuck_until_they_fill_the_rows(
+    site: Site, monkeypatch
+) -> None:
+    monkeypatch.setattr(leases, "MAX_ROWS", 1)
+    await site.admin.create_topic("Orders", attributes={"message.type": "LITE"})
+    await site.run("web", wait_for_database, kind=SimpleConsumer, keys=["c"])
+    await site.producer.send("Orders", "x", key="a")
+    await surveys(site, 20)
+    health = await site.admin.health("web")
+    assert (health.lag, health.findings) == (1, ())
+    await site.producer.send("Orders", "x", key="b")
+    await finding(site.admin, "web", "key_limit")

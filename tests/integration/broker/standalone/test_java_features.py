@@ -95,4 +95,4 @@ async def test_import_names_lite_topics(tmp_path):
     write(java, {"config/topics.json": table})
     lines = []
     await import_java_store(Brokers(tmp_path, **SIZE).config("n0"), [java], lines.append)
-    assert "P is served as an ordinary topic, not as a LITE topic" in lines
+    assert "P is a lite topic: its names start at their first messages" in lines

@@ -8,6 +8,7 @@ import pytest
 from ledgermq.broker.delivery.keys import hashes
 from ledgermq.broker.delivery.keys.hashes import KeyHashes
 from ledgermq.broker.delivery.keys.rows import RowChanges, bounded
+from ledgermq.broker.delivery.keys.subscribers import Subscriber, Subscribers
 from ledgermq.broker.delivery.keys.table import KeyTable
 
 PLACE = ("T", 1, 0)
@@ -62,3 +63,21 @@ def test_long_keys_are_short_and_stay_different() -> None:
     assert one != other
     assert len(one) < 100
     assert bounded(one) == one  # an operator names a key as reports show it
+
+
+def test_a_gap_expires_the_earlier_messages_of_a_name() -> None:
+    table = KeyTable(0)
+    table.scan([(0, "a", 0), (1, "b", 0), (2, "c", 0), (3, "c", 11)], 4, 3, gap_ms=10)
+    table.scan([(4, "a", 10), (5, "b", 11)], 6, 0, gap_ms=10)
+    assert {key: row.first for key, row in table.rows.items()} == {"a": 0, "b": 5, "c": 3}
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["old first", "new first"])
+def test_the_latest_add_has_an_exclusive_name_whoever_restores_first(order: int) -> None:
+    subscribers, old, new = Subscribers(), Subscriber("G"), Subscriber("G")
+    for own, stamp in ((old, 5), (new, 6))[::order]:
+        subscribers.change(own, "restore", {"a": stamp}, stamp, is_exclusive=True)
+    subscribers.change(old, "replace", {"a": 0, "b": 0}, 9, is_exclusive=True)
+    assert (subscribers.of("G", "a"), old.names) == ([new], {"b"})
+    assert subscribers.change(old, "add", {"a": 0}, 1, is_exclusive=True) == [new]
+    assert (old.stamps["a"] > 6, new.names, new.has_news) == (True, set(), True)

@@ -134,6 +134,10 @@ CASES = {
         facts([queue(is_popped=True, lease_failures=0), MOVING], [POPPER]),
         None,
     ),
+    "too many keys wait": (
+        facts([queue(is_popped=True, lease_failures=0, is_at_key_limit=True)], [POPPER]),
+        Kind.KEY_LIMIT,
+    ),
     "pops by key have stopped": (
         facts([queue(is_popped=True, lease_failures=0, in_flight=0, passed=10)], [POPPER]),
         Kind.NOT_FETCHING,

@@ -19,6 +19,7 @@ import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
+import org.apache.rocketmq.client.apis.consumer.LitePushConsumer;
 import org.apache.rocketmq.client.apis.consumer.SimpleConsumer;
 import org.apache.rocketmq.client.apis.message.Message;
 import org.apache.rocketmq.client.apis.message.MessageBuilder;
@@ -89,6 +90,17 @@ public final class GrpcDriver {
 
     /** Consumes until the process ends; reports each message, and refuses some. */
     private void consume(Step step) throws ClientException {
+        if (!step.text("name", "").isEmpty()) {
+            LitePushConsumer lite = CLIENTS.newLitePushConsumerBuilder()
+                .setClientConfiguration(configuration)
+                .setConsumerGroup(step.text("group"))
+                .bindTopic(step.text("topic"))
+                .setMessageListener(message -> handle(step, message))
+                .build();
+            running.add(lite);
+            lite.subscribeLite(step.text("name"));
+            return;
+        }
         String sql = step.text("sql", "");
         FilterExpression wanted = sql.isEmpty()
             ? new FilterExpression(step.text("tag", "*"))
@@ -197,6 +209,9 @@ public final class GrpcDriver {
                     continue;
                 case "fifo":
                     message.setMessageGroup("é" + i % step.number("groups", 3));
+                    break;
+                case "lite":
+                    message.setLiteTopic("n" + i % step.number("groups", 3));
                     break;
                 case "delay":
                 case "recall":

@@ -1,0 +1,151 @@
+"""Lets a name of a lite topic continue at another of its messages, by rewriting its row."""
+
+from bisect import bisect_left
+from operator import itemgetter
+from typing import Final
+
+from ledgermq.base.errors import PeerError
+from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.rows import Row, key_of
+from ledgermq.broker.delivery.keys.table import KeyTable
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.remoting.bodies.lite import NameStart
+from ledgermq.remoting.codes import ResponseCode
+from ledgermq.remoting.message import decode_properties
+
+from .key_reads import place_of
+
+# Offsets that one step of the backward search covers.
+_WINDOW: Final = 4096
+# Messages of one read: for their keys, and where the hashes have found the name.
+_SCAN_COUNT, _MATCH_COUNT = 512, 16
+
+# Queue offset and store time of a name's messages, the oldest first.
+_Messages = list[tuple[int, int]]
+
+
+async def move_name(
+    broker: RequestContext, iteration: IterationLimit, group: str, name: str, start: NameStart
+) -> None:
+    """Move a name in every queue of the group's topic, and wait for the commit.
+
+    Raises:
+        PeerError: the offset is beyond the name's end, or the group has no room for rows.
+    """
+    topic = broker.metadata.topics[broker.metadata.groups[group].lite_topic]
+    with broker.lite.paused(group, name):
+        for queue_id in range(topic.read_queue_nums):
+            queue = GroupQueue(group, topic.topic_name, queue_id)
+            await _Move(broker, iteration, queue, name).run(start)
+
+
+class _Move:
+    """The move of a name in one queue."""
+
+    def __init__(
+        self, broker: RequestContext, iteration: IterationLimit, queue: GroupQueue, name: str
+    ) -> None:
+        self._broker, self._iteration, self._queue, self._name = broker, iteration, queue, name
+        self._keys = broker.popped.keys
+        self._place = place_of(broker, queue)
+        self._expiration_ms = broker.lite.expiration_ms(queue)
+
+    async def run(self, start: NameStart) -> None:
+        """Scan the queue to its end, find the name's messages, and rewrite the row."""
+        end = await self._scan()
+        found = await self._search(start, end)
+        if start.by == "offset" and 0 < len(found) < start.value:
+            problem = f"{self._name} has {len(found)} messages, so it has no offset {start.value}"
+            raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+        skipped = start.value if start.by == "offset" else max(len(found) - start.value, 0)
+        if start.by == "time":
+            skipped = bisect_left(found, start.value, key=itemgetter(1))
+        table, own = self._table(), found[skipped:]
+        before = table.rows.get(self._name)
+        row = Row(own[0][0], own[-1][0], len(own), own[-1][1]) if own else None
+        if before is not None and before.last >= end:  # it has got further messages meanwhile
+            row = Row(own[0][0] if own else end, before.last, len(own) + 1, before.stored_ms)
+        if table.cursor < end:
+            raise self._try_again()
+        if row is not None and before is None and self._keys.room(self._queue) <= 0:
+            raise self._no_room()
+        if row is not None or before is not None:
+            table.put(self._name, row)
+            await self._keys.stored(self._queue, table)
+
+    def _table(self) -> KeyTable:
+        """Return the table, for a change before the next wait."""
+        broker, queue = self._broker, self._queue
+        is_same = self._place == place_of(broker, queue) and broker.lite.has_subscribers(
+            queue.group
+        )
+        if not (is_same and broker.popped.is_ready) or self._keys.is_paused(queue):
+            raise self._try_again()
+        return self._keys.table(queue) or KeyTable(broker.popped.position(queue) or 0)
+
+    def _try_again(self) -> PeerError:
+        text = f"the leader or the offsets of {self._queue.group} are changing; subscribe again"
+        return PeerError(ResponseCode.SERVICE_NOT_AVAILABLE, text)
+
+    def _no_room(self) -> PeerError:
+        text = f"too many names have unread messages for {self._queue.group}; see mqadmin doctor"
+        return PeerError(ResponseCode.SYSTEM_ERROR, text)
+
+    async def _read(self, offset: int, count: int) -> list[tuple[int, str, int]]:
+        """Return offset, key and store time of the next messages, and cache their hashes."""
+        await self._iteration.pause()
+        stored = await self._broker.delivery.pop_queues.read_from(self._queue[1:], offset, count)
+        keys = [key_of(decode_properties(one.message.properties)) for one in stored]
+        if stored and self._place == place_of(self._broker, self._queue):
+            self._keys.hashes.add(self._place, stored[0].offset, keys)
+        return [(one.offset, key, one.store_ms) for one, key in zip(stored, keys, strict=True)]
+
+    async def _scan(self) -> int:
+        """Move the cursor to the queue's present end, so that the row can skip messages."""
+        queue, keys = self._queue, self._keys
+        end = self._broker.reader.max_offset(*queue[1:])
+        while (cursor := self._table().cursor) < end:
+            messages = await self._read(cursor, _SCAN_COUNT)
+            if not messages and self._broker.reader.known_first_offset(*queue[1:]) < end:
+                raise self._try_again()
+            if (table := self._table()).cursor != cursor:
+                continue
+            following = messages[-1][0] + 1 if messages else end
+            table.scan(messages, following, keys.room(queue), self._expiration_ms)
+            keys.store(queue, table)
+            keys.announce(queue, table)
+            if table.cursor < following:
+                raise self._no_room()
+        return cursor
+
+    async def _search(self, start: NameStart, end: int) -> _Messages:
+        """Search backwards, as far as the start needs it, or to a gap in which the name expired."""
+        reader, (_, topic, queue_id) = self._broker.reader, self._queue
+        begin, newest_first = reader.known_first_offset(topic, queue_id), _Messages()
+        later_ms, gap_ms = self._broker.popped.now_ms(), self._expiration_ms
+        for stop in range(end, begin, -_WINDOW):
+            if start.by == "tail" and len(newest_first) >= start.value:
+                break
+            low = max(stop - _WINDOW, begin)
+            for offset, stored_ms in reversed(await self._own(range(low, stop))):
+                if gap_ms and later_ms - stored_ms > gap_ms:
+                    return newest_first[::-1]
+                newest_first.append((offset, later_ms := stored_ms))
+            oldest_ms = max(later_ms - gap_ms if gap_ms else 0, start.value * (start.by == "time"))
+            if oldest_ms and (await reader.store_time_at(topic, queue_id, low) or 0) < oldest_ms:
+                break
+            await self._iteration.pause()
+        return newest_first[::-1]
+
+    async def _own(self, offsets: range) -> _Messages:
+        """Return the name's messages among these offsets."""
+        own, offset = _Messages(), offsets.start
+        while True:
+            left = range(offset, offsets.stop)
+            _, offset, is_cut = self._keys.hashes.find(self._place, self._name, left, 0)
+            if offset >= offsets.stop:
+                return own
+            messages = await self._read(offset, _SCAN_COUNT if is_cut else _MATCH_COUNT)
+            own += [(o, ms) for o, key, ms in messages if key == self._name and o in offsets]
+            offset = messages[-1][0] + 1 if messages else offsets.stop

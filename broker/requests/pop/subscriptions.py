@@ -1,0 +1,116 @@
+"""Clients of lite consumer groups subscribe to names; see `ledgermq/remoting/bodies/lite.py`."""
+
+from collections.abc import Collection
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.base.errors import PeerError
+from ledgermq.broker.delivery.keys.rows import bounded
+from ledgermq.broker.delivery.keys.subscribers import Subscriber
+from ledgermq.broker.requests.context import RequestContext
+from ledgermq.broker.requests.serving import serves
+from ledgermq.remoting.bodies.group import (
+    LITE_QUOTA,
+    RESET_AT_REMOVAL,
+    RESET_AT_REPLACEMENT,
+    SubscriptionGroupConfig,
+)
+from ledgermq.remoting.bodies.lite import OVER_QUOTA, NameStart, Subscribed, SubscribeRequest
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.command import RemotingCommand, response
+from ledgermq.remoting.connection import Connection
+from ledgermq.remoting.names import lite_name_problem
+
+from .key_settings import check_binding, enable, outdated_copy
+from .name_start import move_name
+from .rules import check_reader
+
+
+@serves(RequestCode.SUBSCRIBE_NAMES)
+async def subscribe(
+    broker: RequestContext, connection: Connection, command: RemotingCommand
+) -> RemotingCommand:
+    """Change or restore the names of a client."""
+    body = SubscribeRequest.decode(command.body)
+    await broker.popped.ready()
+    group = _checked(broker, body)
+    if not group.has_subscribers:
+        return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())
+    start, names = _moved(broker, body, group, _subscriber(broker, body, group))
+    for name in names:
+        await enable(broker)
+        _checked(broker, body)
+        await move_name(broker, connection.limits.iteration, group.group_name, name, start)
+    return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
+
+
+def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:
+    group = check_reader(broker.config, broker.metadata, body.consumer_group, body.topic, 0)
+    check_binding(broker, group, body.topic)
+    if body.action != "remove" and len(body.names) > group.lite_quota:
+        raise _over_quota(group)
+    problem = next(filter(None, map(lite_name_problem, body.names)), None)
+    if body.start is not None and body.start.value < 0:
+        problem = f"the start {body.start.by}={body.start.value} is negative"
+    if problem:
+        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+    return group
+
+
+def _over_quota(group: SubscriptionGroupConfig) -> PeerError:
+    return PeerError(
+        ResponseCode.INVALID_PARAMETER,
+        f"{OVER_QUOTA}: a client of {group.group_name} may have {group.lite_quota}. Unsubscribe"
+        f" from some names, or raise the group's attribute {LITE_QUOTA}",
+    )
+
+
+def _subscriber(
+    broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig
+) -> Subscriber:
+    """Return the client, if the request can be applied to it now."""
+    subscribers, name = broker.lite.subscribers, (body.consumer_group, bounded(body.client_id))
+    own = subscribers.all.get(name) or Subscriber(body.consumer_group)
+    if body.action != "restore" and own.version < max(body.version, 0):
+        raise outdated_copy()
+    new = 0 if body.action == "remove" else sum(name not in own.names for name in body.names)
+    if body.action == "add" and len(own.names) + new > group.lite_quota:
+        raise _over_quota(group)
+    if new + (name not in subscribers.all) > max(subscribers.room, 0):
+        problem = f"{OVER_QUOTA} at this broker group; unsubscribe from some names"
+        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+    own.seen_ms = mono_ms()
+    return subscribers.all.setdefault(name, own)
+
+
+def _moved(
+    broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig, own: Subscriber
+) -> tuple[NameStart, Collection[str]]:
+    """Return where names continue after a request, and these names."""
+    names: list[str] = []
+    if body.action == "add" and body.start is not None:
+        return body.start, body.names
+    if body.action == "add" and group.is_exclusive and group.is_set(RESET_AT_REPLACEMENT):
+        owners = broker.lite.subscribers.of
+        names = [n for n in body.names if n not in own.names and owners(own.group, [n])]
+    elif body.action == "remove" and group.is_set(RESET_AT_REMOVAL):
+        names = [name for name in body.names if name in own.names]
+    return NameStart(), names
+
+
+def _apply(
+    broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig
+) -> Subscribed:
+    own, lite = _subscriber(broker, body, group), broker.lite
+    is_copy_current = body.action in {"add", "remove"} and own.version == body.version
+    evicted: list[Subscriber] = []
+    if body.action != "restore" or own.version < max(body.version, 0):
+        version = max(own.version + 1, body.version + 1, broker.popped.now_ms())
+        if body.action == "restore":  # it must not seem newer than the copy of another proxy
+            version = max(body.version, 0)
+        evicted = lite.subscribers.change(
+            own, body.action, body.names, version, is_exclusive=group.is_exclusive
+        )
+    own.has_news = False
+    reply = Subscribed(version=own.version, names=None if is_copy_current else own.stamps.copy())
+    lite.wake([own, *evicted])
+    return reply
