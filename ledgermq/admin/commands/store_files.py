@@ -65,7 +65,8 @@ def backup_store(config_file: Path | None, folder: Path, as_json: bool) -> None:
     "restoreStore",
     cls=Command,
     help="Fill the empty store of a stopped broker from a backup, or from its group's archive. To"
-    " take a group back, restore all its nodes from the same source before you start the first.",
+    " take a group back, restore all its nodes from the same source before you start the first."
+    " Stop Java, Go and C++ consumers meanwhile, or they can skip new messages.",
     examples="""
         mqadmin restoreStore -c conf/dledger/broker-n0.conf -d /backup/monday
         mqadmin restoreStore -c conf/dledger/broker-n0.conf --from-archive --fence-old

@@ -31,7 +31,7 @@ class Worker:
         # Held while a fault keeps the worker down.
         self._lock = threading.Lock()
         self._child: Child | None = None
-        # When it was started; without a child, when it will be.
+        # The last start time, or the planned one while the worker is down.
         self._start_ns = 0
         self._restarts = 0
 
