@@ -13,9 +13,9 @@ unset ROCKETMQ_HOME
 
 # The dashboard and the network faults have packages of their own.
 case " $* " in
-" chaos "*)
+" chaos "* | " demo --sites ")
     "$python" -c 'import toxiproxy' 2>/dev/null || ensure_venv chaos
-    # `ledgermq chaos` builds toxiproxy-server there, unless it is on the PATH.
+    # These commands build toxiproxy-server there, unless it is on the PATH.
     export LEDGERMQ_TOXIPROXY_FOLDER="$venv/toxiproxy"
     ;;
 *" dashboard "* | *" --dashboard "*)

@@ -15,7 +15,7 @@ from ledgermq.admin.move.command import move
 from ledgermq.base.net.addresses import without_brackets
 from ledgermq.process.port_users import users_of
 
-from . import demo, processes, ready
+from . import demo, demo_sites, processes, ready
 from .chaos.command import chaos
 from .cluster import FIRST_GROUP, Cluster
 from .confs import copy_shipped
@@ -75,9 +75,10 @@ cli.add_command(move)
 
 
 @cli.command("demo")
-def show_demo() -> None:
+@click.option("--sites", is_flag=True, help="Spread the group over three sites, and lose one.")
+def show_demo(sites: bool) -> None:
     """Kill the leader of a fresh group while programs send to it."""
-    demo.run()
+    (demo_sites if sites else demo).run()
     click.echo(f"Next, a cluster that stays: {program('ledgermq')} start")
 
 

@@ -20,7 +20,7 @@ def test_a_restore_brings_a_deleted_topic_back(reader: Reader) -> None:
 def test_a_second_site_continues_and_the_first_one_is_fenced(reader: Reader) -> None:
     reader.install()
     page, bucket = ROOT / "docs" / "site-loss.md", reader.home / "bucket"
-    lose, restore, fence = blocks_of(page)
+    _, lose, restore, fence = blocks_of(page)
     assert reader.type(lose, page.name).count("SEND_OK") == 2
     assert "order 1" in reader.type(restore, page.name)
     archived = sorted(bucket.rglob("*"))
