@@ -70,13 +70,15 @@ def _name(k: Key) -> str:
 
 
 def _inert_rows() -> Iterator[str]:
-    """Group the keys without any effect by the reason."""
+    """Group the keys without any effect by the reason, which may differ by the kind of broker."""
     in_group, alone = inert_keys(in_group=True), inert_keys(in_group=False)
     names = defaultdict(list)
     for name in sorted(in_group.keys() & alone.keys()):
-        names[in_group[name], alone[name]].append(f"`{name}`")
-    for (group, standalone), same in sorted(names.items(), key=lambda item: -len(item[1])):
-        reason = group if group == standalone else f"{group}. In a standalone broker: {standalone}"
+        group, standalone = in_group[name], alone[name]
+        by_kind = f"group: {group}", f"standalone: {standalone}"
+        for reason in [group] if group == standalone else by_kind:
+            names[reason].append(f"`{name}`")
+    for reason, same in sorted(names.items(), key=lambda item: -len(item[1])):
         yield f"| {reason} | {', '.join(same)} |\n"
 
 

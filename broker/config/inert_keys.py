@@ -134,7 +134,7 @@ INERT: dict[str, Inert] = {
     "haTransferBatchSize": _HA_DEFAULT,
     "heartbeatThreadPoolNums": _THREADS,
     "heartbeatThreadPoolQueueCapacity": _QUEUES,
-    "highSpeedMode": _in_both("there is one speed"),
+    "highSpeedMode": _in_both("the broker has no separate high-speed mode"),
     "isolateLogEnable": _in_both("there is one log file; see ROCKETMQ_LOG_HOME"),
     "litePullMessageThreadPoolNums": _THREADS,
     "mappedFileSizeConsumeQueueExt": _FILTER,

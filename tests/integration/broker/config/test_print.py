@@ -251,5 +251,6 @@ def test_rows_say_where_a_key_has_an_effect_and_why_it_has_none() -> None:
     assert "| `syncFlushTimeout` | standalone | yes | `5000` ms |" in page
     assert "| there are no commercial statistics | `commercialBaseCount`, `commercialBigC" in page
     assert "| `maxBrokers` | `10000` | yes | Limit on broker addresses" in page
-    assert "| there is one speed | `highSpeedMode` |" in page
+    assert "| the broker has no separate high-speed mode | `highSpeedMode` |" in page
+    assert "| standalone: slaves connect to brokerIP1 | `brokerIP2` |" in page
     assert "| `tls.server.need.client.auth` | `none` |" in page
