@@ -1,7 +1,6 @@
 """The requests of a simple consumer: pops, acks, and changes of the invisible time."""
 
 import asyncio
-from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -19,7 +18,6 @@ from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
 from ledgermq.remoting.bodies.group import LITE_TOPIC
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
-from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
@@ -29,7 +27,7 @@ from ledgermq.remoting.message import MessageExt, PropertyName
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .group_order import ensure_attributes
-from .pop_handle import PopHandle, count_deliveries, decode_popped
+from .pop_handle import PopHandle, batch_ack_body, count_deliveries, decode_popped
 from .queue_calls import QueueCalls
 from .renewal import Renewals
 from .running_info import reported_ms
@@ -283,31 +281,13 @@ class Pops:
 
     async def acknowledge_all(self, messages: Iterable[MessageExt]) -> None:
         """Acknowledge messages with one request for each source."""
-        by_leader: dict[MessageQueue, dict[PopHandle, int]] = {}
+        by_source: dict[MessageQueue, list[PopHandle]] = {}
         for message in messages:
-            handle = _handle(message)
-            pops = by_leader.setdefault(_source(_queue(message)), {})
-            pop = handle._replace(offset=0)
-            pops[pop] = pops.get(pop, 0) | 1 << handle.offset - int(handle.start)
-        await asyncio.gather(*(self._ack_many(queue, pops) for queue, pops in by_leader.items()))
+            by_source.setdefault(_source(_queue(message)), []).append(_handle(message))
+        await asyncio.gather(*(self._ack_many(*each) for each in by_source.items()))
 
-    async def _ack_many(self, queue: MessageQueue, pops: Mapping[PopHandle, int]) -> None:
-        """Acknowledge messages of one broker; bits: their distances to the first of each pop."""
-        acks = [
-            BatchAck(
-                consumer_group=self.group,
-                topic=queue.topic,
-                retry=pop.retry,
-                start_offset=int(pop.start),
-                queue_id=pop.queue_id,
-                revive_queue_id=pop.revive_queue_id,
-                pop_time=pop.pop_time,
-                invisible_time=pop.invisible_time,
-                bits=b64encode(bits.to_bytes(bits.bit_length() // 8 + 1, "little")).decode(),
-            )
-            for pop, bits in pops.items()
-        ]
-        body = BatchAckRequest(broker_name=queue.broker_name, acks=acks).encode()
+    async def _ack_many(self, queue: MessageQueue, handles: list[PopHandle]) -> None:
+        body = batch_ack_body(self.group, queue.topic, handles)
         code = RequestCode.BATCH_ACK_MESSAGE
         await self.calls.ask("ack", queue, code, Header(), self.timeout_ms, body)
 

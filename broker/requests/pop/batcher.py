@@ -205,7 +205,7 @@ class _Pop(Struct, eq=False):
         elif mono_ms() >= self.deadline_ms:
             self._respond(p, ResponseCode.POLLING_TIMEOUT)
         elif p.has_waited and not self.connection.closed:
-            # A message or an ack may have arrived meanwhile, and has woken nobody.
+            # A message or an ack that arrived meanwhile could not wake this pop, so look again.
             self.connection.limits.iteration.put_off(self._run_late, Lane.SINGLE)
         else:
             self._hold(p)
