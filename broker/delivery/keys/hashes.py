@@ -42,6 +42,8 @@ class KeyHashes:
 
     def __init__(self) -> None:
         self._blocks: OrderedDict[tuple[Place, int], str] = OrderedDict()
+        # The blocks with unknown hashes before their end; the others need only one search.
+        self._with_gaps: set[tuple[Place, int]] = set()
 
     def add(self, place: Place, offset: int, keys: Sequence[str]) -> None:
         """Store the keys of consecutive messages from `offset` on."""
@@ -51,10 +53,15 @@ class KeyHashes:
             number, at = divmod(offset, _BLOCK)
             part, text = text[: _BLOCK - at], text[_BLOCK - at :]
             block = self._blocks.pop((place, number), "").ljust(at, _UNKNOWN)
-            self._blocks[place, number] = block[:at] + part + block[at + len(part) :]
+            has_gap = (place, number) in self._with_gaps or block[:at].endswith(_UNKNOWN)
+            block = self._blocks[place, number] = block[:at] + part + block[at + len(part) :]
+            if has_gap and _UNKNOWN in block:
+                self._with_gaps.add((place, number))
+            else:
+                self._with_gaps.discard((place, number))
             offset += len(part)
         while len(self._blocks) > _MAX_BLOCKS:
-            self._blocks.popitem(last=False)
+            self._with_gaps.discard(self._blocks.popitem(last=False)[0])
 
     def find(self, place: Place, key: str, offsets: range, most: int) -> Matches:
         """Search `offsets` for the first `most` messages of a key, and for the one after them."""
@@ -67,7 +74,8 @@ class KeyHashes:
             stop = min(offsets.stop - base, _BLOCK)
             match = block.find(code, at, stop)
             end = stop if match < 0 else match
-            if (unknown := block.find(_UNKNOWN, at, end)) >= 0 or end > len(block):
+            unknown = block.find(_UNKNOWN, at, end) if (place, number) in self._with_gaps else -1
+            if unknown >= 0 or end > len(block):
                 known = unknown if unknown >= 0 else max(len(block), at)
                 return Matches(found, base + known, is_cut=True)
             offset = base + end
@@ -81,3 +89,4 @@ class KeyHashes:
     def clear(self) -> None:
         """Free the memory."""
         self._blocks.clear()
+        self._with_gaps.clear()
