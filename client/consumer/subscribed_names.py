@@ -91,7 +91,7 @@ class SubscribedNames:
         copy, end_ms = self._copy(broker_name), mono_ms() + header.poll_time
 
         def attempt() -> Awaitable[T]:
-            own = replace(header, lmq_client=self._client_id, lmq_version=copy.version)
+            own = replace(header, lmq_subscriber=self._client_id, lmq_version=copy.version)
             own.poll_time = max(end_ms - mono_ms(), 0)
             return send(own)
 

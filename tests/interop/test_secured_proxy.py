@@ -20,7 +20,8 @@ from tests.support.users import ROOT, SHOP, USER_KEYS
 pytestmark = pytest.mark.interop
 
 # Not for dead-letter topics, nor for the cluster.
-RULES = [*(Rule(f"Topic:{name}_*", ["Pub", "Sub"]) for name in CASES), Rule("Group:G_*", ["Sub"])]
+RULES = [Rule(f"Topic:{name}_*", ["Pub", "Sub"]) for name in (*CASES, "keys", "lite")]
+RULES.append(Rule("Group:G_*", ["Sub"]))
 
 
 @pytest.fixture(scope="module")
@@ -62,3 +63,9 @@ def clients(cluster: Cluster) -> Iterator[Clients]:
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_each_kind_of_message(cluster: Cluster, clients: Clients, language: str, name: str) -> None:
     test_proxy.test_each_kind_of_message(cluster, clients, language, name)
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_keys_and_lite_topics(cluster: Cluster, clients: Clients, language: str) -> None:
+    test_proxy.test_a_failing_key_delays_no_other(cluster, clients, language)
+    test_proxy.test_a_lite_consumer_gets_its_name(cluster, clients, language)

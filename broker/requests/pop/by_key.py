@@ -51,7 +51,7 @@ async def check_by_key(broker: RequestContext, p: Search, group: SubscriptionGro
     if broker.metadata.topics[header.topic].has_priorities:
         problem = f"topic {header.topic} has priorities, which would reorder its keys"
         raise refusal(header.consumer_group, f"{problem}. Read it with another consumer group")
-    if group.lite_topic or header.lmq_client:
+    if group.lite_topic or header.lmq_subscriber:
         check_binding(broker, group, header.topic)
     if group.has_subscribers:
         p.subscriber, header.init_mode = _subscriber(broker, header), _FROM_BEGIN
@@ -63,9 +63,9 @@ async def check_by_key(broker: RequestContext, p: Search, group: SubscriptionGro
 
 def _subscriber(broker: RequestContext, header: PopMessageRequest) -> Subscriber:
     """Return the client of a pop, unless the copy of its names must be restored first."""
-    if not header.lmq_client:
+    if not header.lmq_subscriber:
         raise refusal(header.consumer_group, "only lite consumers subscribe to its names; use one")
-    own = broker.lite.subscribers.all.get((header.consumer_group, bounded(header.lmq_client)))
+    own = broker.lite.subscribers.all.get((header.consumer_group, bounded(header.lmq_subscriber)))
     if own is None or own.has_news or header.lmq_version not in {None, own.version}:
         raise outdated_copy()
     header.lmq_version, own.seen_ms = None, mono_ms()  # a held pop outlasts its client's changes
@@ -84,7 +84,7 @@ def _ready(
 def may_find(broker: RequestContext, header: NotificationRequest, queue: GroupQueue) -> bool:
     """Whether a pop would find a ready key, or messages to scan."""
     popped, table = broker.popped, broker.popped.keys.table(queue)
-    own = broker.lite.subscribers.all.get((queue.group, bounded(header.lmq_client or "")))
+    own = broker.lite.subscribers.all.get((queue.group, bounded(header.lmq_subscriber or "")))
     if _ready(broker, own, queue, table) or (
         table and table.of_attempt(bounded(header.attempt_id))
     ):

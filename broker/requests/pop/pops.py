@@ -72,7 +72,7 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         group = _check(broker, header)
     if group.attributes and group.is_ordered_by_key and broker.config.in_group:
         await check_by_key(broker, p, group)
-    elif header.lmq_client:
+    elif header.lmq_subscriber:
         check_binding(broker, group, header.topic)
     elif header.lmq_per_key == 1:
         header.max_msg_nums = 1  # a whole queue counts as one key

@@ -108,7 +108,7 @@ async def _others_have_messages(client: Consumer, own: PopMessageRequest, broker
             poll_time=0,
             born_time=wall_ms(),
             order=own.order,
-            lmq_client=own.lmq_client,
+            lmq_subscriber=own.lmq_subscriber,
         )
         command = request(RequestCode.NOTIFICATION, header.to_ext())
         try:

@@ -27,7 +27,7 @@ class PopMessageRequest(Header):
         lmq_per_key: ledgermq; the most messages of one key, which a consumer that asks for 1 may
             handle in any order. None: 1 if the group is ordered by key, else no limit.
         lmq_keys: ledgermq; the most keys in the response. None: no limit.
-        lmq_client: ledgermq; the subscriber of a lite consumer group.
+        lmq_subscriber: ledgermq; the subscriber of a lite consumer group.
         lmq_version: ledgermq; of the copy of its names. Code 25: the leader has another one.
     """
 
@@ -46,7 +46,7 @@ class PopMessageRequest(Header):
     lmq_renewable: bool | None = None
     lmq_per_key: Int32 | None = None
     lmq_keys: Int32 | None = None
-    lmq_client: str | None = None
+    lmq_subscriber: str | None = None
     lmq_version: Int64 | None = None
 
 
@@ -123,14 +123,14 @@ class NotificationRequest(PollingInfoRequest):
         poll_time: how long the broker may hold the request, ms.
         order: the next pop will be in order.
         attempt_id: the id of that pop.
-        lmq_client: ledgermq; as in that pop.
+        lmq_subscriber: ledgermq; as in that pop.
     """
 
     poll_time: Int64
     born_time: Int64 = 0
     order: bool = False
     attempt_id: str = ""
-    lmq_client: str | None = None
+    lmq_subscriber: str | None = None
 
 
 class NotificationResponse(Header):

@@ -14,9 +14,11 @@ from hypothesis import strategies as st
 from ledgermq.base.errors import FrameError, PeerError
 from ledgermq.remoting import header_json
 from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting.forwarding import FORWARDING_FIELDS
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import HeartbeatResponse, UnregisterClientRequest
 from ledgermq.remoting.headers.offset import InvokeResetOffsetRequest
+from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.headers.pull import PullMessageRequest
 from ledgermq.remoting.headers.query import QueryMessageRequest, ViewMessageRequest
 from ledgermq.remoting.headers.send import (
@@ -268,3 +270,8 @@ def test_field_does_not_decode_unrelated_fields() -> None:
     assert command.raw_ext, "the fields are still undecoded"
     assert command.field("lmqHop") == "1"
     assert (command.raw_ext, command.ext) == (b"", {"a": "x", "lmqHop": "1"})
+
+
+def test_no_field_of_a_pop_marks_it_as_forwarded() -> None:
+    """Access control refuses such fields from clients."""
+    assert not set(FORWARDING_FIELDS) & set(PopMessageRequest.__struct_encode_fields__)

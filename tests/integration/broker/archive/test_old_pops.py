@@ -9,7 +9,7 @@ from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.message import decode_records
 from tests.integration.broker.delivery.test_popped import ack_request, pop_all, pop_request
 from tests.support import until
-from tests.support.requests import topic_request
+from tests.support.requests import group_request, topic_request
 
 from .old_messages import archived, numbers, queue_request
 
@@ -95,3 +95,26 @@ async def test_unread_messages_are_not_copied_while_the_archive_has_them(tmp_pat
         await group.archive()
         assert "%RETRY%CG_T" not in app.metadata.topics
         assert numbers(await pop_all(group, app)) == list(range(5))
+
+
+@pytest.mark.thorough
+async def test_a_waiting_key_is_read_from_the_archive_after_a_failover(tmp_path: Path) -> None:
+    async with archived(tmp_path, nodes=3) as group:
+        leader = await group.leader()
+        await group.fill("T", 7)
+        await group.followers()
+        assert (await group.ask(leader, group_request("CG", "+order.by=key"))).code == 0
+        reply = await group.ask(leader, pop_request(invisibleTime=3_600_000))
+        await group.archive()  # with the notes of the row
+        await group.send("T", b"7")
+        await group.crash(leader.config.dleger_self_id)
+        leader, received = await group.leader(), []
+        assert (await group.ask(leader, pop_request())).code == 210
+        while True:
+            for message in decode_records(reply.body):
+                received.append(int(message.body))
+                assert (await group.ask(leader, ack_request(reply, message))).code == 0
+            if len(received) >= 8:
+                break
+            reply = await group.ask_until(leader, pop_request(lmqPerKey=3))
+        assert received == list(range(8))

@@ -30,7 +30,7 @@ from tests.support import until
 from tests.support.access import ADMIN
 from tests.support.brokers import GROUP, behind_its_commits, with_accounts
 from tests.support.certificates import Authority
-from tests.support.requests import pull_request, send_request, topic_request
+from tests.support.requests import group_request, pull_request, send_request, topic_request
 from tests.support.standalone import StandaloneBroker
 
 from .pair import Pair, bodies, draining_topic, pair
@@ -459,3 +459,19 @@ async def test_a_group_whose_members_no_longer_lock_stops_waiting(
         assert await waits_for(both, "A") == []
         await both.lock("A")
         assert await both.pulled("A", 1) == []
+
+
+@pytest.mark.thorough
+async def test_pops_by_key_wait_until_all_keys_before_the_cut_are_finished(tmp_path: Path) -> None:
+    async with pair(tmp_path) as both:
+        for name in "AB":
+            await both.done(name, group_request("CG", "+order.by=key"))
+        await spread(both)
+        assert bodies(await both.ask("B", pop())) == []
+        popped = await both.ask("A", pop(lmq_per_key=32))
+        assert bodies(popped) == [b"old", b"old"]
+        await both.done("A", ack(popped, 0))
+        assert bodies(await both.ask("A", pop(poll_time=600))) == []
+        held = [asyncio.create_task(both.ask(name, pop(poll_time=50_000))) for name in "AB"]
+        await both.done("A", ack(popped, 1))
+        assert [bodies(await reply) for reply in held] == [[b"new"], [b"new"]]
