@@ -265,14 +265,14 @@ def _prepare(groups: list[Group], checkouts: list[Path], *, quick: bool) -> Comm
     from tests.support import go  # noqa: PLC0415
 
     from . import java_load, outages, tools  # noqa: PLC0415
-    from .peers import java, kafka, ours  # noqa: PLC0415
+    from .peers import java, kafka, ours, proxies  # noqa: PLC0415
 
     fetches: dict[str, Callable[[], object]] = {
         rows.JAVA: java.fetch,
         rows.JAVA_ALONE: java.fetch,
         rows.JAVA_5_ALONE: lambda: java.fetch(java.VERSION_5),
         rows.JAVA_PROXY: proxy.class_path,
-        rows.JAVA_5_PROXY: lambda: (java.fetch(java.VERSION_5), proxy.class_path()),
+        rows.JAVA_5_PROXY: proxies.fetch_java,
         rows.KAFKA: kafka.class_path,
         rows.NATS: tools.build_nats,
         rows.NATS_SYNC: tools.build_nats,

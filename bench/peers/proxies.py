@@ -8,10 +8,11 @@ from pathlib import Path
 
 from bench.programs import ROOT, python
 from tests.interop import jvm
-from tests.interop.proxy import java_proxy
+from tests.interop.proxy import class_path, java_proxy
 from tests.support.ports import reserve_port
 
 from . import HOST, Processes, listens, ours
+from .java import VERSION_5, fetch
 
 _START_TIMEOUT_S = 30.0
 
@@ -23,6 +24,12 @@ def mqproxy(folder: Path, checkout: Path) -> Iterator[ours.RemotingPeer]:
         proxy = peer.cluster.add_proxy()
         peer.proxy_address, peer.proxy_pid = proxy.address, proxy.pid
         yield peer
+
+
+def fetch_java() -> None:
+    """Fetch the jars of RocketMQ's proxy and of its brokers, unless the cache has them."""
+    class_path()
+    fetch(VERSION_5)
 
 
 @contextmanager
