@@ -53,6 +53,8 @@ def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
     code, found = run_service(tmp_path, "", seed)
     program = found["program"]
     assert (code, program["verdict"], program["warnings"]) == (0, "passed", [])
-    assert [each["state"] for each in program["situations"]] == ["tested"] * len(BUGS)
+    states = [each["state"] for each in program["situations"]]
+    # One process sends to both topics, so a failed send may be that of either.
+    assert states == ["tested", "tested", "cannot know", "tested", "tested"]
     assert program["commands"]["check"]["printed"][-1]["text"].endswith(" 0 wrong")
     assert [topic["sent_twice"] for topic in program["audit"]["topics"].values()] == [0, 0]

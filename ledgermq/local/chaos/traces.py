@@ -21,6 +21,8 @@ _ID = re.compile(
 _COUNTS = 1 << 16
 # `transactionTimeOut`: the age at which an open transaction gets its first check.
 _FIRST_CHECK_MS = 6000
+# In the envelope of each Celery task.
+_CELERY_FIELD = b'"delivery_info":'
 
 
 @dataclass(slots=True)
@@ -29,6 +31,7 @@ class _Process:
 
     topics: set[str] = field(default_factory=set)
     sends: "array[int]" = field(default_factory=lambda: array("q"))
+    is_celery: bool = False
 
     def gaps(self) -> Iterator[tuple[int, int, int]]:
         """Yield the length of each gap in the counters, and the born times around it."""
@@ -59,11 +62,11 @@ class FailedSends:
         """Add a message, also a half or a delayed one; they may come in any order."""
         found = _ID.fullmatch(message.properties.get(PropertyName.UNIQ_KEY, ""))
         if found and 0 <= message.born_timestamp_ms < 1 << 46:
-            process, counter = filter(None, found.groups())
-            self._processes[process].topics.add(real_topic(message))
-            self._processes[process].sends.append(
-                message.born_timestamp_ms * _COUNTS + int(counter, 16)
-            )
+            name, counter = filter(None, found.groups())
+            process = self._processes[name]
+            process.topics.add(real_topic(message))
+            process.sends.append(message.born_timestamp_ms * _COUNTS + int(counter, 16))
+            process.is_celery |= _CELERY_FIELD in message.body
 
     def occurrences(self, troubled: Sequence[Span]) -> Iterator[Occurrence]:
         """Yield the gaps in the times in which a fault could make a send fail."""
@@ -76,8 +79,13 @@ class FailedSends:
             doubt = ""
             if len(failed) < len(gaps):
                 doubt = "the client also skips message ids without a fault, as for a batch"
-            elif sum(count for count, _ in failed) < len(process.topics):
-                doubt = "the few failed sends may have been those of another topic"
+            elif process.is_celery:
+                doubt = "Celery repeats a failed send itself, so the program may have seen no error"
+            elif len(process.topics) > 1:
+                doubt = (
+                    "the failed sends may all have been those of another topic. Send to each topic"
+                    " from a process of its own"
+                )
             for count, span in failed:
                 # A gap does not say the topic, so only the first topic counts its sends.
                 for place, topic in enumerate(sorted(process.topics)):

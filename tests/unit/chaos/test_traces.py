@@ -18,7 +18,7 @@ REMOTING, GRPC = "7F0000011234ABCDEF01{:08X}{:04X}", "01AABBCCDDEEFF1234{:08x}{:
 QUEUE = GroupQueue("books", "Orders", 0)
 
 
-def failed_sends(*sends: tuple, form: str = REMOTING) -> list[tuple[str, int, bool]]:
+def failed_sends(*sends: tuple, form: str = REMOTING, body: bytes = b"") -> list[tuple[str, int, bool]]:
     """A send is a second, a counter and maybe a topic; returns topic, count, and certainty."""
     found = FailedSends(0)
     for second, counter, *topic in sends:
@@ -26,6 +26,7 @@ def failed_sends(*sends: tuple, form: str = REMOTING) -> list[tuple[str, int, bo
             SimpleNamespace(
                 topic=next(iter(topic), "Orders"),
                 born_timestamp_ms=second * 1000,
+                body=body,
                 properties={"UNIQ_KEY": form.format(second, counter)},
             )
         )
@@ -48,7 +49,16 @@ def test_ids_of_an_unknown_form_say_nothing() -> None:
 
 def test_a_gap_is_in_doubt_if_it_may_have_another_cause() -> None:
     assert failed_sends((1, 1), (2, 3), (21, 9)) == [("Orders", 5, False)]
-    assert failed_sends((9, 1, "Mail"), (21, 3)) == [("Mail", 1, False), ("Orders", 0, False)]
+
+
+def test_a_loop_that_repeats_one_send_fails_no_send_to_its_other_topic() -> None:
+    found = failed_sends((8, 1), (9, 2, "Mail"), (21, 7), (21, 8, "Mail"))
+    assert found == [("Mail", 4, False), ("Orders", 0, False)]
+
+
+def test_celery_may_hide_a_failed_send_from_the_program() -> None:
+    task = b'{"body": "", "properties": {"delivery_info": {"routing_key": "Orders"}}}'
+    assert failed_sends((9, 1), (21, 5), body=task) == [("Orders", 3, False)]
 
 
 def half(offset: int, second: int, **properties: str) -> SimpleNamespace:
