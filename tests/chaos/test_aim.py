@@ -11,7 +11,7 @@ pytestmark = pytest.mark.chaos
 
 # It is nearly always in a local transaction, and its handler nearly always idle.
 TILL = """
-import os, sys, time
+import os, sys, threading, time
 from contextlib import suppress
 from pathlib import Path
 from ledgermq import ClientError, sync
@@ -48,6 +48,14 @@ def worker():
             with suppress(ClientError):
                 for message in consumer.receive(invisible=5):
                     ship(consumer, message)
+
+def load_and_worker():
+    threading.Thread(target=worker, daemon=True).start()
+    load()
+    time.sleep(1)
+
+def idle():
+    time.sleep(600)
 
 def check():
     sent, done = set(os.listdir(paid)), set(os.listdir(shipped))
@@ -86,3 +94,12 @@ def test_the_kill_follows_an_early_ack(tmp_path: Path) -> None:
     found = run_till(tmp_path, "acknowledges-first", "--only 'kill a worker'")
     assert found["failure"]["likely_bugs"] == ["the handler acknowledges before its work"]
     assert found["situations"][1]["state"] == "tested"
+
+
+def test_an_ack_of_the_load_is_no_message_in_the_hand_of_a_worker(tmp_path: Path) -> None:
+    shop = make_shop(tmp_path)
+    (shop / "till.py").write_text(TILL)
+    roles = "--setup 'python till.py setup' --worker 'python till.py idle'"
+    command = f"ledgermq chaos --faults 1 --only 'kill a worker' {roles}"
+    run(shop, f"env BUG=acknowledges-first {command} -- python till.py load_and_worker")
+    assert report(shop)["program"]["situations"][1]["state"] == "cannot know"

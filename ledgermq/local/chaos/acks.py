@@ -34,11 +34,13 @@ class Ack(NamedTuple):
     Attributes:
         age_ms: the handler has given it at most this long ago.
         doubt: why the work may be done although the handler acknowledges first; "" if it is not.
+        group: the consumer group of the subject.
     """
 
     subject: str
     age_ms: int = 0
     doubt: str = ""
+    group: str = ""
 
 
 def doubt_of(ages_ms: Sequence[int]) -> str:
@@ -118,11 +120,11 @@ class Acks:
                 continue
             subject = reading(queue.group, queue.topic)
             if progress.pops:
-                yield Ack(subject)
+                yield Ack(subject, group=queue.group)
             else:
                 age_ms = now_ms - message.store_timestamp_ms
                 self._ages_ms[subject].append(age_ms)
-                yield Ack(subject, age_ms, doubt_of(self._ages_ms[subject]))
+                yield Ack(subject, age_ms, doubt_of(self._ages_ms[subject]), queue.group)
 
 
 def _queue(topic: str, queue_id: int) -> MessageQueue:

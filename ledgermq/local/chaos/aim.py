@@ -44,6 +44,10 @@ _MAX_PEEKED_BYTES = 1 << 20
 _HALF = re.compile(HALF_TOPIC.encode() + rb"..[^\0]*?REAL_TOPIC\x01([^\x02]+)", re.DOTALL)
 # The Python client pauses after a pull that was held for less than 20 ms.
 _SHORT_POLLING = b"longPollingEnable=false\nshortPollingTimeMills=21\n"
+_BY_OTHERS = (
+    "the acknowledgement may have come from another process than the killed worker. Consume only in"
+    " a --worker, and keep the default client ids, which name the process"
+)
 
 
 def target(acks: Iterable[Ack], lacking: Collection[str], waited_s: float) -> Ack | None:
@@ -114,8 +118,14 @@ class Aim:
             worker.send_signal(signal.SIGSTOP)
             was_short = time.monotonic() - begun_s <= _LONGEST_STEP_S
             if (ack := target(acks.new(), lacking, waited_s)) and was_short:
-                return ack
+                return ack if self._is_only_sender(worker, ack) else ack._replace(doubt=_BY_OTHERS)
         return None
+
+    def _is_only_sender(self, worker: Worker, ack: Ack) -> bool:
+        """Whether the worker has a member of the consumer group, and the running load has none."""
+        ids = [member.client_id for member in self.traffic.admin.members(ack.group)]
+        is_in_load = self.program is not None and any(map(self.program.has_client, ids))
+        return any(map(worker.has_client, ids)) and not is_in_load
 
     def catch_half(self, field: Field, leader: Node, followers: Sequence[Node]) -> bool:
         """Pause the followers while the leader has an uncommitted half message; False if none.

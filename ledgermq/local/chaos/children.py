@@ -1,6 +1,7 @@
 """Starts and ends a user's commands, and records what they print."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -119,6 +120,14 @@ class Child:
         # macOS denies a signal to a process group that has only zombies.
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(self._process.pid, number)
+
+    def has_client(self, client_id: str) -> bool:
+        """Whether a client id names one of its processes; by default, those of all clients do."""
+        for number in re.findall(r"\b[1-9]\d{0,6}\b", client_id):
+            with suppress(OSError):
+                if os.getpgid(int(number)) == self._process.pid:
+                    return True
+        return False
 
     def _is_running(self) -> bool:
         if self._process.poll() is None:

@@ -72,6 +72,11 @@ class Worker:
         if child := self._child:
             child.send_signal(number)
 
+    def has_client(self, client_id: str) -> bool:
+        """Whether a client id names one of its processes."""
+        child = self._child
+        return child is not None and child.has_client(client_id)
+
     def _on_exit(self, code: int, *, may_exit: bool) -> str:
         now_ns, name = time.monotonic_ns(), self.record.name
         self._end(gracefully=False)
