@@ -65,10 +65,11 @@ class Backlogs:
         self._topic_version: int | None = None
 
     async def prepare(self) -> None:
-        """Wait some seconds for a new leader's popped messages, and read the changed topics."""
+        """Wait for a new leader's popped messages and retries, and read the changed topics."""
         if self._node.ready:
             with suppress(PeerError):
                 await self._popped.ready()
+            await self.delayed.read_first_part()
         if (version := self._metadata.topic_version) != self._topic_version:
             kept: dict[str, list[str]] = {}
             for topic in list(self._metadata.topics.values()):

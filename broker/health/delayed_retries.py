@@ -1,6 +1,6 @@
 """Counts the retries that wait in the delay levels, which all consumer groups share.
 
-A send-back adds its copy here. A new leader finds the earlier ones in the log, after its surveys.
+A send-back adds its copy here. A new leader finds the earlier ones in the log, in parts.
 """
 
 from array import array
@@ -20,13 +20,17 @@ from .messages import read_message
 
 # No further retries are counted while so many wait.
 MAX_COUNTED: Final = 1_000_000
-# A new leader reads so many delayed messages in all, and so many after each survey.
+# A new leader reads so many delayed messages in all, and so many in one part.
 MAX_READS: Final = 100_000
 _READS_AT_ONCE: Final = 2000
 
 
 class DelayedRetries:
-    """The places of the waiting retries: the queue id of a delay level, and an offset in it."""
+    """The places of the waiting retries: the queue id of a delay level, and an offset in it.
+
+    Attributes:
+        earlier: how many of them this leader has found in the log.
+    """
 
     def __init__(self, node: BrokerNode, reader: MessageReader) -> None:
         self._node = node
@@ -37,6 +41,8 @@ class DelayedRetries:
         # By retry topic: the place of a message with many failures.
         self._often_failed: dict[str, tuple[int, int]] = {}
         self._unread: Iterator[tuple[int, int]] = iter(())
+        self._first_part: Iterator[tuple[int, int]] = iter(())
+        self.earlier = 0
 
     def lead(self, ready: bool) -> None:
         """Forget all retries; a new leader notes which delayed messages it must read."""
@@ -50,6 +56,8 @@ class DelayedRetries:
         # The messages that will wait longest come first.
         places = ((q, offset) for q in reversed(waiting) for offset in reversed(waiting[q]))
         self._unread = islice(places, MAX_READS)
+        self._first_part = islice(self._unread, _READS_AT_ONCE)
+        self.earlier = 0
 
     def add(self, retry_topic: str, queue_id: int, offset: int, failures: int) -> None:
         """Count a retry that has started to wait."""
@@ -71,12 +79,20 @@ class DelayedRetries:
         is_waiting = place is not None and place[1] >= self._delivered(place[0])
         return (SCHEDULE_TOPIC, *place) if place and is_waiting else None
 
-    async def read_earlier(self) -> None:
-        """Read some more of the delayed messages that an earlier leader has stored."""
-        for queue_id, offset in islice(self._unread, _READS_AT_ONCE):
+    async def read_first_part(self) -> None:
+        """Read the first of the delayed messages that an earlier leader has stored, once."""
+        await self._read(self._first_part)
+
+    async def read_next_part(self) -> None:
+        """Read some more of them."""
+        await self._read(islice(self._unread, _READS_AT_ONCE))
+
+    async def _read(self, places: Iterator[tuple[int, int]]) -> None:
+        for queue_id, offset in places:
             found = await read_message(self._reader, SCHEDULE_TOPIC, queue_id, offset)
             if topics.is_retry(found.real_topic):
                 self.add(found.real_topic, queue_id, offset, found.failures)
+                self.earlier += 1
 
     async def forget_delivered(self) -> None:
         """Free the memory of the retries whose delay has ended."""

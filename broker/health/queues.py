@@ -106,7 +106,8 @@ class Queues:
         before: Totals | None,
     ) -> Totals:
         origins = frozenset(r.topic for r in measured if not topics.is_retry(r.topic))
-        totals = Totals(hash((origins, filtered)))
+        # The retries that a new leader finds in the log are no new failures.
+        totals = Totals(hash((origins, filtered, self.backlogs.delayed.earlier)))
         totals.dead = self._reader.max_offset(topics.dlq_topic(group), 0)
         for reading, queues in measured.items():
             delivered = self._delivered.total(f"{reading.topic}@{group}")

@@ -146,7 +146,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
                 async with self._surveying:
                     await self._survey()
                 await self.backlogs.delayed.forget_delivered()
-                await self.backlogs.delayed.read_earlier()
+                await self.backlogs.delayed.read_next_part()
             except PeerError as e:
                 log.debug("no survey of the consumer groups: %s", e.remark)
             except Exception:

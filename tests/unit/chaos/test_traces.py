@@ -18,7 +18,9 @@ REMOTING, GRPC = "7F0000011234ABCDEF01{:08X}{:04X}", "01AABBCCDDEEFF1234{:08x}{:
 QUEUE = GroupQueue("books", "Orders", 0)
 
 
-def failed_sends(*sends: tuple, form: str = REMOTING, body: bytes = b"") -> list[tuple[str, int, bool]]:
+def failed_sends(
+    *sends: tuple, form: str = REMOTING, body: bytes = b""
+) -> list[tuple[str, int, bool]]:
     """A send is a second, a counter and maybe a topic; returns topic, count, and certainty."""
     found = FailedSends(0)
     for second, counter, *topic in sends:

@@ -103,6 +103,10 @@ async def test_retries_that_wait_for_their_delay_also_at_a_new_leader(site: Site
     await site.all_show("mail", 3)
     await site.brokers.hand_over(await site.brokers.leader())
     await until(are_delayed, what="the retries at the new leader")
+    backlogs = (await site.brokers.leader()).requests.backlogs
+    backlogs.delayed.lead(ready=True)
+    await backlogs.prepare()
+    assert backlogs.delayed.count("%RETRY%mail") == 3, "before the first survey"
 
 
 @pytest.mark.thorough

@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from ledgermq import PullConsumer, Reject, SimpleConsumer
+from ledgermq import PullConsumer, Reject, Retry, SimpleConsumer
 from ledgermq.broker.delivery.keys import leases
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
@@ -67,6 +67,24 @@ async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> Non
     await has_state(site, "stock", "failing")
     done = await mqadmin("doctor", "-n", site.where)
     assert (done.code, "the group stock fails for most messages" in done.out) == (1, True)
+
+
+@pytest.mark.thorough
+async def test_the_retries_of_an_earlier_leader_are_no_new_failures(
+    site: Site, monkeypatch
+) -> None:
+    monkeypatch.setattr("ledgermq.broker.health.delayed_retries._READS_AT_ONCE", 50)
+    await site.producer.send_many("Orders", ["later"] * 150)
+    await site.run("mail", lambda m: Retry(delay=600) if m.body == b"later" else None)
+    watch = (await site.brokers.leader()).requests.consumer_watch
+    await until(lambda: watch.backlogs.delayed.count("%RETRY%mail") == 150)
+    await site.all_show("mail", 150)
+    watch.lead(ready=True)
+    await watch.reports()
+    await site.producer.send_many("Orders", ["now"] * 12)
+    for _ in range(10):
+        await surveys(site, 1)
+        assert (await site.admin.health("mail")).findings == ()
 
 
 @pytest.mark.thorough
