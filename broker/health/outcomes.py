@@ -20,7 +20,8 @@ class Totals(Struct, gc=False):
     """Counts of a consumer group that only grow, unless its offsets or its members change.
 
     Attributes:
-        shape: a hash of its topics and filters; totals of different shapes cannot be compared.
+        shape: a hash of its topics and filters. Of totals with different shapes, only `delivered`
+            and `dead` can be compared.
         first, again: deliveries of new messages, and of retries.
         retries, dead: the copies of failed messages.
         is_given_back: the newest retries are messages that a consumer has not handled.
@@ -70,7 +71,9 @@ class Outcomes:
             self._uncommitted_ms = now.ms if has_never_committed else None
         elif totals.delivered > before.delivered and self._uncommitted_ms is None:
             self._uncommitted_ms = now.ms
-        if before is not None and before.shape == totals.shape:
+        if before is None:
+            return
+        if before.shape == totals.shape:
             grown = (
                 totals.first - before.first,
                 totals.again - before.again,
@@ -78,6 +81,9 @@ class Outcomes:
                 totals.dead - before.dead,
             )
             self._add_growth(_Growth(now.ms, *(max(count, 0) for count in grown)), now)
+        elif totals.dead > before.dead and (delivered := totals.delivered - before.delivered) > 0:
+            dead = min(totals.dead - before.dead, delivered)
+            self._add_growth(_Growth(now.ms, delivered, 0, 0, dead), now)
 
     def _add_growth(self, growth: _Growth, now: Now) -> None:
         recent = self._recent

@@ -73,7 +73,14 @@ class Queues:
         """
         measured = {r: await self.backlogs.of_topic(group, r) for r in readings}
         filtered = self.backlogs.filtered(group)
-        outcomes.add(await self._totals(group, measured, filtered, outcomes.totals), now)
+        totals = await self._totals(group, measured, filtered, outcomes.totals)
+        if outcomes.totals is None and (dead := min(totals.dead, totals.delivered)):
+            # A new group may have given up its whole backlog before this survey.
+            first = totals.dead - dead
+            stored_ms = await read_store_time(self._reader, topics.dlq_topic(group), 0, first)
+            if stored_ms > now.wall_ms - STALL * now.round_ms:
+                outcomes.add(Totals(0, dead=first), now)
+        outcomes.add(totals, now)
         members = self._clients.consumer_group(group)
         polls = members is not None and members.consume_type == "CONSUME_ACTIVELY"
         is_uncommitted = polls and outcomes.is_uncommitted(now)

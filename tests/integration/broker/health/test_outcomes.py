@@ -70,6 +70,16 @@ async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> Non
 
 
 @pytest.mark.thorough
+async def test_a_new_group_that_rejects_all_before_its_first_survey(site: Site) -> None:
+    await site.producer.send_many("Orders", ["x"] * 12)
+    leader = await site.brokers.leader()
+    async with leader.requests.consumer_watch._surveying:
+        await site.run("stock", lambda _: Reject("no"))
+        await until(lambda: leader.reader.max_offset("%DLQ%stock", 0) == 12)
+    assert "12 of the last 12" in (await finding(site.admin, "stock", "failing_handler")).detail
+
+
+@pytest.mark.thorough
 async def test_the_retries_of_an_earlier_leader_are_no_new_failures(
     site: Site, monkeypatch
 ) -> None:
