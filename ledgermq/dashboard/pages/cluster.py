@@ -33,7 +33,7 @@ from ledgermq.dashboard.view import (
     hidden,
     url,
 )
-from ledgermq.remoting.bodies.health import GroupReport
+from ledgermq.remoting.bodies.health import GroupReport, State
 
 from .consumer_health import troubled_groups
 
@@ -118,8 +118,10 @@ async def _consumer_groups(ask: Ask) -> tuple[Figure, list[Notice]]:
         return Figure(t("consumer_groups"), t("state_unknown")), []
     else:
         notices = []
-    share = f"{len(reports) - len(troubled)} / {len(reports)}"
-    tone: Tone = "bad" if troubled else "good"
+    # Such a group may have no cause yet, as after a failover.
+    behind = {group for group, report in reports.items() if report.state == State.FALLING_BEHIND}
+    share = f"{len(reports) - len(behind.union(troubled))} / {len(reports)}"
+    tone: Tone = "bad" if troubled else "warn" if behind else "good"
     return Figure(t("consumer_groups"), share, t("without_problem"), tone), notices
 
 

@@ -28,6 +28,7 @@ from ledgermq.dashboard.routes import PAGES
 from ledgermq.dashboard.server import Dashboard, Settings
 from ledgermq.dashboard.users import Users
 from ledgermq.dashboard.watch import Watch
+from ledgermq.remoting.bodies.health import GroupReport
 from ledgermq.remoting.bodies.route import BrokerData, ClusterInfo
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
@@ -160,6 +161,17 @@ async def test_pages_do_not_call_a_slow_leader_missing(
         assert not re.search("no broker leads|No leader", start + text)
         with pytest.raises(AdminError, match="does not respond in time"):
             await group_settings(dashboard._reading, "any")
+
+
+async def test_a_group_that_falls_behind_without_a_cause_is_not_green(
+    where: str, browser: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def reports(_session) -> tuple[dict[str, GroupReport], bool]:
+        return {s: GroupReport(state=s) for s in ("keeping_up", "falling_behind")}, True
+
+    monkeypatch.setattr("ledgermq.dashboard.pages.cluster.leader_reports", reports)
+    async with Dashboard(Settings(where, port=0)) as dashboard:
+        assert "1 / 2" in await page_with(browser, dashboard.url, "without a problem")
 
 
 async def test_pages_show_some_of_many_groups_and_topics(
