@@ -5,6 +5,7 @@ They are only in the leader's memory; `ledgermq/remoting/bodies/lite.py` describ
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final
 
 from ledgermq.remoting.bodies.lite import LOST, SYNCED, Action
@@ -100,6 +101,13 @@ class Subscribers:
         """Remove a subscriber with its names."""
         own = self.all.pop((group, client_id))
         self._remove(own, list(own.stamps))
+
+    def forget_lost(self, own: Subscriber, most: int) -> bool:
+        """Remove the oldest lost names while there are over `most` names; return whether any."""
+        lost = (name for name, stamp in own.stamps.items() if stamp == LOST)
+        names = list(islice(lost, max(len(own.stamps) - most, 0)))
+        self._remove(own, names)
+        return bool(names)
 
     def _remove(self, own: Subscriber, names: Collection[str]) -> None:
         for name in names:

@@ -28,16 +28,15 @@ _Messages = list[tuple[int, int]]
 async def move_name(
     broker: RequestContext, iteration: IterationLimit, group: str, name: str, start: NameStart
 ) -> None:
-    """Move a name in every queue of the group's topic, and wait for the commit.
+    """Move a paused name in every queue of the group's topic, and wait for the commit.
 
     Raises:
         PeerError: the offset is beyond the name's end, or the group has no room for rows.
     """
     topic = broker.metadata.topics[broker.metadata.groups[group].lite_topic]
-    with broker.lite.paused(group, name):
-        for queue_id in range(topic.read_queue_nums):
-            queue = GroupQueue(group, topic.topic_name, queue_id)
-            await _Move(broker, iteration, queue, name).run(start)
+    for queue_id in range(topic.read_queue_nums):
+        queue = GroupQueue(group, topic.topic_name, queue_id)
+        await _Move(broker, iteration, queue, name).run(start)
 
 
 class _Move:

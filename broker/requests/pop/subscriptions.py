@@ -1,6 +1,7 @@
 """Clients of lite consumer groups subscribe to names; see `ledgermq/remoting/bodies/lite.py`."""
 
 from collections.abc import Collection
+from contextlib import ExitStack
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
@@ -8,6 +9,7 @@ from ledgermq.broker.delivery.keys.rows import bounded
 from ledgermq.broker.delivery.keys.subscribers import Subscriber
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
+from ledgermq.broker.state.attributes import MAX_LITE_QUOTA
 from ledgermq.remoting.bodies.group import (
     LITE_QUOTA,
     RESET_AT_REMOVAL,
@@ -36,17 +38,22 @@ async def subscribe(
     if not group.has_subscribers:
         return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())
     start, names = _moved(broker, body, group, _subscriber(broker, body, group))
-    for name in names:
-        await enable(broker)
-        _checked(broker, body)
-        await move_name(broker, connection.limits.iteration, group.group_name, name, start)
-    return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
+    # The pauses outlast the change, or a client that loses a name would take it from its new start.
+    with ExitStack() as pauses:
+        for name in names:
+            await enable(broker)
+            _checked(broker, body)
+            pauses.enter_context(broker.lite.paused(group.group_name, name))
+            await move_name(broker, connection.limits.iteration, group.group_name, name, start)
+        return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
 
 
 def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:
     group = check_reader(broker.config, broker.metadata, body.consumer_group, body.topic, 0)
     check_binding(broker, group, body.topic)
-    if body.action != "remove" and len(body.names) > group.lite_quota:
+    # A restore must succeed even if the quota has been lowered, because pops wait for it.
+    most = MAX_LITE_QUOTA if body.action in {"remove", "restore"} else group.lite_quota
+    if len(body.names) > most:
         raise _over_quota(group)
     problem = next(filter(None, map(lite_name_problem, body.names)), None)
     if body.start is not None and body.start.value < 0:
@@ -110,6 +117,8 @@ def _apply(
         evicted = lite.subscribers.change(
             own, body.action, body.names, version, is_exclusive=group.is_exclusive
         )
+    if body.action == "add" and lite.subscribers.forget_lost(own, group.lite_quota):
+        is_copy_current = False
     own.has_news = False
     reply = Subscribed(version=own.version, names=None if is_copy_current else own.stamps.copy())
     lite.wake([own, *evicted])

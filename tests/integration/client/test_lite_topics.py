@@ -141,6 +141,48 @@ async def test_attributes_restart_a_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
+async def test_a_subscriber_that_loses_a_name_does_not_get_it_from_its_new_start(tmp_path) -> None:
+    attributes = "+lite.sub.model=Exclusive,+lite.sub.reset.offset.unsubscribe=true"
+    async with (
+        opened(tmp_path, attributes) as chat,
+        chat.consumer("a", "y") as old,
+        chat.consumer("z") as new,
+    ):
+        await chat.send("a1")
+        await takes(old, "a1")
+        waiting = [asyncio.create_task(takes(old, "y1"))]
+        await chat.holds(1)
+        await new.subscribe("a", start="earliest")
+        await takes(new, "a1")
+        waiting.append(asyncio.create_task(takes(new, "z1")))
+        await chat.holds(2)
+        await new.unsubscribe("a")
+        await chat.send("y1 z1")
+        await asyncio.gather(*waiting)
+
+
+@pytest.mark.thorough
+async def test_neither_lost_names_nor_a_lower_quota_stop_a_subscriber(tmp_path: Path) -> None:
+    async with (
+        opened(tmp_path, "+lite.sub.model=Exclusive,+lite.sub.client.quota=2") as chat,
+        chat.consumer("z") as old,
+        chat.consumer() as new,
+    ):
+        for name in "abc":
+            await old.subscribe(name)
+            await new.subscribe(name)
+            await new.unsubscribe(name)
+            await chat.send("z1")
+            await takes(old, "z1")
+        lite = (await chat.group.leader()).requests.lite
+        assert max(len(own.stamps) for own in lite.subscribers.all.values()) == 2
+        await chat.ask(group_request("CG", "+lite.sub.client.quota=1"))
+        lite.lead(ready=True)  # as a new leader
+        await chat.send("z2")
+        await takes(old, "z2")
+
+
+@pytest.mark.thorough
 async def test_idle_names_expire_and_make_room(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(leases, "MAX_ROWS", 2)
     async with opened(tmp_path) as chat, chat.consumer("c") as consumer:
