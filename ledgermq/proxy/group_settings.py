@@ -44,7 +44,7 @@ def chosen(
     defaults = SubscriptionGroupConfig(group_name=name)
     found = [report for _, report in sorted(reports.items()) if report is not None]
     if set_by_operator := [report for report in found if _differs(report, defaults)]:
-        return max(set_by_operator, key=lambda report: report.consume_message_orderly)
+        return max(set_by_operator, key=lambda r: (r.is_ordered_by_key, r.consume_message_orderly))
     is_complete = bool(reports) and all(broker_name in reports for broker_name in silent)
     return defaults if is_complete or (found and not has_fifo_topic) else None
 

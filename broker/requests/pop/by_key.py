@@ -24,7 +24,7 @@ from ledgermq.remoting.headers.pop import NotificationRequest, PopMessageRequest
 from .key_reads import Span, place_of, read_span
 from .key_settings import check_binding, enable, outdated_copy, refusal
 from .response import Taken
-from .search import Search, max_bytes, position
+from .search import MAX_MESSAGES, Search, max_bytes, position
 
 # The cursor waits while so many keys are ready.
 _ENOUGH_READY: Final = 1024
@@ -127,8 +127,12 @@ def _has_room(broker: RequestContext, p: Search) -> bool:
     return _keys_left(p) > 0 and p.size < max_bytes(broker)
 
 
+def _messages_left(p: Search) -> int:
+    return min(max(p.header.max_msg_nums, p.header.lmq_keys or 0), MAX_MESSAGES) - p.count
+
+
 def _keys_left(p: Search) -> int:
-    room = p.header.max_msg_nums - p.count
+    room = _messages_left(p)
     return min(room, p.header.lmq_keys - p.keys) if p.header.lmq_keys else room
 
 
@@ -205,7 +209,7 @@ def _turns(
     """Choose the keys of a pop, and share its room among them."""
     repeated = [key for key in table.of_attempt(attempt) if _is_own(p, key)]
     keys = repeated or _ready(broker, p.subscriber, queue, table)
-    room, most = p.header.max_msg_nums - p.count, min(len(keys), _keys_left(p))
+    room, most = _messages_left(p), min(len(keys), _keys_left(p))
     share = max(min(p.header.lmq_per_key or 1, room // max(most, 1)), 1)
     place, turns = place_of(broker, queue), list[_Turn]()
     allowed = range(table.cursor)

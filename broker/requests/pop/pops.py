@@ -30,10 +30,9 @@ from .by_key import check_by_key, take_by_key
 from .key_settings import check_binding
 from .response import Taken
 from .rules import check_reader, waits_in_order
-from .search import Search, find, max_bytes, position, read_records, without_handles
+from .search import MAX_MESSAGES, Search, find, max_bytes, position, read_records, without_handles
 from .waiting_pops import ANY_QUEUE
 
-MAX_MESSAGES: Final = 32
 # This share of the pops reads the retry topic first. Source: popFromRetryProbability of RocketMQ.
 _RETRY_FIRST: Final = 0.2
 
@@ -74,8 +73,6 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         await check_by_key(broker, p, group)
     elif header.lmq_subscriber:
         check_binding(broker, group, header.topic)
-    elif header.lmq_per_key == 1:
-        header.max_msg_nums = 1  # a whole queue counts as one key
     if header.exp != "*" or header.exp_type not in {None, "TAG"}:
         enabled = broker.config.enable_property_filter
         p.sql = filter_of(header.exp or "", header.exp_type, sql_enabled=enabled)

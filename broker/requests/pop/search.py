@@ -25,6 +25,7 @@ from ledgermq.remoting.shared_limits import SMALL_BYTES
 from .inline import Inline
 from .response import Taken
 
+MAX_MESSAGES: Final = 32
 _HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
 
 

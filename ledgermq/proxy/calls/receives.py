@@ -9,7 +9,7 @@ from typing import Final
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.client.errors import InvalidArgument
+from ledgermq.client.errors import BrokerRefused, InvalidArgument
 from ledgermq.client.subscription import ALL, SQL, TAG, Subscription
 from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
 from ledgermq.proxy.clients.consumer import Consumer
@@ -168,7 +168,8 @@ class _Receive:
             elif not self._wanted.has_tag(received):
                 await receipt.acknowledge(calls, caller.left_ms)
             elif attempt > self._wanted.attempts:
-                await receipt.dead_letter(calls, message.msg_id, caller.left_ms)
+                if not await self._dead_letter(received):
+                    blocked.add(lease)
             else:
                 # It stays invisible, is retried, and ends in the dead letters with its body intact.
                 problem = message.unpack_error
@@ -181,6 +182,20 @@ class _Receive:
                         break  # a retry queue comes before all other queues
                     blocked.add(lease)
         self._deliver(self._encode(wanted))
+
+    async def _dead_letter(self, received: Received) -> bool:
+        """Move a message to the dead letters; False: that was refused, and only its key waits."""
+        message_id = received.message.msg_id
+        try:
+            await received.receipt.dead_letter(self._client.calls, message_id, self._caller.left_ms)
+        except BrokerRefused as e:
+            if not self._settings.is_ordered_by_key:
+                raise
+            log.warning(
+                "message %s cannot become a dead letter, so its key waits: %s", message_id, e
+            )
+            return False
+        return True
 
     def _deliver(self, encoded: Encoded) -> None:
         messages = encoded.responses
@@ -225,8 +240,8 @@ def _choose_keys(
         header.lmq_keys = header.lmq_per_key = 1
     elif settings.lite_topic and is_push:
         header.lmq_keys = 1  # it handles a response in sequence
-    elif is_push:
-        header.lmq_per_key = 1  # it handles a response in parallel
+    elif is_push:  # it handles a response in parallel
+        header.lmq_keys, header.lmq_per_key, header.max_msg_nums = header.max_msg_nums, 1, 1
 
 
 def _subscribe(client: Consumer, topic: str, expression: pb.FilterExpression) -> Subscription:

@@ -24,9 +24,10 @@ class PopMessageRequest(Header):
         attempt_id: with `order`: a request that repeats it gets the same messages again.
         lmq_renewable: ledgermq; the consumer reports its failures, so the end of the invisible time
             is none. The handles stay valid through all changes.
-        lmq_per_key: ledgermq; the most messages of one key, which a consumer that asks for 1 may
-            handle in any order. None: 1 if the group is ordered by key, else no limit.
-        lmq_keys: ledgermq; the most keys in the response. None: no limit.
+        lmq_per_key: ledgermq; the most messages of one key, in a group by key. None: 1.
+        lmq_keys: ledgermq; the most keys in the response. None: no limit. It may exceed
+            `max_msg_nums`: a consumer that handles a response in parallel sets that to 1, so that a
+            broker which leases whole queues gives it a single message.
         lmq_subscriber: ledgermq; the subscriber of a lite consumer group.
         lmq_version: ledgermq; of the copy of its names. Code 25: the leader has another one.
     """

@@ -1,6 +1,7 @@
 """Which settings a consumer group has, if broker groups disagree or are silent."""
 
 import pytest
+from msgspec.structs import replace
 
 from ledgermq.proxy.group_settings import chosen, is_automatic, merged
 from ledgermq.remoting.bodies.group import GroupRetryPolicy, SubscriptionGroupConfig
@@ -10,6 +11,7 @@ JAVA_DEFAULTS = SubscriptionGroupConfig(
     group_name="G", group_retry_policy=GroupRetryPolicy.decode(b'{"type": "CUSTOMIZED"}')
 )
 ORDERED = SubscriptionGroupConfig(group_name="G", consume_message_orderly=True)
+BY_KEY = replace(ORDERED, attributes={"order.by": "key"})
 NO_RETRIES = SubscriptionGroupConfig(group_name="G", retry_max_times=0)
 
 
@@ -24,6 +26,7 @@ NO_RETRIES = SubscriptionGroupConfig(group_name="G", retry_max_times=0)
         ({"a": DEFAULTS}, "b", True, None),
         ({"a": JAVA_DEFAULTS, "b": NO_RETRIES}, "", False, NO_RETRIES),
         ({"a": None, "b": NO_RETRIES, "c": ORDERED}, "d", True, ORDERED),
+        ({"a": ORDERED, "b": BY_KEY}, "", True, BY_KEY),
     ],
 )
 def test_defaults_count_last(reports, silent, has_fifo_topic, expected):

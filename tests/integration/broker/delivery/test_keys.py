@@ -272,7 +272,7 @@ async def test_an_operator_dead_letters_the_blocking_message(tmp_path: Path) -> 
 async def test_a_change_of_the_attribute_keeps_the_order(tmp_path: Path) -> None:
     async with started(tmp_path, "") as keys:
         await keys.send("a1 a2 b1 b2")
-        whole = await keys.pop("a1", order="true", lmqPerKey=1)
+        whole = await keys.pop("a1", order="true", maxMsgNums=1, lmqKeys=32)
         await keys.ask(group_request("CG", BY_KEY))
         held = await keys.held("a2 b1 b2")
         await keys.ack(whole, "a1")
