@@ -26,12 +26,17 @@ Call = Callable[[MessageExt], Awaitable[None]]
 
 
 class Limits(NamedTuple):
-    """The arguments of `SimpleConsumer` that concern its handlers."""
+    """The arguments of `SimpleConsumer` that concern its handlers.
+
+    Attributes:
+        keeps_lease: a cancelled handler goes on in its thread, so its key must not be released.
+    """
 
     concurrency: int
     lease_ms: int
     drain_timeout_s: float
     handler_timeout_s: float | None
+    keeps_lease: bool = False
 
 
 class PopWork:
@@ -152,6 +157,10 @@ class PopWork:
                 self._stats.in_progress += 1
                 try:
                     await self._call_in_time(message)
+                except asyncio.CancelledError:
+                    if self._limits.keeps_lease and current_task_cancelled():
+                        self._renewals.remove(name)
+                    raise
                 finally:
                     self._stats.in_progress -= 1
                 return True

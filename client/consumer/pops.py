@@ -10,7 +10,7 @@ from uuid import uuid4
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
-from ledgermq.client.errors import BrokerRefused, InvalidArgument, NoLeader, WrongType
+from ledgermq.client.errors import BrokerRefused, ClientError, InvalidArgument, NoLeader, WrongType
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
@@ -22,8 +22,13 @@ from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.base import Header
-from ledgermq.remoting.headers.pop import ChangeInvisibleTimeResponse, PopMessageRequest
+from ledgermq.remoting.headers.pop import (
+    ChangeInvisibleTimeResponse,
+    PopMessageRequest,
+    PopMessageResponse,
+)
 from ledgermq.remoting.message import MessageExt, PropertyName
+from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .group_order import ensure_attributes
@@ -44,6 +49,9 @@ _DEAD_LETTER_LEVEL = -1
 _NOTHING = frozenset(
     {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
 )
+
+# The messages of a pop, and whether they were popped in order.
+_Found = tuple[list[MessageExt], bool]
 
 
 class Pops:
@@ -151,8 +159,7 @@ class Pops:
         calls, new = self.calls, self._queues() - self._begun
         for queue in new:
             if self.attributes and (source := _source(queue)) not in self._checked:
-                own = [other for other in new if _source(other) == source]
-                await ensure_attributes(calls, self.group, own, self.attributes, self.timeout_ms)
+                await ensure_attributes(calls, self.group, source, self.attributes, self.timeout_ms)
                 self._checked.add(source)
             # Brokers start at the earliest message by default.
             if self._start != "earliest" and await calls.committed(queue, self.timeout_ms) is None:
@@ -195,21 +202,32 @@ class Pops:
         )
         if self.attributes:
             header.order, header.attempt_id = True, uuid4().hex
-            header.lmq_per_key = 1 if for_handlers else max_messages
+            header.lmq_keys = max_messages
+            header.lmq_per_key = header.max_msg_nums = 1 if for_handlers else max_messages
         pop = asyncio.timeout(None)
         self._pops[pop] = source
         try:
             async with pop:
-                found = await self._pop_names(source, header)
+                found, is_ordered = await self._pop_names(source, header)
         except TimeoutError:
             if not pop.expired():
                 raise
             return []
         finally:
             del self._pops[pop]
-        if self.attributes:
-            return [message for message in found if await self._passes(subscription, message)]
-        return [message for message in found if subscription.wants(message.tag)]
+        if not is_ordered:
+            return [message for message in found if subscription.wants(message.tag)]
+        wanted, blocked = list[MessageExt](), set[str]()
+        for message in found:
+            key = order_key(message.properties)
+            try:
+                if key not in blocked and await self._passes(subscription, message):
+                    wanted.append(message)
+            except ClientError as e:
+                blocked.add(key)
+                text = "message %s was not settled, and its key waits until its lease ends: %s"
+                self.instance.once.warning(text, message.msg_id, e, key="passes")
+        return wanted
 
     async def _passes(self, subscription: Subscription, message: MessageExt) -> bool:
         """Settle a message that the program must not get, because it would block its key."""
@@ -222,13 +240,13 @@ class Pops:
             return True
         return False
 
-    async def _pop_names(self, source: MessageQueue, header: PopMessageRequest) -> list[MessageExt]:
+    async def _pop_names(self, source: MessageQueue, header: PopMessageRequest) -> _Found:
         if self.names is None:
             return await self._pop(source, header)
         send = partial(self._pop, source)
         return await self.names.pop(source.broker_name, header, send, self.timeout_ms)
 
-    async def _pop(self, source: MessageQueue, header: PopMessageRequest) -> list[MessageExt]:
+    async def _pop(self, source: MessageQueue, header: PopMessageRequest) -> _Found:
         timeout_ms, on_late = header.poll_time + self.timeout_ms, partial(self._return_all, source)
         try:
             reply = await self.calls.ask(
@@ -238,7 +256,7 @@ class Pops:
             if e.code == ResponseCode.POLLING_FULL:  # the broker has not waited
                 await asyncio.sleep(min(header.poll_time, SHORT_POLL_MS) / 1000)
             if e.code in _NOTHING:
-                return []
+                return [], False
             raise
         return self._decode(source, reply)
 
@@ -249,7 +267,7 @@ class Pops:
         if reply.code != ResponseCode.SUCCESS:
             return
         try:
-            found = self._decode(source, reply)
+            found, _ = self._decode(source, reply)
         except BrokerRefused as e:  # they come again when their invisible time is over
             log.debug("%s: cannot release late messages: %s", self.instance.transport.name, e)
             return
@@ -258,10 +276,11 @@ class Pops:
             code = RequestCode.CHANGE_MESSAGE_INVISIBLETIME
             connection.oneway(request(code, header.to_ext()))
 
-    def _decode(self, source: MessageQueue, reply: RemotingCommand) -> list[MessageExt]:
+    def _decode(self, source: MessageQueue, reply: RemotingCommand) -> _Found:
         try:
             found = decode_popped(reply, source.broker_name, source.topic)
-            if self.attributes:
+            # A group that is ordered by key leases keys even to a pop that asks for no order.
+            if is_ordered := bool(PopMessageResponse.of(reply).order_count_info):
                 count_deliveries(reply, found)
         except (PeerError, ValueError, KeyError) as e:
             where = f"leader of {source.broker_name}"
@@ -270,7 +289,7 @@ class Pops:
             message.properties[PropertyName.POP_CK] = handle.text()
             if self._deserializer is not None:
                 message.deserializer = self._deserializer
-        return [message for message, _ in found]
+        return [message for message, _ in found], is_ordered
 
     # --- received messages --------------------------------------------------------------------
 

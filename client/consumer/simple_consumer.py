@@ -68,7 +68,8 @@ class SimpleConsumer:
         max_retries: for `run`, and with `ordered` also for `receive`; see `Consumer`.
         concurrency, retry_delay, drain_timeout, hooks: for `run`; see `Consumer`.
         handler_timeout: seconds after which a handler of `run` is cancelled, and its message has
-            failed. A thread cannot be cancelled, so with `ordered` it keeps its message.
+            failed. A thread cannot be cancelled, so with `ordered` it keeps its message; after a
+            shutdown, until its lease ends.
         deserializer: see `Consumer`.
     """
 
@@ -239,7 +240,7 @@ class SimpleConsumer:
         self._instance.check()
         limits = self._limits
         if self._pops.attributes and not can_cancel:
-            limits = limits._replace(handler_timeout_s=None)
+            limits = limits._replace(handler_timeout_s=None, keeps_lease=True)
         self._runs.add(run := PopWork(self._pops, call, limits, self._rules, self._stats))
         try:
             await run.run()

@@ -240,7 +240,7 @@ class RequestCode(IntEnum):
 
     # Consumer groups. A client may ask for the settings of one that was created a moment ago.
     UPDATE_AND_CREATE_SUBSCRIPTIONGROUP = Row(200, LEADER, operators(who.of_group),
-        [group.SubscriptionGroupConfig])
+        [client.PutGroupRequest, group.SubscriptionGroupConfig])
     UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST = Row(225, LEADER, operators(who.of_groups),
         [group.SubscriptionGroupList])
     DELETE_SUBSCRIPTIONGROUP = Row(207, LEADER_WITHOUT_LEASE,

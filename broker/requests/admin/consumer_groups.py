@@ -53,6 +53,7 @@ from ledgermq.remoting.headers.client import (
     DeleteSubscriptionGroupRequest,
     GroupRequest,
     ProducerConnectionRequest,
+    PutGroupRequest,
 )
 from ledgermq.remoting.headers.query import BrokerConsumeStatsRequest, ConsumeStatsRequest
 from ledgermq.remoting.headers.topic import TopicRequest
@@ -77,7 +78,9 @@ async def put_group(
 ) -> RemotingCommand:
     """Create a consumer group or replace its settings."""
     settings = SubscriptionGroupConfig.decode(command.body)
-    await put_group_settings(broker, _checked(broker, settings, len(command.body)))
+    is_conditional = PutGroupRequest.of(command).lmq_if_unused
+    if not (is_conditional and broker.node.topics_with_offsets(settings.group_name)):
+        await put_group_settings(broker, _checked(broker, settings, len(command.body)))
     return response(ResponseCode.SUCCESS)
 
 

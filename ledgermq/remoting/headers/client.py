@@ -81,6 +81,16 @@ class GroupRequest(Header):
     group: str
 
 
+class PutGroupRequest(Header):
+    """Code 200.
+
+    Attributes:
+        lmq_if_unused: ledgermq; leave a group as it is if it has offsets in any topic.
+    """
+
+    lmq_if_unused: bool | None = None
+
+
 class DeleteSubscriptionGroupRequest(Header):
     """Code 207.
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
@@ -9,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from ledgermq import Admin, Hooks, Producer, Reject, Retry, SimpleConsumer, sync
-from ledgermq.errors import InvalidArgument
+from ledgermq.client.consumer.queue_calls import QueueCalls
+from ledgermq.errors import BrokerRefused, InvalidArgument
 from tests.support import until
 from tests.support.brokers import Brokers
 
@@ -150,6 +152,61 @@ async def test_a_group_in_use_must_be_ordered_by_key(tmp_path: Path) -> None:
         async with shop.consumer(ordered=False) as consumer:
             await consumer.receive(timeout=0)
         with pytest.raises(InvalidArgument, match=r"-g G --attributes \+order.by=key"):
+            await shop.consumer().start()
+
+
+@pytest.mark.thorough
+async def test_a_consumer_without_ordered_also_frees_a_key_that_keeps_failing(tmp_path) -> None:
+    async def handle(message) -> Retry | None:
+        return Retry(0) if shop.see(message) < "a2" else None
+
+    async with opened(tmp_path) as shop, shop.consumer():
+        await shop.send("a1 a2")
+        async with running(shop.consumer(ordered=False, max_retries=1), handle):
+            await shop.saw("a1#0 a1#1 a2#0")
+
+
+@pytest.mark.thorough
+async def test_a_refused_dead_letter_delays_only_its_key(tmp_path: Path, monkeypatch) -> None:
+    async def refuse(*_args, **_options) -> None:
+        raise BrokerRefused("leader", 14, "the disk is full")
+
+    async with opened(tmp_path) as shop, shop.consumer(max_retries=0) as consumer:
+        await shop.send("a1")
+        (failed,) = await consumer.receive()
+        await shop.send("a2 b1")
+        await consumer.change_invisible(failed, 0)
+        monkeypatch.setattr(QueueCalls, "send_back", refuse)
+        assert [message.body for message in await consumer.receive()] == [b"b1"]
+
+
+@pytest.mark.thorough
+async def test_a_shutdown_does_not_release_the_key_of_a_running_thread(tmp_path: Path) -> None:
+    def handle(message) -> None:
+        shop.see(message)
+        may_end.wait(20)
+
+    may_end = threading.Event()
+    async with opened(tmp_path) as shop, shop.consumer() as other:
+        await shop.send("a1")
+        consumer = shop.consumer(sync.SimpleConsumer, drain_timeout=0)
+        run = asyncio.create_task(asyncio.to_thread(consumer.run, handle))
+        try:
+            await shop.saw("a1#0")
+            await asyncio.to_thread(consumer.close)
+            assert await other.receive(timeout=0) == []
+        finally:
+            may_end.set()
+            await run
+
+
+@pytest.mark.thorough
+async def test_a_group_that_reads_another_topic_keeps_its_attributes(tmp_path: Path) -> None:
+    async with opened(tmp_path) as shop, Admin(shop.where) as admin:
+        await admin.create_topic("U")
+        async with SimpleConsumer("G", "U", shop.where) as consumer:
+            await consumer.receive(timeout=0)
+        with pytest.raises(InvalidArgument, match="with other attributes"):
             await shop.consumer().start()
 
 
