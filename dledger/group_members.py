@@ -106,7 +106,7 @@ class GroupMembers:
             return
         found = list[MemberList]()
         try:
-            # `extend` keeps the lists before the damage.
+            # If a read fails, `found` keeps the lists that were read before it.
             found.extend(
                 read_lists(self._store.ledger, self._store.snapshots.index + 1, members_in)
             )
@@ -124,12 +124,12 @@ class GroupMembers:
             DiskFullError: no room.
         """
         if found:
-            # An appended entry replaces all that were at its index or behind it.
+            # An appended entry replaces the entries at its index and after it.
             kept = (known for known in self._lists if known.index < found[0].index)
             self._save((*kept, *found))
 
     def record_leaders_list(self) -> None:
-        """EMPTY follower: save the leader's member list, if any, before the first of its entries.
+        """EMPTY follower: save the leader's member list, if any, before appending any entry.
 
         A partly filled log has an old member list, or none. The saved list shows, also after a
         restart, that this node's group is not new (docs/adr/0002, R5).
@@ -166,7 +166,7 @@ class GroupMembers:
             return tuple(map(StoreAt, sorted({*before.values()} - {*self.stores.values()})))
         after = {i: member.store_id for i, member in members.items()}
         if bootstraps:
-            after |= self.stores  # their acks count at once, before a list binds them
+            after |= self.stores  # acks of connected stores count before a list binds them
         found = replaced_stores(before, after, gives_up=is_restored or bootstraps)
         return tuple(StoreAt(store, term, index) for store in found)
 
@@ -211,7 +211,7 @@ class GroupMembers:
         self.follow()
 
     def _save(self, lists: tuple[MemberList, ...]) -> None:
-        # Keep the list of `record_leaders_list` until the log has one with members.
+        # Keep the list that `record_leaders_list` saved until the log defines the members itself.
         is_kept = self._core.standing is Standing.EMPTY and not _has_members(lists)
         kept = (known for known in self._store.lists if is_kept and known.is_logged)
         self._store.save_lists((*lists, *kept))
@@ -247,7 +247,7 @@ class GroupMembers:
         self._peers.follow(self.newest, everyone)
 
     def _in_effect(self, known: MemberList) -> MemberList:
-        """Return `known`, or the configured members with its store ids if only those apply."""
+        """Return `known`; if only its store ids apply, the configured members with these ids."""
         if known is self._configured:
             return known
         # A list from an archive names the nodes of the old group, which may still run.
@@ -258,7 +258,7 @@ class GroupMembers:
         return known
 
     def _is_in_log(self, known: MemberList) -> bool:
-        # The newest snapshot may be damaged, so that only the log's begin shows what was removed.
+        # If the newest snapshot is damaged, only the log's base shows which entries were compacted.
         removed = max(self._store.snapshots.index, self._core.log.base_index)
         return known.index <= removed or self._core.log.holds(known.index, known.term)
 
@@ -321,7 +321,7 @@ class GroupMembers:
 
     @property
     def announcements(self) -> dict[str, list[str] | None]:
-        """The words that each other member has announced; None for one that is not connected."""
+        """The words, such as features, in the HELLO of each other member; None: not connected."""
         hellos = self._peers.greetings
         return {
             peer: list(announced(hellos[peer]).words) if peer in hellos else None

@@ -18,8 +18,8 @@ NEVER_MS = -(1 << 60)
 class Standing(IntEnum):
     """Whether a member's log and votes can be relied on; stored with term and vote.
 
-    Only the votes and acknowledgements of a MEMBER count in a majority. The others count where all
-    voters agree, and become MEMBER again when a leader admits them (docs/adr/0002).
+    Only the votes and acknowledgements of a MEMBER count in a majority. Other stores count only if
+    all voters agree, and become MEMBERs when a leader admits them (docs/adr/0002).
     """
 
     MEMBER = 0
@@ -54,7 +54,7 @@ class Greeting(NamedTuple):
     Attributes:
         store: id of its store.
         is_new: it asks to be filled and admitted.
-        can_bind: its release binds a store before it admits it.
+        can_bind: it runs a release in which a leader binds a store before admitting it.
         version: term and index of its newest member list.
         stores: the voters' store ids in that list. If the list names this store or its original,
             even as a learner, both store ids are included.

@@ -110,10 +110,10 @@ def replaced_stores(
 
 
 def is_no_majority(count: int, voters: int) -> bool:
-    """Return whether so many nodes are no majority of the voters.
+    """Return whether `count` is at most half of `voters`.
 
-    A node's dLegerPeers must name more. Empty nodes start a new group when all nodes in it agree,
-    and that must take more lost disks than the group survives.
+    Each dLegerPeers must name more nodes than that. If all nodes in a dLegerPeers are empty, they
+    start a new group, and a minority of lost disks must not cause that (docs/adr/0002, R8).
     """
     return 2 * count <= voters
 
@@ -121,12 +121,12 @@ def is_no_majority(count: int, voters: int) -> bool:
 def standing_after_loss(last: tuple[int, int], lists: Iterable[tuple[int, int]]) -> Standing:
     """Return the standing of a store whose log may have lost its end (docs/adr/0002, R5).
 
-    Any number of LOST voters may elect together, so they must not have lost a list of members: they
-    would take the voters of an older list for all voters.
+    Any number of LOST voters may elect together, so they must not have lost a member list: they
+    would mistake the votes of an older list's voters for a unanimous election.
 
     Args:
         last: term and index of the log's last entry.
-        lists: term and index of each list in the store, which has a list before its entry.
+        lists: term and index of each saved list. A node saves a list before it writes the entry.
     """
     return Standing.DAMAGED if any(entry > last for entry in lists) else Standing.LOST
 

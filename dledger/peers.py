@@ -31,8 +31,8 @@ from .rpc.wire import Wire
 # Messages whose payload is the sender's clock; see `clocks`.
 _MESSAGES_WITH_CLOCK = VoteReply, HeartbeatReply
 _FRAMES_WITH_CLOCK = Kind.VOTE_REPLY, Kind.HEARTBEAT_REPLY
-# The reason of each refusal, and whether the refused store is no member. Both nodes log the reason,
-# and the one that refuses may have the outdated list.
+# For each verdict: the reason, and whether the refused store is outside the group. Both nodes log
+# the reason, and either of them may have the outdated list, so the text must suit both.
 _REFUSALS = {
     Verdict.REPLACED: (
         "another machine has replaced {peer}, at {place}. If the group works without the refused"
@@ -128,7 +128,7 @@ class Peers:
         self.follow(self._members, self._everyone)
 
     def follow(self, members: MemberList, everyone: Members) -> None:
-        """Connect to everyone else, and disconnect the others.
+        """Connect to the nodes in `everyone`, and disconnect the nodes that are not in it.
 
         Args:
             members: the newest list.
@@ -213,7 +213,7 @@ class Peers:
         self._data[peer].start()
 
     def _renewed(self, hello: Hello) -> Hello:
-        """Return this node's present HELLO for the receiver and the channel of another."""
+        """Return an up-to-date HELLO with the same receiver and channel as `hello`."""
         own = replace(self._hello, receiver=hello.receiver, channel=hello.channel)
         return with_greeting(own, self._core.greeting)
 
@@ -306,13 +306,14 @@ class Peers:
             self._data[peer].send(codec.encode_message(message, payload), droppable=False)
 
     def take_frames(self, take: Callable[[NodeId, bytes], bool]) -> None:
-        """Let `take` see all frames of members first; it returns whether it has processed one."""
+        """Pass each incoming frame to `take` first, which returns whether it has handled it."""
         self._server.take = take
 
     def writer(self, peer: NodeId, channel: Channel) -> Callable[[bytes], object] | None:
-        """Return what writes frames to a member.
+        """Return a function that writes frames to a member.
 
-        Pushes belong to one connection, see `OutgoingLink.writer`; other frames use the next, too.
+        A data writer works only for the present connection (`OutgoingLink.writer`). A control
+        writer also works after a reconnect.
         """
         if channel is Channel.DATA:
             return self._data[peer].writer() if peer in self._data else None
@@ -345,14 +346,14 @@ class Peers:
                 if peer in links:
                     links[peer].may_be_at(host, told[0] if told else "")
         welcome = replace(self._hello, receiver=hello.sender, channel=hello.channel)
-        # A released node takes other words in a WELCOME for a sign of a new process.
+        # Older releases would mistake a changed greeting in a WELCOME for a restart of this node.
         return with_greeting(welcome, self._core.greeting) if greeting.can_bind else welcome
 
     def _check(self, hello: Hello, wire: Wire) -> Refusal | None:
         """Return why this connection is refused, or None.
 
         Raises:
-            StrangerError: another one: it has no certificate of the member.
+            StrangerError: the sender has no certificate for the member that it claims to be.
         """
         mine = self._hello
         if hello.group != mine.group:
@@ -425,7 +426,7 @@ class Peers:
         )
 
     def _holder(self, peer: NodeId, place: tuple[str, int]) -> Holder | None:
-        """Describe the store that has the connections of an id, whose address is `place`."""
+        """Describe the store that is connected as `peer`; `place` is the peer's listed address."""
         if peer not in self._greeted:
             return None
         link = self._control.get(peer)

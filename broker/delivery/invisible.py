@@ -129,10 +129,10 @@ class Unfinished(NamedTuple):
 
     Attributes:
         first: queue offset of the oldest one.
-        number: how many they are.
+        number: their count.
         following: queue offset after the popped messages, if the group's offset stays before them.
         failures: the failed deliveries of the oldest one, if later messages wait for it; else None.
-        passed: the further unfinished messages before `following`; they wait for their key's turn.
+        passed: the number of messages before `following` that wait for their key, without a lease.
     """
 
     first: int

@@ -33,7 +33,7 @@ _TRIES, _PAUSE_S = 20, 0.05
 # So long, and up to this many notes, writes that are not urgent wait for another write of the log.
 _LINGER_S, _MAX_LINGERING = 0.004, 32
 
-# `old_pos` knows the position of every so many notes.
+# For `old_pos`: the notes between two recorded log positions, and the maximum number of positions.
 _MARK_EVERY, _MAX_MARKS = 500, 4096
 
 _encoder: Final = msgspec.json.Encoder()
@@ -248,7 +248,7 @@ class PopNotes:
         self._retry = asyncio.get_running_loop().call_later(pause_s, again)
 
     def _next_writes(self) -> tuple[list[_Write], int]:
-        """Return the writes of the next append, and their weight."""
+        """Return the writes of the next append, and the number of their notes and rows."""
         size = notes = count = 0
         for write in self.waiting[:_MAX_NOTES]:
             if write.copies:

@@ -16,7 +16,7 @@ from .facts import MANY_FAILURES, STALL, STUCK, GroupFacts, MemberFacts, Now, Ob
 # A Java consumer has handled a queue lately if it did so this long before its last pull.
 _LATELY_MS: Final = 10_000
 _HANGS_OR_FAILS: Final = "the client does not report whether its ordered handler hangs or fails"
-# These causes concern the client that has the queue or its message.
+# A report of these causes names the clients that hold the queue or its message.
 _OF_HOLDERS: Final = frozenset(
     {Kind.BLOCKING_MESSAGE, Kind.RETRIED_MESSAGE, Kind.NOT_COMMITTING, Kind.NOT_FETCHING}
 )
@@ -39,9 +39,9 @@ class StalledGroup:
     """A consumer group, with its members' reports by queue.
 
     Attributes:
-        moves: it has made progress in some queue lately.
-        has_backlog: it works off old messages in some queue.
-        busy: the members that do that, or whose handlers all run within their own timeout.
+        moves: it has recently made progress in some queue.
+        has_backlog: it makes progress in a queue in which old messages wait.
+        busy: the members that read such a queue, or whose handlers all run within their timeout.
         silent: the members that have not responded.
         unknown: those without a report.
     """

@@ -47,12 +47,12 @@ class Track:
     A survey measures the queues. An inspection asks the members.
 
     Attributes:
-        queues: those with a lag, by their places.
-        judged: the same, without those that the group's wait limit excuses.
+        queues: the queues with a lag, by topic and queue id.
+        judged: `queues` without those whose messages are within the group's wait limit.
         report: the result of the last survey.
         surveyed, inspected: the suspicions of the last survey, and of the last inspection.
-        lacks_reports: a member may give the next inspection the report that the last one lacked.
-        restarts, outcomes: the only parts that outlast the members.
+        lacks_reports: a member sent no report to the last inspection, and may send one to the next.
+        restarts, outcomes: the only fields that are kept when all members have left.
     """
 
     queues: dict[tuple[str, int], QueueFacts] = field(default_factory=dict)

@@ -91,7 +91,7 @@ REQUEST_MODE_ID: Final = LOG_POSITION_ID + 1
 JAVA_TIMER_IDS: Final = (REQUEST_MODE_ID + 1, REQUEST_MODE_ID + 2)
 # Its offsets in `RECALL_TOPIC` include a time under this id: see `delivery/recalls.py`.
 POSTPONED_ID: Final = REQUEST_MODE_ID + 3
-# `POP_GROUP` has this offset in `POP_TOPIC` once a consumer group has been ordered by key.
+# A flag among the consumer offsets: it exists once any consumer group has been ordered by key.
 KEYS_USED: Final = (POP_GROUP, POP_TOPIC, REQUEST_MODE_ID + 4)
 _SYSTEM_GROUPS = (
     TOOLS_GROUP,

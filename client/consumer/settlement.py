@@ -47,8 +47,8 @@ class RetryRules(NamedTuple):
     """The arguments of a consumer that decide about failed messages.
 
     Attributes:
-        max_retries: deliveries after the first one.
-        retry_delay_s: before the first of them; it doubles with each failure.
+        max_retries: the maximum number of deliveries after the first one.
+        retry_delay_s: the delay before the first retry; it doubles with each failure.
     """
 
     group: str

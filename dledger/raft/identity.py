@@ -38,8 +38,9 @@ class Holder(NamedTuple):
 
     Attributes:
         is_heard: it has a connection to this member.
-        is_up: this member has a connection to it, and has dialled the newcomer's listed address.
-        has_moved: that connection has found it at another address.
+        is_up: this member's connection to it is up, and was opened for the listed address of the
+            second store that claims the id.
+        has_moved: that connection reached it at another address than the listed one.
     """
 
     greeting: Greeting
@@ -92,7 +93,8 @@ def counted_standing(s: RaftState, peer: NodeId, reported: Standing) -> Standing
 def check_own_store(s: RaftState) -> None:
     """Stop being a MEMBER if the list names another store, so that a leader may bind this one.
 
-    The leader of an older release admits a store before it binds it. A sole voter has no rival.
+    There are two exceptions. A leader of an older release admits a store without binding it first.
+    A sole voter has no other node that could admit it.
     """
     is_stale = s.standing is Standing.MEMBER and is_displaced(s, s.config.self_id)
     if is_stale and s.config.peers and (s.leader is None or _can_bind(s, s.leader)):
@@ -200,8 +202,8 @@ def _can_bind(s: RaftState, peer: NodeId) -> bool:
 def awaits_binding(s: RaftState, node: NodeId) -> bool:
     """Leader: return whether an entry must name this store before it becomes a MEMBER.
 
-    A group binds its first stores when all its members are up and know these rules. A bootstrap
-    gives up the members that are away.
+    A group binds its first stores when all its members are up and run a release that binds stores.
+    A bootstrap does not wait for the members that are down.
     """
     if not s.can_bind or is_named(s, node):
         return False
@@ -213,7 +215,7 @@ def awaits_binding(s: RaftState, node: NodeId) -> bool:
 
 
 def bind_electors(s: RaftState) -> None:
-    """New leader with an unbound store: bind it and those of its voters, before any message.
+    """New leader with an unbound store: bind it and its electors' stores, before any message.
 
     After a bootstrap, the list also records the stores that the group has given up.
     """
@@ -227,13 +229,13 @@ def bind_electors(s: RaftState) -> None:
 def bind_followers(s: RaftState) -> None:
     """Leader: bind the filled stores, and those of MEMBERs that the list has no store id for.
 
-    A filled store is no MEMBER yet (`check_own_store`), so the entry takes a vote away and adds
-    none. It adds one only when the entry is committed and the leader admits the store.
+    A filled store is not a MEMBER yet (`check_own_store`), so the entry only removes the old
+    store's vote. The new store's vote counts once the entry is committed and the leader admits it.
     """
     if s.transfer_target is not None:
         return
     if s.standing is not Standing.MEMBER and awaits_binding(s, s.config.self_id):
-        bind_electors(s)  # again: the disk was full
+        bind_electors(s)  # a retry: the disk was full
     elif s.commit >= s.first_to_commit:
         unbound = [i for i, p in s.progress.items() if p.is_admitted and i not in s.binding.stores]
         _bind(s, unbound + [i for i, p in s.progress.items() if p.is_filled(s.commit)])

@@ -47,7 +47,7 @@ class MemberStore:
     Attributes:
         store_id: random, created with the store or with its copy.
         originals: the ids that it had before it was copied.
-        marker: its owner advances it as the store changes.
+        marker: detects a copy that has overwritten the store; the LogServer advances it.
         lifted_version: member lists up to this term and index cannot fence it; see `fence.py`.
         replaces: it was restored in place of a group that the operator has given up.
         lost_lists: `identity.json` was lost, so some member lists may exist only in the log.
@@ -78,8 +78,8 @@ class MemberStore:
             self_id: id of the node.
             segment_bytes: size of a log file.
             sync_flush: entries count after their fsync; otherwise a loss of power may remove some.
-            alone: the configuration has no other node that could repair damage. It counts until
-                the log has a list of members.
+            alone: the configuration has no other node that could repair damage. Ignored once
+                the log defines the members.
             bootstrap: open the store even if no other node can repair its damage.
             host: the real machine unless given.
 
@@ -155,7 +155,7 @@ class MemberStore:
         self.replaces = disk.exists(folder / REPLACES)
 
     def fence(self, replacement: StoreAt) -> FencedError:
-        """Keep every later start from opening the store; return the reason to stop."""
+        """Write the fence file, so that no later start opens the store; return the error."""
         try:
             fence.fence(self._folder, self._host.disk, replacement)
         except (DiskFullError, StorageError) as e:
@@ -176,7 +176,7 @@ class MemberStore:
         self._identity.save(lists)
 
     def _drop_later_snapshots(self) -> None:
-        """Let the group continue where a damaged log ends: later snapshots have lost entries."""
+        """For a bootstrap: drop the snapshots that are newer than the end of a damaged log."""
         ledger, newest = self.ledger, self.snapshots.index
         if newest > ledger.end_index and not self.snapshots.go_back(
             ledger.end_index, ledger.begin.index
@@ -220,9 +220,9 @@ class MemberStore:
     def _save_standing(self) -> None:
         """Store the standing before the node acts on it.
 
-        The standing is written before the files change from which it was derived. A store without a
-        hard state of ours gets the file `life` first: a hard state without it would mean that
-        `life` was lost.
+        The standing is derived from other files, so it is saved before they change. If the store
+        has no hard state in the present format, the file `life` is written first: the next start
+        would take a hard state without `life` as a sign that `life` was lost.
         """
         state = self.hard_state
         if state.earlier_form or not state.present:
@@ -232,8 +232,8 @@ class MemberStore:
         self._save_last_run(running=True)
         self._save_identity()
         if self._damage_file.pos is not None:
-            # The standing includes the noted damage, and a leader can lift it. The position is kept
-            # as long as the damaged bytes are in the files.
+            # The saved standing now reflects the damage, so clear its text, or it would outlast an
+            # admission. Keep its position as long as the damaged bytes are in the files.
             self._damage_file.save(self._damage_file.pos if self.ledger.has_leftovers else None, "")
 
     def _save_identity(self) -> None:

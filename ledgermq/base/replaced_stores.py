@@ -16,9 +16,9 @@ _TEXT: Final = re.compile(r"([^:,]{1,64}):(-1|\d{1,19}):(-1|\d{1,19})")
 class StoreAt(NamedTuple):
     """A store id, with the term and index of a member list.
 
-    For a replaced store, that is the list that has replaced it. A node names its own store with its
-    newest list. Without a list, the store is *spared*: it belongs to a group of which this one is a
-    restored copy, and which may still run.
+    For a replaced store, that is the list that has replaced it. For a node's own store, it is the
+    node's newest list. A replaced store without a term is *spared*, and is never fenced: this group
+    was restored from that store's group, which may still run.
     """
 
     store: str

@@ -171,13 +171,13 @@ class GroupAudit:
 
     Attributes:
         topics: those that it subscribed, without its retry topics.
-        broadcasts: its members keep their offsets themselves, so it has no figures.
-        finished: messages before its highest offsets.
+        broadcasts: its members keep their offsets themselves, so the brokers have no statistics.
+        finished: the number of messages before its highest committed offsets.
         left: messages that it never finished: unread, unacknowledged, or waiting for a retry.
         delivered_again: messages by which the fault "deliver again" moved its committed offsets
             back; it also repeats those that it had handled and not committed.
         stall: the longest time in which it had a backlog and its offsets did not move.
-        backlog: times and numbers of unfinished messages.
+        backlog: samples, each a time and the number of unfinished messages.
         is_ordered: whether it consumes in order; None until a member has said so.
     """
 

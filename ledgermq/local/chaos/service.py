@@ -96,7 +96,7 @@ class Service:
         return empty_since_s is not None
 
     def run(self, command: CommandRecord, env: Mapping[str, str], limit_s: float) -> bool:
-        """Run the set-up or the check; unless its exit code is 0, add a violation: False."""
+        """Run the set-up or the check; return whether it succeeded. A failure is a violation."""
         with Child.in_shell(command, env) as child:
             code = self.wait(child.exit_code, limit_s)
         if code is not None:

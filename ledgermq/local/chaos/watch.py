@@ -43,12 +43,12 @@ class Progress:
     Attributes:
         highest: the highest committed offset, by topic and queue id. Faults move offsets back.
         floors: by topic, the store time of the newest message before the last jump of the offsets.
-            The consumer group may have skipped those, by a seek or at its start.
+            The consumer group may have skipped the messages up to then, by a seek or at its start.
         steady_ns: when the offsets last advanced without a jump.
         busy_ns: the last times at which they advanced, and a backlog remained.
         backlog: the number of unfinished messages in the last sample.
         pops: its members pop, so its offsets do not show their acknowledgements.
-        subscriptions: by topic, the last one that a member had.
+        subscriptions: by topic, the latest subscription of a member.
     """
 
     def __init__(self, group: str) -> None:

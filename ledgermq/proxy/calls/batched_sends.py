@@ -103,7 +103,7 @@ class _Writer(Struct):
 
     def add(self, topic: str, outs: list[Outgoing]) -> bool:
         """Add messages of one topic until one would have to wait; return whether none has to."""
-        upstream = self.caller.producer(0)  # a whole call is small
+        upstream = self.caller.producer(0)  # batched requests are small, so their size is ignored
         route = route_if_ready(self.caller, upstream, topic, {NORMAL})
         if route is None or topic in upstream.sender.strict_topics:
             return False

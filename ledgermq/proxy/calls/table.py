@@ -46,8 +46,8 @@ class Method(NamedTuple):
         start: handles a request, and has the responder end the call, now or later.
         needs: returns the permissions that a request needs; the service validates their names.
         is_long_poll: a shutdown does not wait for such a call.
-        start_batch: its batched path. It handles the first calls of a batch, as far as they are
-            usual, and returns their number. It may raise `Rejection` before it has handled one.
+        start_batch: its batched path. It handles calls until one needs the general path, and
+            returns their number. It may raise `Rejection` only before it has handled a call.
     """
 
     name: str

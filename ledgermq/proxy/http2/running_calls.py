@@ -166,7 +166,7 @@ class GrpcCall(Call):
 
 
 class GrpcBatch(Batch):
-    """A batch on streams of a connection. The memory of a call is counted until it leaves."""
+    """Calls of one connection. The batch counts a call's memory until `finish` or `start`."""
 
     __slots__ = ("_calls", "_streams", "deadline_ms", "headers", "remote", "requests")
 

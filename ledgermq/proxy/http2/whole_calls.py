@@ -18,9 +18,9 @@ class WholeCalls(Struct):
 
     Attributes:
         streams: by id; each has its `request`.
-        data_bytes: the payload of the DATA frames.
+        data_bytes: the total payload size of the DATA frames.
         end: the position after the last frame.
-        free_bytes: what is left of the header table's size.
+        free_bytes: the free space in the HPACK table after these frames.
     """
 
     streams: dict[int, Stream]

@@ -1,9 +1,9 @@
 # ruff: noqa: RUF012 (msgspec gives every instance an empty list or dict of its own)
 """Subscriptions to the names of a lite topic: request 77051 of ledgermq, and its reply.
 
-The leader has the subscriptions of a client in memory. Whoever pops for the client has a copy, from
-which it restores them at a new leader. A *stamp* says how the client has got a name: it is the
-version of its explicit add, `SYNCED` or `LOST`.
+The leader keeps a client's subscriptions in memory. mqproxy or the Python consumer keeps a copy,
+and restores them from it at a new leader. Each name has a *stamp*: the version at which the client
+added it, or `SYNCED` or `LOST`. In an exclusive group, the client with the highest stamp gets it.
 """
 
 from typing import Final, Literal
@@ -12,7 +12,7 @@ from ledgermq.remoting.headers.base import Int64
 
 from .base import Body
 
-# From a list of all the client's names; taken by another client of an exclusive group.
+# SYNCED: the name came in a full list of the client's names. LOST: another client has taken it.
 SYNCED, LOST = 0, -1
 # The error text for a client with too many names starts so.
 OVER_QUOTA: Final = "too many subscriptions"
