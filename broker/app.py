@@ -7,6 +7,7 @@ from datetime import datetime
 from functools import cache, partial
 from typing import TYPE_CHECKING, cast
 
+from ledgermq.base import budget
 from ledgermq.base.net.tls.contexts import client_tls, server_tls
 from ledgermq.dledger.errors import FencedError
 from ledgermq.dledger.host import Host
@@ -192,7 +193,7 @@ class BrokerApp:
             on_close=self._connection_closed,
             idle_close_ms=config.channel_expired_timeout_ms,
             limits=SharedLimits.of(
-                config.max_partial_request_bytes, config.max_unread_answer_bytes
+                config.max_partial_request_bytes, config.max_unread_answer_bytes, budget.current()
             ),
             tls=server_tls(config.tls),
             balancers=config.balancers,
@@ -369,6 +370,7 @@ class BrokerApp:
     def _on_ready(self, ready: bool) -> None:
         self.services.lead(ready)
         if ready:
+            budget.current().prefer_clients()
             self.gate.release()
         self.registrar.changed()
 

@@ -4,13 +4,12 @@ Names and labels: BrokerMetricsConstant and DefaultStoreMetricsConstant of Rocke
 RocketMQ does not have begins with `ledgermq_`.
 """
 
-import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TypeVar
 
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base import budget
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.health.metrics import add_consumer_groups
 from ledgermq.broker.health.watch import ConsumerWatch
@@ -65,7 +64,6 @@ class BrokerMetrics:
     store_info: Callable[[], Awaitable[StoreInfo]]
     node_state: Callable[[], Mapping[str, str]]
     consumer_watch: ConsumerWatch
-    iteration: IterationLimit = field(default_factory=IterationLimit)
 
     async def collect(self) -> Figures:
         """Read all figures. Only a leader, or a master, knows consumers' lags for certain."""
@@ -75,9 +73,9 @@ class BrokerMetrics:
         )
         await self._add_messages(figures)
         self._add_latencies(figures)
-        await asyncio.sleep(0)  # thousands of topics or clients take some time
+        await budget.pause()
         await self._add_clients(figures)
-        await asyncio.sleep(0)
+        await budget.pause()
         self._add_store(figures, await self.store_info())
         state = self.node_state()
         self._add_raft(figures, state)
@@ -115,7 +113,7 @@ class BrokerMetrics:
         for topic, count in stored.items():
             if topic.startswith(DLQ_PREFIX):
                 given_up[topic.removeprefix(DLQ_PREFIX)] = count
-            await self.iteration.pause()
+            await budget.pause()
         figures.counter(
             "rocketmq_send_to_dlq_messages_total",
             "Messages given up after their last delivery",
@@ -157,7 +155,7 @@ class BrokerMetrics:
         producers: Counter[_Program] = Counter()
         for members in self.clients.all_producers().values():
             producers.update((member.language, member.version) for member in members)
-            await self.iteration.pause()
+            await budget.pause()
         figures.gauge(
             "rocketmq_producer_connections",
             "Connected producers",
@@ -169,7 +167,7 @@ class BrokerMetrics:
                 (name, group.consume_type, (member.language, member.version))
                 for member in group.clients().values()
             )
-            await self.iteration.pause()
+            await budget.pause()
         figures.gauge(
             "rocketmq_consumer_connections",
             "Connected consumers",

@@ -13,9 +13,9 @@ from contextlib import aclosing, suppress
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from ledgermq.base import budget
 from ledgermq.base.checksum import crc32
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.net.addresses import is_loopback, join_address, split_address
 from ledgermq.base.net.tls.contexts import ClientTls
@@ -87,7 +87,6 @@ class Registrar:
         self._metadata = engine.metadata
         self.on_master: Callable[[str, str], None] = lambda _clients, _slaves: None
         self._client = RemotingClient(on_close=self._connection_lost, sign=sign, tls=tls)
-        self._limit = IterationLimit()
         self._changed: dict[str, asyncio.Event] = {}
         self._due: dict[str, DueTopics] = {}
         # For `announce`: set when the next registration at a name server has ended.
@@ -210,6 +209,9 @@ class Registrar:
             deadline_s = began_s + self._config.register_name_server_period_ms / 1000
             if is_idle := not due.is_in_pass:
                 await wait_up_to(deadline_s - now_s(), event.wait())
+            else:
+                # The first part has named a new leader, and the routes have most of its topics.
+                await budget.current().give_way(event.is_set)
             if now_s() >= deadline_s or (is_idle and not event.is_set()):
                 began_s = now_s()
                 due.add_all()
@@ -296,10 +298,10 @@ class Registrar:
         topics.pop(INTERNAL_TOPIC, None)
         for name, config in topics.items():
             topics[name] = _masked(config, mask)
-            await self._limit.pause()
+            await budget.pause()
         wrapper = TopicConfigSerializeWrapper(topic_config_table=topics, data_version=version)
         registration = RegisterBrokerBody(topic_config_serialize_wrapper=wrapper)
-        return await self._limit.join(registration.encode_parts())
+        return await budget.join(registration.encode_parts())
 
     async def _request(
         self, broker_id: int, due: DueTopics, *, takes_parts: bool

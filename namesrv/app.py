@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.config.paths import path_of
 from ledgermq.base.net.addresses import join_address
@@ -62,7 +63,7 @@ class NamesrvApp:
             on_close=self.server.connection_closed,
             idle_close_ms=(config.server_channel_max_idle_time_seconds or _NEVER_S) * 1000,
             limits=SharedLimits.of(
-                config.max_partial_request_bytes, config.max_unread_answer_bytes
+                config.max_partial_request_bytes, config.max_unread_answer_bytes, budget.current()
             ),
             tls=server_tls(config.tls),
         )

@@ -5,11 +5,12 @@ a minute. Encoding it for each request limited the name server's throughput: see
 docs/internals/performance.md.
 """
 
+import asyncio
 from collections.abc import Awaitable
 from enum import Flag, auto
 from functools import partial
 
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base import budget
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.remoting.bodies.route import TopicRouteData
 from ledgermq.remoting.names import LEADER_ID, PERM_WRITE
@@ -50,7 +51,8 @@ class EncodedRoutes:
         # In the order of their first request; the first are evicted first.
         self._bodies: dict[_Key, bytes] = {}
         self._bytes = 0
-        self._limit = IterationLimit()
+        # Held while a long route is encoded: an iteration has time for one part of one route.
+        self._encoding = asyncio.Lock()
         # Long routes that are being encoded: all who ask at the same time get the same bytes.
         self._runs: dict[_Key, SingleFlight[bytes | None]] = {}
 
@@ -103,7 +105,8 @@ class EncodedRoutes:
         body, changes = self._cached(key), self._table.changes
         route = None if body else self._route(key)
         if route is not None:
-            body = await self._limit.join(route.encode_parts(standard=key[2]))
+            async with self._encoding:
+                body = await budget.join(route.encode_parts(standard=key[2]))
             if changes == self._table.changes:
                 self._store(key, body)
         return body

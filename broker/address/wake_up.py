@@ -11,8 +11,8 @@ from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
-from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.base.tasks import Tasks
 from ledgermq.broker.requests.context import RequestContext
@@ -58,7 +58,6 @@ class WakeUp:
         self._held = SingleFlight(self._held_pulls)
         self._reports = asyncio.Semaphore(_MAX_REPORTS)
         self._watching = Tasks()
-        self._limit = IterationLimit()
         # A new watch does not interrupt these: their consumers may be without queues.
         self._waking: dict[tuple[str, str], asyncio.Task[None]] = {}
 
@@ -84,14 +83,14 @@ class WakeUp:
             await asyncio.sleep(pause_s)
             for group, _ in self._clients.known_groups():
                 await self._notify(group)
-                await self._limit.pause()
+                await budget.pause()
 
     async def _watch_all(self) -> None:
         for name, group in self._clients.known_groups():
             for client_id, member in group.members.items():
                 if may_wake(group, member) and self._broker.manager.may_notify(name):
                     self._spawn(self._watch_consumer(name, client_id))
-            await self._limit.pause()
+            await budget.pause()
 
     async def _watch_consumer(self, group: str, client_id: str) -> None:
         key, name = (group, client_id), self._broker.config.broker_name

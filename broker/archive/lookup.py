@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
+from ledgermq.base import budget
 from ledgermq.broker.log.history import ArchiveReadError, ArchiveSlowError
 from ledgermq.broker.queues.tags_codes import TagsCodes
 from ledgermq.broker.state.archive_state import ArchiveState
@@ -160,7 +161,7 @@ class Lookup:
         messages = RunMessages(run, data)
         for block in run.blocks:
             messages.add(block, self._codes)
-            await asyncio.sleep(0)  # let requests run
+            await budget.pause()
         return messages
 
     async def locate(self, pos: int) -> tuple[Block, int] | None:

@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import structs
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.archive.restore_points import time_text
@@ -131,7 +132,7 @@ class DelayedMessages(LeaderService):
                 count += len(waiting)
                 last_ms = max([last_ms, *(self._rules.due_ms(s) for s in waiting)])
                 offset = found[-1].offset + 1
-                await asyncio.sleep(0)
+                await budget.pause()
         if not last_ms:
             return self.state  # some are moving to another queue, or will be dropped
         due = f"{self.state}, the last due at {time_text(last_ms)}"

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import nullcontext
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.interfaces import AppendResult, OnDone, OutgoingRecord
 from ledgermq.broker.key_index.index_view import Feed
@@ -238,4 +239,4 @@ class InternalQueues:
                 if peek.prepared_transaction_offset:
                     yield peek
             pos = following
-            await asyncio.sleep(0)  # let requests run
+            await budget.pause()

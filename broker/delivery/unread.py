@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.broker.interfaces import OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.pending_appends import awaited
@@ -37,8 +38,6 @@ _LONGEST_S: Final = 30.0
 _MAX_RETRY_QUEUES: Final = 1024
 # Maximum number of messages in one append.
 _MAX_MOVED: Final = 128
-# Yield to other tasks after this many queues: checking a fully consumed queue never suspends.
-_QUEUES_AT_ONCE: Final = 128
 
 
 class UnreadMessages:
@@ -68,9 +67,8 @@ class UnreadMessages:
             return True
         now_s = asyncio.get_running_loop().time
         end_s = now_s() + _LONGEST_S
-        for count, (topic, queue) in enumerate(list(self._kept()), 1):
-            if not count % _QUEUES_AT_ONCE:
-                await asyncio.sleep(0)
+        for topic, queue in list(self._kept()):
+            await budget.pause()
             while await self._move_next(topic, queue, pos):
                 if now_s() >= end_s:
                     return False

@@ -25,6 +25,11 @@ class Exports(BrokerService):
     def __init__(self, folder: Path, metadata: Metadata) -> None:
         self._files = metadata_files(folder, metadata, OsDisk(), None)
         self._task: asyncio.Task[None] | None = None
+        self._is_new_leader = False
+
+    @override
+    def lead(self, ready: bool) -> None:
+        self._is_new_leader = ready
 
     @override
     async def joined(self) -> None:
@@ -33,7 +38,10 @@ class Exports(BrokerService):
     async def _run(self) -> None:
         while True:
             size = sum(file.size for file in self._files)
+            self._is_new_leader = False
             await asyncio.sleep(max(_INTERVAL_S, size / _BYTES_PER_S))
+            if self._is_new_leader:
+                await asyncio.sleep(_INTERVAL_S)  # it serves the returning clients first
             await self.write()
 
     async def write(self) -> None:

@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.log.keeper_base import KeeperBase
 from ledgermq.broker.queues.consume_queue import Unit
@@ -140,9 +141,9 @@ class Keeper(KeeperBase):
         progress = replace(self._progress)
         slices = self._metadata.dump_slices()
         with self._queues.frozen() as rows:
-            queues = await _joined(encode_queues(progress, rows))
+            queues = await budget.join(encode_queues(progress, rows))
         await self._queues.sync()
-        head = encode_head(await _joined(slices))
+        head = encode_head(await budget.join(slices))
         return Snapshot(progress.index, progress.term, head + queues, complete=True)
 
     async def save(self) -> None:
@@ -219,14 +220,3 @@ class Keeper(KeeperBase):
             log.warning("no room for a snapshot: the next start rebuilds all queues")
             self._mark.save(reliable=False)
             await self._drop(set(self.deleted))
-
-
-async def _joined(parts: Iterable[bytes]) -> bytes:
-    """Join the parts of `encode_array`; other tasks run after each value that it has encoded."""
-    made: list[bytes] = []
-    for part in parts:
-        if part:
-            made.append(part)
-        else:
-            await asyncio.sleep(0)
-    return b"".join(made)

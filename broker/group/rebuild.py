@@ -1,7 +1,6 @@
 """Completes the queues after a start: keeps their files if they match, else rebuilds them."""
 
-import asyncio
-
+from ledgermq.base import budget
 from ledgermq.base.errors import StorageError
 from ledgermq.broker.queues.queue_builder import QueueBuilder
 from ledgermq.broker.queues.queue_snapshot import QueueSnapshot
@@ -81,7 +80,7 @@ class Rebuild:
         while self._built < last:
             data, _ = await self._log.read_entries(self._built + 1, last, _CHUNK_BYTES)
             self._take(data)
-            await asyncio.sleep(0)
+            await budget.pause()
         if commit < self.base:
             return False
         await self._check_base()

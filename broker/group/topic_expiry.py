@@ -5,17 +5,16 @@ Messages that a consumer has popped and not acknowledged, and those that `keep.u
 not expire; neither do later messages of their queue.
 """
 
-import asyncio
 import logging
 from collections.abc import Mapping
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.log.engine import NeededOffsets
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.log.retention_rules import AgeClock
 from ledgermq.broker.queues.queue_batches import QueueKey
-from ledgermq.broker.state.parts.base import SLICE, slices
 from ledgermq.dledger.store import entry
 from ledgermq.remoting.bodies.registration import RESERVE_TIME
 from ledgermq.remoting.message.record import peek_record
@@ -72,10 +71,10 @@ class TopicExpirer:
 
     async def _find_ignored(self) -> list[str]:
         names: list[str] = []
-        for topics in slices(list(self._metadata.topics.values())):
-            names += [t.topic_name for t in topics if self._metadata.expiry.ignores(t)]
-            if len(topics) == SLICE:
-                await asyncio.sleep(0)
+        for topic in list(self._metadata.topics.values()):
+            if self._metadata.expiry.ignores(topic):
+                names.append(topic.topic_name)
+            await budget.pause()
         if names:
             log.warning(
                 "%d topics have a %s from a Java broker or an older release, which has no effect:"
@@ -123,7 +122,7 @@ class TopicExpirer:
         """Return the new first offset of each queue with expired messages before `pos`."""
         raised: dict[int, int] = {}
         for queue_id, queue in self._node.dispatcher.queues.of_topic(topic):
-            await asyncio.sleep(0)
+            await budget.pause()
             offset = await queue.first_offset_from(pos)
             offset = min(offset, needed.get((topic, queue_id), offset))
             if offset > queue.min_offset:

@@ -218,7 +218,7 @@ class Follower:
                 if self._writer is None and incoming.is_compared:
                     self._writer = writer
                     self.stored()
-            # Let the log write, and others run.
+            # The log writes at the end of this loop iteration.
             await asyncio.sleep(0)
             if self._slave.end_pos < end:
                 raise ReplicationError("the disk of this slave is full, or this slave stops")

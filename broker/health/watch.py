@@ -164,10 +164,9 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._surveys += 1
         stride = min(1 + len(groups) // _QUIET_GROUPS, _MAX_STRIDE)
         for number, group in enumerate(groups, self._surveys):
+            await budget.current().give_way()
             track = deleted.pop(group, None)
-            if number % stride and track and track.is_quiet:
-                await budget.pause()
-            else:
+            if not (number % stride and track and track.is_quiet):
                 await self._visit(group)
         for group in deleted:
             tracks.pop(group, None)
@@ -175,7 +174,6 @@ class ConsumerWatch(LeaderTask, BrokerService):
 
     async def _visit(self, group: str) -> None:
         """Measure a group's queues, and replace its report."""
-        await budget.pause()
         ids, now, tracks = self._clients.consumer_ids(group), self.now(), self._tracks
         rejection = self._obstacles.rejection(group, now)
         readings = list(self.backlogs.readings(group))

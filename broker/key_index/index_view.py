@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple, Protocol
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.tasks import cancel_all, wait_up_to
@@ -86,7 +87,7 @@ class Feed(Protocol):
         parts: list[RecordKeys] = []
         for first in range(0, len(places), _SLICE_RECORDS):
             parts.append(read_keys(data, places[first : first + _SLICE_RECORDS]))
-            await asyncio.sleep(0)
+            await budget.pause()
         found = RecordKeys(
             b"".join([part.keys for part in parts]), [bad for part in parts for bad in part[1]]
         )
@@ -266,6 +267,7 @@ class IndexView:
         await self._flush_in_time()
         if self.position < self._target:
             if self._put_recent():
+                # This runs beside all sends, so it takes one slice, and not the budget's share.
                 await asyncio.sleep(0)
             else:
                 await self._put_older()

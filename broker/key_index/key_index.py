@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from ledgermq.base import budget
 from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk, ensure_folder
 from ledgermq.dledger.errors import DamagedError, DiskFullError
@@ -241,7 +242,7 @@ class KeyIndex:
             if self._builder is None:
                 self._builder = await self._begin_file(self._first_ms())
             elif self._builder.room:
-                await asyncio.sleep(0)
+                await budget.pause()
             else:
                 await self._seal(self._builder)
             self._link()

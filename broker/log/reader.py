@@ -1,6 +1,5 @@
 """Reads committed messages by queue offset, by physical offset, or by time."""
 
-import asyncio
 import os
 import struct
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -8,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError, StorageError
 from ledgermq.broker.queues.consume_queue import ConsumeQueue, Unit
 from ledgermq.broker.queues.pulls import (
@@ -441,7 +441,7 @@ class MessageReader:
         return stored_ms
 
     async def _local_store_time(self, topic: str, queue_id: int, queue_offset: int) -> int | None:
-        await asyncio.sleep(0)  # A caller may ask for thousands: let other requests run in between.
+        await budget.pause()
         queue = self.queue(topic, queue_id)
         units = await self._units(queue, queue_offset, 1)
         if not units:

@@ -1,6 +1,5 @@
 """The consume queues of all topics below one folder."""
 
-import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Executor
@@ -9,6 +8,7 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from ledgermq.base import budget
 from ledgermq.base.errors import StorageError
 from ledgermq.dledger.disk import Disk
 from ledgermq.dledger.errors import DiskFullError
@@ -18,7 +18,6 @@ from .queue_files import QueueFiles, sync_paths
 
 # Queues processed before the event loop gets a turn.
 _SLICE = 50
-_FLUSH_SLICE = 5
 # Queues that one `flush_some` writes, unless more than `_MAX_WAITING_BYTES` are waiting.
 _SOME_QUEUES = 10
 _MAX_WAITING_BYTES = 16 << 20
@@ -215,8 +214,7 @@ class ConsumeQueues:
             if count >= _SOME_QUEUES and self._waiting_bytes <= _MAX_WAITING_BYTES:
                 return
             self.flush(1)
-            if count % _FLUSH_SLICE == 0:
-                await asyncio.sleep(0)
+            await budget.pause()
 
     async def flush_all(self) -> None:
         """Write all queues, in slices, so that the event loop can run other tasks.
@@ -224,9 +222,9 @@ class ConsumeQueues:
         Raises:
             DiskFullError: see `flush`.
         """
-        for _ in range(len(self.dirty) // _FLUSH_SLICE):
-            self.flush(_FLUSH_SLICE)
-            await asyncio.sleep(0)
+        for _ in range(len(self.dirty)):
+            self.flush(1)
+            await budget.pause()
         self.flush(len(self.dirty))
 
     async def clear_stale_units(self) -> None:
@@ -288,7 +286,7 @@ class ConsumeQueues:
         Raises:
             StorageError: one of these units is wrong or missing.
         """
-        for count, (topic, queue_id, queue) in enumerate(self._each()):
+        for topic, queue_id, queue in self._each():
             low = await queue.first_offset_from(begin_pos)
             for offset in (low - 1, low):
                 for unit in await queue.read_later(offset, 1):
@@ -296,8 +294,7 @@ class ConsumeQueues:
                         raise StorageError(f"{queue.folder}: unit {offset} is wrong")
             if not queue.dropped:
                 queue.raise_begin(low)
-            if count % _SLICE == 0:
-                await asyncio.sleep(0)
+            await budget.pause()
 
     async def remove_below(self) -> None:
         """Remove the files whose units are all below the begin of their queue."""
@@ -307,9 +304,8 @@ class ConsumeQueues:
     async def files_below(self) -> list[tuple[ConsumeQueue, Path]]:
         """Return the files that `remove_below` removes, each with its queue."""
         found: list[tuple[ConsumeQueue, Path]] = []
-        for count, (_, _, queue) in enumerate(self._each(), 1):
-            if count % (20 * _SLICE) == 0:
-                await asyncio.sleep(0)
+        for _, _, queue in self._each():
+            await budget.pause()
             if queue.min_offset * UNIT_BYTES >= self.segment_bytes and not queue.dropped:
                 paths = await self._files.in_thread(queue.files_below)
                 found += [(queue, path) for path in paths]

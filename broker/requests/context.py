@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
-from ledgermq.base.iteration_limit import sweep
+from ledgermq.base.budget import sweep
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.delivery.invisible import GroupQueue

@@ -5,13 +5,13 @@ import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 
+from ledgermq.base import budget
 from ledgermq.base.override import override
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.key_index.index_view import IndexView
 from ledgermq.broker.log.keeper_base import KeeperBase
 from ledgermq.broker.queues.consume_queue import UNIT_BYTES, Unit
-from ledgermq.broker.queues.queue_table import ConsumeQueues, QueueRow
-from ledgermq.broker.state.parts.base import SLICE, slices
+from ledgermq.broker.queues.queue_table import ConsumeQueues
 from ledgermq.dledger.errors import DiskFullError
 
 from .appends import StandaloneAppends
@@ -121,12 +121,8 @@ class StandaloneKeeper(KeeperBase):
         # Records that arrive during this save are not covered by it.
         await self._queues.flush_all()
         pos, units, store_ms = dispatcher.applied, dispatcher.units, dispatcher.last_store_ms
-        rows: list[QueueRow] = []
         with self._queues.frozen() as frozen:
-            for some in slices(frozen):
-                rows += some
-                if len(some) == SLICE:
-                    await asyncio.sleep(0)
+            rows = await budget.gather(frozen)
         self._queues.flush(len(self._queues.dirty))
         await self._sync(units)
         await self._appends.durable(pos)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base import budget
 from ledgermq.base.single_flight import SingleFlight
 from ledgermq.dledger.disk import Disk, ensure_folder, replace_file
 from ledgermq.dledger.store.segments import translated_error
@@ -57,7 +57,6 @@ class TableFile:
         # The file is unreadable and must not replace the backup.
         self._is_broken = False
         self._saves = SingleFlight(self._save)
-        self._limit = IterationLimit()
 
     @property
     def backup(self) -> Path:
@@ -88,7 +87,7 @@ class TableFile:
         if version == self.saved:
             return
         # Not in the thread, which would hold the GIL.
-        data = await self._limit.join(config_json.pretty_parts(self._table(), self.more))
+        data = await budget.join(config_json.pretty_parts(self._table(), self.more))
         await asyncio.get_running_loop().run_in_executor(self._threads, self._write, data)
         self.saved, self.size = version, len(data)
 

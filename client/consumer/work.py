@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base.budget import Budget
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import current_task_cancelled
 from ledgermq.client.arguments import result_of
@@ -61,7 +61,8 @@ class Work:
         self._expired: dict[int, TimeoutError] = {}
         self._acknowledger = self._acknowledge_by_hand
         # Handlers need not await anything. Heartbeats and the request to stop must come through.
-        self._limit = IterationLimit()
+        # Not the loop's budget: the handlers' time must not defer the responses to pulls.
+        self._limit = Budget()
 
     def stats(self) -> ConsumerStats:
         """Return a copy of the counters."""

@@ -1,24 +1,174 @@
-"""The time that long jobs may take in one iteration of the event loop."""
+"""The time of one iteration of the event loop, which requests and long jobs share.
+
+Each event loop has one `Budget`. A long job calls `await budget.pause()` after each item, so it
+needs no size for its slices.
+"""
 
 import asyncio
-import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum, auto
+from typing import TypeVar
 
-from .iteration_limit import IterationLimit
+from .clock import mono_ms
+
+T = TypeVar("T")
+
+_ITERATION_MS = 4
+# The share of it that long jobs may use.
+_JOB_SHARE = 0.5
+# A backlog that lasts this long gets more time in each iteration, up to `_CATCH_UP_MS`.
+_BEHIND_MS = 1000
+_CATCH_UP_MS = 16
+# After `prefer_clients`, jobs give way for at most so long, until no request has waited lately.
+_PREFERRED_MS = 3000
+_LATELY_MS = 100
+_POLL_S = 0.025
+# The attribute of an event loop that has its budget; a table by loop would keep closed loops alive.
+ATTRIBUTE = "ledgermq_budget"
 
 
-class _Current(threading.local):
-    """The budget of this thread's event loop."""
+class Lane(IntEnum):
+    """A queue of deferred work. The lanes take turns, so a long one does not delay the others."""
 
-    loop: asyncio.AbstractEventLoop | None = None
-    budget: IterationLimit
+    # Sends: a new leader may have the requests of thousands of consumers to serve.
+    SENDS = auto()
+    # The only request of a client, which probably waits for the response.
+    SINGLE = auto()
+    BACKLOG = auto()
 
 
-_current = _Current()
+class Budget:
+    """Limits the time spent on a backlog in one iteration of the event loop.
+
+    Deferred work gets as much time in each iteration as new work. A saturated server also has
+    work without a limit, so a lasting backlog gets as much time as all other work together.
+    """
+
+    def __init__(self) -> None:
+        self._begin_ms: int | None = None
+        # Start of the last timed iteration. Timing costs a callback at the iteration's end, so it
+        # then pauses for a quarter of the limit; a long iteration may last that much longer.
+        self._timed_ms = 0
+        self._deferred = {lane: deque[Callable[[], None]]() for lane in Lane}
+        self._is_planned = False
+        # While deferred work is left over: when it began to run, and when it last paused.
+        self._backlog_ms: tuple[int, int] | None = None
+        # When deferred work last ran, and until when jobs give way to it.
+        self._deferred_ms = self._preferred_until_ms = 0
+        # The number of jobs in `pause`, and whether one has used up the time of this iteration.
+        self._paused = 0
+        self._is_spent = False
+
+    def is_over(self, share: float = 1) -> bool:
+        """Whether a share of this iteration's time is used up, so that others must run first."""
+        now_ms = mono_ms()
+        if self._begin_ms is None:
+            if now_ms - self._timed_ms < _ITERATION_MS // 4:
+                return False
+            self._begin_ms = now_ms
+            asyncio.get_running_loop().call_soon(self._end)
+        return now_ms - self._begin_ms >= _ITERATION_MS * share
+
+    def _end(self) -> None:
+        if self._begin_ms is not None:
+            self._timed_ms = self._begin_ms
+        self._begin_ms, self._is_spent = None, False
+
+    async def pause(self) -> None:
+        """For a long job: let other tasks run if the jobs' share of this iteration is used up.
+
+        Paused jobs resume in the order of their pauses, and the first one would get all the time.
+        So the job that has used it up skips one iteration for each of the others.
+        """
+        if not self.is_over(_JOB_SHARE):
+            return
+        skipped = 0 if self._is_spent else self._paused
+        self._is_spent = True
+        self._paused += 1
+        try:
+            await asyncio.sleep(0)
+            while skipped and self._paused > 1:
+                skipped -= 1
+                await asyncio.sleep(0)
+        finally:
+            self._paused -= 1
+
+    def prefer_clients(self) -> None:
+        """Let jobs `give_way` for some seconds, because many clients are about to arrive."""
+        self._preferred_until_ms = mono_ms() + _PREFERRED_MS
+
+    async def give_way(self, is_urgent: Callable[[], bool] = bool) -> None:
+        """For a job that can wait: `pause`, and after `prefer_clients` wait while requests do."""
+        await self.pause()
+        while mono_ms() < min(self._preferred_until_ms, self._deferred_ms + _LATELY_MS):
+            if is_urgent():
+                return
+            await asyncio.sleep(_POLL_S)
+
+    def put_off(self, work: Callable[[], None], lane: Lane = Lane.BACKLOG) -> None:
+        """Run `work`, which should be short, in a later loop iteration."""
+        self._deferred[lane].append(work)
+        self._plan()
+
+    def _plan(self) -> None:
+        if not self._is_planned and any(self._deferred.values()):
+            self._is_planned = True
+            asyncio.get_running_loop().call_soon(self._run)
+
+    def _run(self) -> None:
+        self._is_planned = False
+        self._begin_ms = None
+        self._deferred_ms = end_ms = now_ms = mono_ms()
+        since_ms, paused_ms = self._backlog_ms or (now_ms, now_ms)
+        if now_ms - since_ms >= _BEHIND_MS:
+            end_ms += min(now_ms - paused_ms, _CATCH_UP_MS)
+        while lanes := [lane for lane in self._deferred.values() if lane]:
+            for lane in lanes:
+                lane.popleft()()
+            if self.is_over() and mono_ms() >= end_ms:
+                break
+        self._backlog_ms = (since_ms, mono_ms()) if any(self._deferred.values()) else None
+        self._begin_ms = None
+        self._plan()
+
+
+def current() -> Budget:
+    """Return the budget of the running event loop."""
+    loop = asyncio.get_running_loop()
+    found: Budget | None = getattr(loop, ATTRIBUTE, None)
+    if found is None:
+        setattr(loop, ATTRIBUTE, found := Budget())
+    return found
 
 
 async def pause() -> None:
-    """For a long job: let other tasks run if its share of this iteration's time is used up."""
-    loop = asyncio.get_running_loop()
-    if _current.loop is not loop:
-        _current.loop, _current.budget = loop, IterationLimit()
-    await _current.budget.pause()
+    """Call `Budget.pause` of the running event loop."""
+    await current().pause()
+
+
+async def gather(items: Iterable[T]) -> list[T]:
+    """List items that take time to make, with a `pause` after each."""
+    made, budget = [], current()
+    for item in items:
+        made.append(item)
+        await budget.pause()
+    return made
+
+
+async def join(parts: Iterable[bytes]) -> bytes:
+    """`gather` parts, and join them."""
+    return b"".join(await gather(parts))
+
+
+def sweep(items: Sequence[T], visit: Callable[[T], None], at: int = 0) -> None:
+    """A long job without a task: visit some items now, and the others in later iterations."""
+    try:
+        while at < len(items):
+            at += 1
+            visit(items[at - 1])
+            if at < len(items) and current().is_over(_JOB_SHARE):
+                break
+    finally:
+        if at < len(items):
+            asyncio.get_running_loop().call_soon(sweep, items, visit, at)

@@ -14,8 +14,8 @@ from itertools import accumulate, islice
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError, short_name
-from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.base.latency import Histogram
 from ledgermq.base.net.listening import Listener, listen, stop_listening
 from ledgermq.base.single_flight import SingleFlight
@@ -92,7 +92,6 @@ class MetricsServer:
 
     def __init__(self, collect: Collect) -> None:
         self._collect = collect
-        self._limit = IterationLimit()
         # Concurrent scrapes share one rendered text.
         self._texts = SingleFlight(self._make_text)
         self._servers: list[Listener] = []
@@ -167,7 +166,7 @@ class MetricsServer:
         parts, lines = [await asyncio.to_thread(_about_process)], _lines(figures)
         while part := b"".join(islice(lines, _LINES)):
             parts.append(part)
-            await self._limit.pause()
+            await budget.pause()
         return parts
 
 

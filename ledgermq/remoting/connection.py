@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Protocol, cast
 
+from ledgermq.base import budget
+from ledgermq.base.budget import Lane
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import ConnectError, ConnectionLostError, FrameError
-from ledgermq.base.iteration_limit import Lane
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net import keepalive
 from ledgermq.base.net.tls.errors import why_lost
@@ -169,7 +170,7 @@ class Connection(asyncio.Protocol):
             return
         if self._deferred:
             self._deferred += frames
-        elif frames and self.limits.iteration.is_over():
+        elif frames and self.limits.budget.is_over():
             self._defer(frames)
         else:
             self._serve_frames(frames, limit=len(frames))
@@ -180,7 +181,7 @@ class Connection(asyncio.Protocol):
             self._transport.pause_reading()
         lane = Lane.SINGLE if len(frames) == 1 else Lane.BACKLOG
         is_send = frame.start_of(frames[0]) in _SENDS
-        self.limits.iteration.put_off(self._serve_deferred, Lane.SENDS if is_send else lane)
+        self.limits.budget.put_off(self._serve_deferred, Lane.SENDS if is_send else lane)
 
     def _serve_frames(self, frames: list[bytes], limit: int) -> None:
         """Serve frames in order; defer the rest after `limit` or at the iteration's time limit.
@@ -198,7 +199,7 @@ class Connection(asyncio.Protocol):
                     at += 1
                     limit += command.flag & RESPONSE_FLAG
                 limit -= 1
-                if at < len(frames) and (limit <= 0 or self.limits.iteration.is_over()):
+                if at < len(frames) and (limit <= 0 or self.limits.budget.is_over()):
                     self._defer(frames[at:])
                     break
         except FrameError as e:
@@ -303,7 +304,7 @@ class Connection(asyncio.Protocol):
         data = _receive(self._unread) if self._unread else b""
         if data:
             self.data_received(data)
-            self.limits.iteration.put_off(self._finish_input)
+            self.limits.budget.put_off(self._finish_input)
             return
         if self._unread:
             self._unread.close()
@@ -413,7 +414,8 @@ class Connection(asyncio.Protocol):
 
     async def answer_parts(self, parts: Iterable[bytes]) -> RemotingCommand:
         """Return the reply with the joined parts of a body; others are served between them."""
-        return response(ResponseCode.SUCCESS, body=await self.limits.iteration.join(parts))
+        async with self.limits.building:
+            return response(ResponseCode.SUCCESS, body=await budget.join(parts))
 
     async def request(
         self, command: RemotingCommand, timeout_ms: int, on_late: OnLate | None = None
@@ -581,8 +583,8 @@ class Connection(asyncio.Protocol):
         """Serve the waiting requests as far as possible; then resume reading."""
         while self._waiting and self._writable.is_set() and not self._is_congested:
             self._run(*self._waiting.popleft())
-            if self.limits.iteration.is_over():
-                self.limits.iteration.put_off(self._serve_waiting)
+            if self.limits.budget.is_over():
+                self.limits.budget.put_off(self._serve_waiting)
                 return
         self._continue()
 

@@ -5,8 +5,8 @@ import socket
 import weakref
 from collections.abc import Callable, Sequence
 
+from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.net.acceptor import Acceptor
 from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening
 from ledgermq.base.net.open_files import ConnectionLimit

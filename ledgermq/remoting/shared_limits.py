@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, Self
 
+from ledgermq.base.budget import Budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.heap import return_free_memory
-from ledgermq.base.iteration_limit import IterationLimit
 
 # Requests and answers up to this size never wait for memory.
 SMALL_BYTES: Final = 64 << 10
@@ -228,16 +228,27 @@ class SharedLimits(NamedTuple):
     Attributes:
         requests: for partially received requests.
         answers: for answers that clients have not read yet.
-        iteration: for the time of one loop iteration.
+        budget: for the time of one loop iteration.
+        building: held while a long response is built, so that only one is in memory in parts.
     """
 
     requests: MemoryLimit
     answers: MemoryLimit
-    iteration: IterationLimit
+    budget: Budget
+    building: asyncio.Lock
 
     @classmethod
-    def of(cls, request_bytes: int = sys.maxsize, answer_bytes: int = sys.maxsize) -> Self:
-        """Create the limits from their sizes; unlimited by default."""
+    def of(
+        cls,
+        request_bytes: int = sys.maxsize,
+        answer_bytes: int = sys.maxsize,
+        budget: Budget | None = None,
+    ) -> Self:
+        """Create the limits from their sizes; unlimited by default.
+
+        A server passes the budget of its loop. An outgoing connection gets one of its own, so that
+        its responses do not wait behind the requests of clients.
+        """
         return cls(
             MemoryLimit(
                 request_bytes,
@@ -249,5 +260,6 @@ class SharedLimits(NamedTuple):
                 lambda c: c.backlog_bytes,
                 "does not read its answers, and others need the memory (maxUnreadAnswerBytes)",
             ),
-            IterationLimit(),
+            budget or Budget(),
+            asyncio.Lock(),
         )

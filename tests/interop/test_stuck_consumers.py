@@ -282,7 +282,8 @@ def test_go_cpp_and_grpc_consumers(tmp_path: Path) -> None:
         for client, group, options, _ in members:
             admin.create_group(group)
             admin.reset(group, "Orders", "earliest")
-            stack.enter_context(client.running(f"consume,group={group},topic=Orders,{options}"))
+            step = f"consume,group={group},topic=Orders,count=0,{options}"
+            stack.enter_context(client.running(step))
         session = grpc(stack, cluster, "python")
         session.begin("receive,group=grpc-simple,topic=Forgotten,invisible=10")
         for topic in ("Orders", "Mail"):

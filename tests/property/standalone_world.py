@@ -9,7 +9,6 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
-from ledgermq.base import iteration_limit
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import AppendResult, OutgoingRecord
@@ -97,7 +96,6 @@ class StandaloneWorld:
         with (
             self.world,
             patch.object(checkpoint, "Lock", lambda: _Lock(self.machine)),
-            patch.object(iteration_limit, "mono_ms", self.machine.mono_ms),
         ):
             for _ in range(lives):
                 self._live()

@@ -16,6 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 from sortedcontainers import SortedKeyList
 
+from ledgermq.base import budget
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, rows_note
 from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.broker.delivery.pop_notes import NotePlace, PopNotes
@@ -29,7 +30,7 @@ from .table import KeyTable
 
 # Limits of the rows: of a consumer group in a topic, and of all groups.
 MAX_ROWS, MAX_ALL_ROWS = 100_000, 500_000
-# Rows that one step rewrites, recovers or searches.
+# Rows that one step rewrites or searches.
 _SLICE: Final = 500
 
 Ack = tuple[Handle, Collection[int]]
@@ -296,11 +297,10 @@ class KeyLeases:
         replayed, self._replayed = self._replayed, {}
         for queue, (since, last, rows) in replayed.items():
             table = KeyTable(last.cursor)
-            for count, (key, row) in enumerate(rows.items(), 1):
+            for key, row in rows.items():
                 lease = row.lease and row.lease.taken_over(self._now_ms())
                 table.put(key, row if lease is row.lease else replace(row, lease=lease))
-                if not count % _SLICE:
-                    await asyncio.sleep(0)
+                await budget.pause()
             if len(rows) == last.size and table.floor == self._offsets.get(queue):
                 table.take_changes()
                 table.freed.clear()

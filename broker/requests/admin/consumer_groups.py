@@ -86,7 +86,7 @@ async def put_group(
 
 @serves(RequestCode.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST)
 async def put_groups(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The same for several groups; one that is refused stops no other."""
     groups = SubscriptionGroupList.decode(command.body).group_config_list
@@ -97,7 +97,6 @@ async def put_groups(
     return await put_several(
         ((settings.group_name, partial(checked, settings)) for settings in groups),
         partial(put_group_settings, broker),
-        connection.limits.iteration,
     )
 
 
@@ -242,7 +241,7 @@ async def all_producers(
             )
             for m in members
         ]
-        await connection.limits.iteration.pause()
+        await budget.pause()
     return await connection.answer_parts(body.encode_parts())
 
 
@@ -264,7 +263,7 @@ async def broker_consume_stats(
 ) -> RemotingCommand:
     """How far every group has consumed each topic; with `is_order` only ordered topics."""
     only_ordered = BrokerConsumeStatsRequest.of(command).is_order
-    topics, iteration = broker.metadata.topics, connection.limits.iteration
+    topics = broker.metadata.topics
     standard = command.reads_quoted_queue_keys
     body = BrokerConsumeStats(broker_addr=broker.config.address)
     rows: list[Any] = body.consume_stats_list
@@ -277,14 +276,12 @@ async def broker_consume_stats(
             stats = await _stats(broker, group, [reading])
             if stats.offset_table:
                 # Encoded at once: a million small objects would take much memory.
-                found.append(
-                    msgspec.Raw(await iteration.join(stats.encode_parts(standard=standard)))
-                )
+                found.append(msgspec.Raw(await budget.join(stats.encode_parts(standard=standard))))
             for offsets in stats.offset_table.values():
                 body.total_diff += offsets.lag
                 body.total_inflight_diff += offsets.in_flight
         rows.append({group: found})
-        await iteration.pause()
+        await budget.pause()
     return await connection.answer_parts(body.encode_parts(standard=standard))
 
 

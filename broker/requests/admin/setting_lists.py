@@ -1,22 +1,24 @@
 """Requests that create or update several topics or consumer groups."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit, do_all
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 
 T = TypeVar("T")
 # Maximum number of rejections that a response names.
 _NAMED = 5
+# Maximum number of changes that wait for their commit.
+_MAX_PENDING = 100
 
 
 async def put_several(
     items: Iterable[tuple[str, Callable[[], T]]],
     put: Callable[[T], Awaitable[object]],
-    iteration: IterationLimit,
 ) -> RemotingCommand:
     """Store each valid item; a rejected item does not stop the others.
 
@@ -24,7 +26,6 @@ async def put_several(
         items: the name of each topic or group, and a function that returns its checked settings or
             raises a `PeerError`.
         put: stores settings.
-        iteration: the connection's time limit for one loop iteration.
 
     Returns:
         An error that names the settings that were rejected, if there are any.
@@ -36,8 +37,9 @@ async def put_several(
             found.append(checked())
         except PeerError as e:
             refused.append(f"{name}: {e.remark.removeprefix(f'topic {name}: ')}")
-        await iteration.pause()
-    await do_all(put, found)
+        await budget.pause()
+    for at in range(0, len(found), _MAX_PENDING):
+        await asyncio.gather(*map(put, found[at : at + _MAX_PENDING]))
     if not refused:
         return response(ResponseCode.SUCCESS)
     more = f"; and {len(refused) - _NAMED} more" if len(refused) > _NAMED else ""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import NamedTuple
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.retries import is_needed_by_others, retry_queues
@@ -85,7 +86,7 @@ async def put_topic(
 
 @serves(RequestCode.UPDATE_AND_CREATE_TOPIC_LIST)
 async def put_topics(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The same for several topics; one that is refused stops no other."""
     topics = TopicConfigList.decode(command.body).topic_config_list
@@ -96,7 +97,6 @@ async def put_topics(
     return await put_several(
         ((topic.topic_name, partial(checked, topic)) for topic in topics),
         partial(_put, broker),
-        connection.limits.iteration,
     )
 
 
@@ -253,7 +253,7 @@ async def topic_stats(
             topic=topic.topic_name, broker_name=broker.config.broker_name, queue_id=queue_id
         )
         table.offset_table[queue] = await _queue_stats(broker.reader, queue)
-        await connection.limits.iteration.pause()
+        await budget.pause()
     standard = command.reads_quoted_queue_keys
     return await connection.answer_parts(table.encode_parts(standard=standard))
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.state import topics
@@ -34,7 +34,6 @@ class ClientManager:
 
     Attributes:
         changed_groups: the consumer groups whose members are notified next.
-        iteration: limits the time spent on notifications in one loop iteration.
     """
 
     clients: ClientTable[Connection]
@@ -42,7 +41,6 @@ class ClientManager:
     config: BrokerConfig
     now_ms: Callable[[], int] = mono_ms
     changed_groups: dict[str, None] = field(default_factory=dict)
-    iteration: IterationLimit = field(default_factory=IterationLimit)
 
     def connection_closed(self, connection: Connection) -> None:
         """Remove a client; call it when a connection of the broker's listener has closed."""
@@ -92,8 +90,8 @@ class ClientManager:
         for connection, group in members:
             header = NotifyConsumerIdsChangedRequest(consumer_group=group, changed_topic=topic)
             connection.oneway(request(RequestCode.NOTIFY_CONSUMER_IDS_CHANGED, header.to_ext()))
-            if self.iteration.is_over():
-                self.iteration.put_off(partial(self._notify_next, members, topic))
+            if budget.current().is_over():
+                budget.current().put_off(partial(self._notify_next, members, topic))
                 return
 
     async def ensure_group(self, name: str) -> None:

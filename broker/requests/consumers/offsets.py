@@ -1,8 +1,8 @@
 """Consumer offsets."""
 
 import asyncio
-from collections.abc import Iterator
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -129,15 +129,12 @@ async def all_offsets(
     broker: RequestContext, connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """The offsets of all groups."""
-
-    def parts() -> Iterator[bytes]:
+    async with connection.limits.building:
         table = broker.node.empty_offset_table()
-        for name, queues in broker.node.offset_rows():
-            table.offset_table[name] = queues
-            yield b""  # other requests may run
-        yield from table.encode_parts(standard=command.reads_standard_json)
-
-    return await connection.answer_parts(() if connection.closed else parts())
+        if not connection.closed:
+            table.offset_table = dict(await budget.gather(broker.node.offset_rows()))
+        body = await budget.join(table.encode_parts(standard=command.reads_standard_json))
+    return response(ResponseCode.SUCCESS, body=body)
 
 
 @serves(RequestCode.GET_ALL_DELAY_OFFSET)

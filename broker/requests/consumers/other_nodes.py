@@ -1,5 +1,6 @@
 """Requests with which the nodes of a group keep consumers running."""
 
+from ledgermq.base import budget
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.clients import HeartbeatChange
@@ -26,9 +27,7 @@ async def consumers(
     broker: RequestContext, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The consumers that this node knows."""
-    groups = await connection.limits.iteration.gather(
-        broker.clients.export(broker.manager.now_ms())
-    )
+    groups = await budget.gather(broker.clients.export(broker.manager.now_ms()))
     return await connection.answer_parts(KnownConsumers(groups=groups).encode_parts())
 
 
@@ -37,5 +36,5 @@ async def held_pulls(
     broker: RequestContext, connection: Connection, _command: RemotingCommand
 ) -> RemotingCommand:
     """The pulls that wait for messages at this node."""
-    pulls = await connection.limits.iteration.gather(broker.polling.pulls())
+    pulls = await budget.gather(broker.polling.pulls())
     return await connection.answer_parts(HeldPulls(pulls=pulls).encode_parts())

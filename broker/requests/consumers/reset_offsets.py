@@ -8,6 +8,7 @@ Source: Broker2Client and AdminBrokerProcessor of RocketMQ.
 import asyncio
 from collections.abc import Iterable
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import LedgerMQError, PeerError
 from ledgermq.broker.requests.context import RequestContext
@@ -43,10 +44,10 @@ _STORED_AT_ONCE = 1000
 
 @serves(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET)
 async def reset(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Let the consumers of a group continue at another time or offset."""
-    header, iteration = InvokeResetOffsetRequest.of(command), connection.limits.iteration
+    header = InvokeResetOffsetRequest.of(command)
     forwarded = command.field(HOP_FIELD) is not None
     last = broker.last_reset
     # With a group address the leader has two names in the route, and gets two requests directly.
@@ -70,7 +71,7 @@ async def reset(
             broker_name=broker.config.broker_name, queue_id=queue_id, topic=header.topic
         )
         offsets[queue] = await _target(broker, header, queue_id)
-        await iteration.pause()
+        await budget.pause()
     # Members commit it too, but a queue may have none at this moment.
     stored = {(header.group, q.topic, q.queue_id): offset for q, offset in offsets.items()}
     await _store(broker, stored)
@@ -78,13 +79,13 @@ async def reset(
         topic=header.topic, group=header.group, timestamp=header.timestamp, is_force=header.is_force
     ).to_ext()
     # Consumers can read only the form that Java writes.
-    body = await iteration.join(ResetOffsetBody(offset_table=offsets).encode_parts(standard=False))
+    body = await budget.join(ResetOffsetBody(offset_table=offsets).encode_parts(standard=False))
     broker.last_reset = AnsweredReset(header, forwarded, mono_ms(), stored, body)
     for_c = ResetOffsetBodyForC(offset_table=[QueueOffset.of(q, at) for q, at in offsets.items()])
     for client, member in _members(broker, header.group):
         own = for_c.encode() if member.language == "CPP" else body
         client.oneway(request(RequestCode.RESET_CONSUMER_CLIENT_OFFSET, dict(ext), own))
-        await iteration.pause()
+        await budget.pause()
     return response(ResponseCode.SUCCESS, body=body)
 
 
@@ -161,7 +162,7 @@ async def _ask(connection: Connection, ext: dict[str, str]) -> dict[MessageQueue
 
 @serves(RequestCode.CLONE_GROUP_OFFSET)
 async def clone(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Give a group the offsets of another one, in one topic or in all."""
     header = CloneOffsetsRequest.of(command)
@@ -174,7 +175,7 @@ async def clone(
             offset = broker.node.query_offset(header.src_group, topic, queue_id)
             if offset is not None:
                 found[header.dest_group, topic, queue_id] = offset
-        await connection.limits.iteration.pause()
+        await budget.pause()
     if found:
         await _store(broker, found)
     return response(ResponseCode.SUCCESS)

@@ -12,9 +12,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from ledgermq.base.budget import Lane
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import Lane
 from ledgermq.broker.gate.forward import Gate
 from ledgermq.broker.log.pending_appends import StagedSends, StagedTopic
 from ledgermq.broker.requests.consumers.group_creation import find_or_create
@@ -131,13 +131,13 @@ class _Pop(Struct, eq=False):
         return self.connection, framing.decode(source) if isinstance(source, bytes) else source
 
     def wake(self, time_is_over: bool) -> None:
-        connection, iteration = self.connection, self.connection.limits.iteration
+        connection, budget = self.connection, self.connection.limits.budget
         if not connection.serves_now():
             self._serve(self._time_out if time_is_over else self.run)
         elif time_is_over:
             self._time_out()
-        elif iteration.is_over():
-            iteration.put_off(self._run_late, Lane.SINGLE)
+        elif budget.is_over():
+            budget.put_off(self._run_late, Lane.SINGLE)
         else:
             self.run()
 
@@ -206,7 +206,7 @@ class _Pop(Struct, eq=False):
             self._respond(p, ResponseCode.POLLING_TIMEOUT)
         elif p.has_waited and not self.connection.closed:
             # A message or an ack that arrived meanwhile could not wake this pop, so look again.
-            self.connection.limits.iteration.put_off(self._run_late, Lane.SINGLE)
+            self.connection.limits.budget.put_off(self._run_late, Lane.SINGLE)
         else:
             self._hold(p)
 

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
@@ -100,14 +101,13 @@ class LiteGroups(LeaderTask):
 
     async def sweep(self) -> None:
         """Forget the subscribers that have left, and drop the rows of expired names."""
-        for count, (name, own) in enumerate(list(self.subscribers.all.items()), 1):
+        for name, own in list(self.subscribers.all.items()):
             is_gone = mono_ms() - own.seen_ms > KEPT_MS or not self.has_subscribers(own.group)
             if is_gone and self.subscribers.all.get(name) is own:
                 self.subscribers.forget(*name)
-            if is_gone or not count % _SLICE:
-                await asyncio.sleep(0)
+            await budget.pause()
         for queue in self._popped.keys.queues():
-            await asyncio.sleep(0)
+            await budget.pause()
             table = self._popped.keys.table(queue)
             if table is not None and (expiration_ms := self.expiration_ms(queue)):
                 oldest_ms = await self._scanned_ms(queue, table) - expiration_ms
@@ -128,4 +128,4 @@ class LiteGroups(LeaderTask):
             some = names[start : start + _SLICE]
             if keys.table(queue) is table and table.drop_idle(some, oldest_ms):
                 keys.store(queue, table)
-            await asyncio.sleep(0)
+            await budget.pause()

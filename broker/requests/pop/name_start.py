@@ -4,8 +4,8 @@ from bisect import bisect_left
 from operator import itemgetter
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
-from ledgermq.base.iteration_limit import IterationLimit
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.rows import Row, key_of
 from ledgermq.broker.delivery.keys.table import KeyTable
@@ -25,9 +25,7 @@ _SCAN_COUNT, _MATCH_COUNT = 512, 16
 _Messages = list[tuple[int, int]]
 
 
-async def move_name(
-    broker: RequestContext, iteration: IterationLimit, group: str, name: str, start: NameStart
-) -> None:
+async def move_name(broker: RequestContext, group: str, name: str, start: NameStart) -> None:
     """Move a paused name in every queue of the group's topic, and wait for the commit.
 
     Raises:
@@ -36,16 +34,14 @@ async def move_name(
     topic = broker.metadata.topics[broker.metadata.groups[group].lite_topic]
     for queue_id in range(topic.read_queue_nums):
         queue = GroupQueue(group, topic.topic_name, queue_id)
-        await _Move(broker, iteration, queue, name).run(start)
+        await _Move(broker, queue, name).run(start)
 
 
 class _Move:
     """The move of a name in one queue."""
 
-    def __init__(
-        self, broker: RequestContext, iteration: IterationLimit, queue: GroupQueue, name: str
-    ) -> None:
-        self._broker, self._iteration, self._queue, self._name = broker, iteration, queue, name
+    def __init__(self, broker: RequestContext, queue: GroupQueue, name: str) -> None:
+        self._broker, self._queue, self._name = broker, queue, name
         self._keys = broker.popped.keys
         self._place = place_of(broker, queue)
         self._expiration_ms = broker.lite.expiration_ms(queue)
@@ -93,7 +89,7 @@ class _Move:
 
     async def _read(self, offset: int, count: int) -> list[tuple[int, str, int]]:
         """Return offset, key and store time of the next messages, and cache their hashes."""
-        await self._iteration.pause()
+        await budget.pause()
         stored = await self._broker.delivery.pop_queues.read_from(self._queue[1:], offset, count)
         keys = [key_of(decode_properties(one.message.properties)) for one in stored]
         if stored and self._place == place_of(self._broker, self._queue):
@@ -134,7 +130,7 @@ class _Move:
             oldest_ms = max(later_ms - gap_ms if gap_ms else 0, start.value * (start.by == "time"))
             if oldest_ms and (await reader.store_time_at(topic, queue_id, low) or 0) < oldest_ms:
                 break
-            await self._iteration.pause()
+            await budget.pause()
         return newest_first[::-1]
 
     async def _own(self, offsets: range) -> _Messages:

@@ -3,12 +3,12 @@
 These coroutines run `Inline`, so each asks for a task before it waits.
 """
 
-import asyncio
 from collections.abc import Iterator
 from functools import lru_cache, partial
 from random import random, randrange
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, Popped, check_invisible_time
 from ledgermq.broker.delivery.retries import own_copies, retry_queues
@@ -283,7 +283,7 @@ async def _read(
             return found, records
         offset = found.next_offset
         await p.will_wait()
-        await asyncio.sleep(0)  # other requests run in between
+        await budget.pause()
 
 
 def _matches(sql: Filter, record: bytes) -> bool:

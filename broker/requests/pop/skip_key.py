@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.rows import Row, bounded, key_of
@@ -27,7 +28,7 @@ _READ_COUNT: Final = 128
 
 @serves(RequestCode.SKIP_KEY)
 async def skip_key(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Dead-letter the first unfinished message of a key, and end the key's lease."""
     header = SkipKeyRequest.of(command)
@@ -38,7 +39,7 @@ async def skip_key(
     for queue in queues + retry_queues(broker.metadata.topics, group, header.topic):
         table = keys.table(queue)
         row = table and table.rows.get(key)
-        if not (table and row and (stored := await _first(broker, connection, queue, key, row))):
+        if not (table and row and (stored := await _first(broker, queue, key, row))):
             continue
         message_id = _address_to_dead_letters(stored, group, row)
         copies = [stored.message] if await prepare_copy(broker.node, stored.message) else []
@@ -54,9 +55,7 @@ async def skip_key(
     )
 
 
-async def _first(
-    broker: RequestContext, connection: Connection, queue: GroupQueue, key: str, row: Row
-) -> Stored | None:
+async def _first(broker: RequestContext, queue: GroupQueue, key: str, row: Row) -> Stored | None:
     """Return the first message of a row; None: all have expired."""
     offset, read = row.first, broker.delivery.pop_queues.read_from
     while offset <= row.last and (messages := await read(queue[1:], offset, _READ_COUNT)):
@@ -64,7 +63,7 @@ async def _first(
             if key_of(decode_properties(stored.message.properties)) == key:
                 return stored if stored.offset <= row.last else None
         offset = messages[-1].offset + 1
-        await connection.limits.iteration.pause()
+        await budget.pause()
     return None
 
 

@@ -29,7 +29,7 @@ from .rules import check_reader
 
 @serves(RequestCode.SUBSCRIBE_NAMES)
 async def subscribe(
-    broker: RequestContext, connection: Connection, command: RemotingCommand
+    broker: RequestContext, _connection: Connection, command: RemotingCommand
 ) -> RemotingCommand:
     """Change or restore the names of a client."""
     body = SubscribeRequest.decode(command.body)
@@ -44,7 +44,7 @@ async def subscribe(
             await enable(broker)
             _checked(broker, body)
             pauses.enter_context(broker.lite.paused(group.group_name, name))
-            await move_name(broker, connection.limits.iteration, group.group_name, name, start)
+            await move_name(broker, group.group_name, name, start)
         return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
 
 

@@ -1,6 +1,6 @@
 """The connected producers."""
 
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base import budget
 from ledgermq.client.admin.connections import producers_at
 from ledgermq.dashboard.formats import moment
 from ledgermq.dashboard.routes import Ask, page
@@ -12,13 +12,13 @@ from ledgermq.remoting.client_versions import version_text
 @page("/producers", every_s=5.0)
 async def producers(ask: Ask) -> Page:
     """Ask every leader; a producer is connected to each broker that it sends to."""
-    t, iteration = ask.t, IterationLimit()
+    t = ask.t
     # "group client" -> the client.
     found: dict[str, ProducerInfo] = {}
     for table in (await ask.session.at_leaders(producers_at)).values():
         for group, members in table.items():
             found |= {f"{group} {member.client_id}": member for member in members}
-            await iteration.pause()
+            await budget.pause()
     shown, pager = ask.page_of("/producers", sorted(ask.matching(found)))
     rows = [
         [names.partition(" ")[0], Code(p.client_id), Code(p.remote_ip),

@@ -3,8 +3,8 @@
 import asyncio
 from typing import Final, TypeVar
 
+from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks

@@ -3,8 +3,8 @@
 import asyncio
 from contextlib import suppress
 
+from ledgermq.base.budget import sweep
 from ledgermq.base.clock import mono_ms
-from ledgermq.base.iteration_limit import sweep
 from ledgermq.base.log_once import LogOnce
 from ledgermq.base.logger import get_logger
 from ledgermq.base.net.listening import Listener, cannot_listen, listen, stop_listening

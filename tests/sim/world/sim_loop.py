@@ -10,6 +10,8 @@ from collections.abc import Callable, Coroutine, Generator
 from math import ceil
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ledgermq.base import budget
+
 from .sim_executor import SimExecutor
 
 if TYPE_CHECKING:
@@ -47,6 +49,16 @@ class Callback(asyncio.TimerHandle):
         return f"Callback({self._callback})"
 
 
+class SimBudget(budget.Budget):
+    """Work takes no simulated time, so other tasks run at each pause of a long job."""
+
+    def is_over(self, share: float = 1) -> bool:
+        return False
+
+    async def pause(self) -> None:
+        await asyncio.sleep(0)
+
+
 class SimLoop(asyncio.AbstractEventLoop):
     """The event loop of a process; calls have no effect after the process was killed."""
 
@@ -59,6 +71,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         # asyncio's own set contains the tasks of all loops.
         self._tasks: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         self._closed = False
+        setattr(self, budget.ATTRIBUTE, SimBudget())
 
     # --- callbacks ------------------------------------------------------------------------------
 

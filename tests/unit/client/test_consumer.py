@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.client.consumer import settlement
 from ledgermq.client.consumer.push_consumer import Consumer
 from ledgermq.client.consumer.settlement import Settlement
@@ -297,7 +297,7 @@ class TestRun:
     @pytest.mark.parametrize("how", ["run", "loop"])
     async def test_handlers_that_await_nothing_let_other_tasks_run(self, cluster, monkeypatch, how):
         """Otherwise a backlog would hold back heartbeats, and the request to stop."""
-        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 1)
+        monkeypatch.setattr(budget, "_ITERATION_MS", 1)
         fill(cluster, 50)
         turns, seen = 0, []
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.namesrv.encoded_routes import EncodedRoutes, Extras
 from ledgermq.namesrv.members import Registration
 from ledgermq.namesrv.route_table import RouteTable
@@ -109,7 +109,7 @@ def test_unknown_topic_is_not_cached(table):
 
 
 async def test_a_long_route_is_encoded_once_for_all_who_ask(monkeypatch):
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)  # as if each part took a whole turn
+    monkeypatch.setattr(budget, "_ITERATION_MS", 0)  # as if each part took a whole turn
     table, asked = RouteTable(), []
     for n in range(PART_ROWS):
         table.register(registration(f"b{n}", "T"), 0)

@@ -10,7 +10,7 @@ from ledgermq.process.collector import HeapSizes
 
 PRELUDE = """
 import asyncio, gc, logging, mmap, sys, time
-from ledgermq.base.iteration_limit import IterationLimit
+from ledgermq.base import budget
 from ledgermq.process import collector, steps
 logging.basicConfig(level=logging.INFO, stream=sys.stdout)
 """
@@ -120,12 +120,12 @@ def test_a_long_step_is_measured_and_logged_with_its_work():
     program = """
 async def main():
     watch = steps.StepWatch()
-    await IterationLimit().gather(time.sleep(0.5) or b"" for _ in range(1))
+    await budget.gather(time.sleep(0.5) or b"" for _ in range(1))
     await asyncio.sleep(0.05)
     watch.close()
     print(steps.longest_step_s() > 0.4)
 """
     line, is_measured = output_of(program).splitlines()
     assert "a step of the event loop took" in line
-    assert line.endswith(", in base.iteration_limit.gather")
+    assert line.endswith(", in base.budget.gather")
     assert is_measured == "True"

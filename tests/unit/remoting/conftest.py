@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 
 LOOPS = {"asyncio": asyncio.new_event_loop}
 with suppress(ImportError):  # some systems have no wheel
@@ -21,4 +21,4 @@ def pytest_asyncio_loop_factories():
 @pytest.fixture(autouse=True)
 def endless_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let no busy machine put work off."""
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 60_000)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 60_000)

@@ -96,7 +96,7 @@ async def test_requests_of_a_chunk_wait_until_earlier_answers_are_read() -> None
 async def test_short_tables_do_not_wait_for_long_ones() -> None:
     peer = Peer()
     async with asking(peer) as (reader, writer):
-        async with peer.connection.limits.iteration._building:  # as while a longer one is encoded
+        async with peer.connection.limits.building:  # as while a longer one is encoded
             writer.write(requests(TABLE, 500))
             answers = [(await answer_of(reader)).opaque for _ in range(499)]
             assert answers == list(range(1, 500))

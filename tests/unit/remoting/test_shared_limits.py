@@ -6,7 +6,7 @@ from itertools import groupby
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.remoting import frame, shared_limits
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
@@ -136,7 +136,7 @@ async def test_admits_large_answers_in_separate_turns_of_the_event_loop() -> Non
 async def test_serves_clients_in_turn_when_each_sends_many_requests(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 0)
     chunk = b"".join(upload(size) for size in range(9))
     clients = [await served.client(b"") for _ in range(2)]
     await until(lambda: len(served.server.connections) == 2, what="the connections")
@@ -151,7 +151,7 @@ async def test_serves_clients_in_turn_when_each_sends_many_requests(
 async def test_serves_a_single_request_before_the_backlogs_of_others(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 0)
     *busy, other = [await served.client(b"") for _ in range(11)]
     await until(lambda: len(served.server.connections) == 11, what="the connections")
     for _, writer in busy:

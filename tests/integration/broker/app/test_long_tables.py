@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.broker.state.due_topics import DueTopics
 from ledgermq.broker.state.parts.groups import GroupPut, OffsetsPut
 from ledgermq.broker.state.parts.topics import TopicPut
@@ -109,7 +109,7 @@ async def test_others_are_served_between_the_parts_of_a_long_table(
         app = await group.leader()
         fill(app)
         # As if each part of a table took as long as a turn may.
-        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+        monkeypatch.setattr(budget, "_ITERATION_MS", 0)
         monkeypatch.setattr(base, "PART_ROWS", PART_ROWS)
         turns = {
             RequestCode(command.code).name: await turns_of(group.ask(app, command), body_bytes)

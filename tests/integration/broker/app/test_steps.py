@@ -5,10 +5,11 @@ import gc
 import sys
 import weakref
 from contextvars import ContextVar, copy_context
+from itertools import product
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.base.clock import mono_ms
 from ledgermq.broker.group.exports import Exports
 from ledgermq.broker.health.members import ask_members
@@ -116,7 +117,7 @@ def jobs_of(group, app):
 
 @pytest.mark.thorough
 async def test_the_longest_step_of_each_job_is_the_same_at_both_sizes(tmp_path, monkeypatch):
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 0)
     async with Brokers(tmp_path, name_servers=1) as group:
         app, longest = await group.leader(), {}
         await until(lambda: all(due.parts_on for due in app.registrar._due.values()))
@@ -156,6 +157,32 @@ async def test_a_new_topic_is_registered_by_itself(tmp_path, monkeypatch):
         await until(lambda: table.route("New"))
         assert sum(sizes) == 2
         assert [table.route(n).queue_datas[0].write_queue_nums for n in ("N7", "New")] == [5, 2]
+
+
+@pytest.mark.thorough
+async def test_a_busy_new_leader_is_in_the_routes_before_it_registers_all(tmp_path, monkeypatch):
+    async with Brokers(tmp_path, nodes=3, name_servers=1) as group:
+        old, table = await group.leader(), group.name_servers[0].server.table
+        await group.create_topic("T")
+        await old.node.create_group(SubscriptionGroupConfig(group_name="CG"))
+        apps = group.apps.values()
+        await until(lambda: all(d.parts_on for a in apps for d in a.registrar._due.values()))
+        for app, n in product(apps, range(1000)):
+            app.metadata._change(TopicPut(config=topic(f"N{n}", 1)), 0, 0)
+        monkeypatch.setattr(budget, "_PREFERRED_MS", 600_000)
+        monkeypatch.setattr(budget, "_LATELY_MS", 600_000)
+        budget.current().put_off(lambda: None)  # as a request that had to wait
+
+        new = await group.hand_over(old)
+        await until(lambda: table.route("T").broker_datas[0].leader == new.config.address)
+        survey = asyncio.create_task(service_of(new, ConsumerWatch).reports())
+        await new.registrar.announce("N999")
+        assert table.route("N999")
+        assert (table.route("N998"), survey.done()) == (None, False)
+
+        monkeypatch.setattr(budget, "_LATELY_MS", 0)
+        await until(lambda: table.route("N998"))
+        await survey
 
 
 async def test_a_name_server_that_drops_missing_topics_gets_all(tmp_path):

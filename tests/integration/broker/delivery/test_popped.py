@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ledgermq import Producer, SimpleConsumer, sync
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import popped
 from ledgermq.broker.delivery.internal_queues import NotStoredError
@@ -558,7 +558,7 @@ async def test_messages_that_were_not_processed_keep_their_count(tmp_path: Path)
 async def test_acks_of_one_read_share_a_note_and_fail_separately(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 60_000)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 60_000)
     async with StandaloneBroker(tmp_path) as broker:
         await broker.create_topic("T")
         await broker.fill(4)

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from ledgermq import Admin, ClientError, Consumer, Producer, PullConsumer, Rule, SimpleConsumer
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.requests.serving import HANDLERS
 from ledgermq.dashboard.server import Dashboard, Settings
@@ -236,7 +236,7 @@ async def test_a_step_of_a_survey_does_not_grow_with_the_groups(
             return query(*place)
 
         monkeypatch.setattr(leader.node, "query_offset", counted)
-        monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+        monkeypatch.setattr(budget, "_ITERATION_MS", 0)
         reports = await leader.requests.consumer_watch.reports()
 
         assert [report.lag for report in reports.values()] == [1] * groups

@@ -187,7 +187,7 @@ async def test_a_pull_overtaken_by_the_begin(
         if gone:
             app.dispatcher.queues.get("T", 0).min_offset = 3
 
-    monkeypatch.setattr(app.log.ledger.data, "read_nowait", lambda *_: None)
+    monkeypatch.setattr(app.log.ledger.data, "gather_nowait", lambda *_: None)
     monkeypatch.setattr(app.reader, "read", removed)
     reply = await group.ask(app, pull_request("T", 1))
     assert (reply.code, reply.ext["nextBeginOffset"]) == ((21, "3") if gone else (20, "1"))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ledgermq.base import iteration_limit
+from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.config.load import BrokerConfig
 from ledgermq.broker.interfaces import not_leader
@@ -55,7 +55,7 @@ def body(client_id: str, group: str = "g", **more: Any) -> bytes:
 async def test_others_are_served_while_thousands_of_members_are_notified(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(iteration_limit, "_ITERATION_MS", 0)
+    monkeypatch.setattr(budget, "_ITERATION_MS", 0)
     monkeypatch.setattr(client_manager, "_NOTIFY_S", 0)
     bench = ManagedBench()
     members = [client() for _ in range(100)]

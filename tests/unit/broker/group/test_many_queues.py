@@ -72,7 +72,7 @@ async def test_more_queues_are_written_when_many_units_wait(
 async def test_a_topic_deleted_meanwhile_gets_no_file(
     queues: ConsumeQueues, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queue_table, "_FLUSH_SLICE", 1)
+    monkeypatch.setattr("ledgermq.base.budget._ITERATION_MS", 0)
     for name in "ABC":
         add(queues, name)
     flushing = asyncio.create_task(queues.flush_some())

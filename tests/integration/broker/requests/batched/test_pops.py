@@ -36,7 +36,7 @@ only_group = pytest.mark.parametrize("served", ["group"], indirect=True)
 async def served(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Served]:
-    monkeypatch.setattr("ledgermq.base.iteration_limit._ITERATION_MS", 60_000)
+    monkeypatch.setattr("ledgermq.base.budget._ITERATION_MS", 60_000)
     async with running(request.param, tmp_path) as found:
         await found.app.node.put_group(SubscriptionGroupConfig(group_name="CG"))
         await found.app.delivery.popped.ready()
