@@ -29,8 +29,8 @@ def merge_acks(
 ) -> int:
     """Acknowledge messages of one topic and broker group together; see `Method.start_batch`.
 
-    It takes only messages that mqproxy renews at one of our brokers. Their handles are valid and
-    cannot expire, and all of our brokers know batch acks.
+    It takes only messages that mqproxy renews and whose receipts are renewable. Their handles
+    cannot expire, and every broker that issues such receipts knows batch acks.
     """
     acks = read_usual_acks(responder.batch.requests)
     if not acks.handles:
