@@ -294,7 +294,8 @@ def test_go_cpp_and_grpc_consumers(tmp_path: Path) -> None:
         producer.send_many("Forgotten", ["forgotten"] * 12)
 
         def are_named() -> bool:
-            found = {g: [f.kind for f in h.findings] for g, h in admin.health_of_all().items()}
+            groups = *expected, "grpc-simple", "grpc-two"
+            found = {group: [f.kind for f in admin.health(group).findings] for group in groups}
             assert found["grpc-two"] == [], "members that pop may read different topics"
             return expected.items() <= found.items() and "failing_handler" in found["grpc-simple"]
 
