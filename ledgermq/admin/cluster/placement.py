@@ -127,6 +127,12 @@ def _current(
             "List the topics: mqadmin topicList. Create one: mqadmin updateTopic",
         )
     settings = max(known.values(), key=lambda one: (open_queues(one), one.write_queue_nums))
+    if settings.is_lite:
+        raise AdminError(
+            f"{topic} is a lite topic, whose unread names would hold its consumer groups at a cut;"
+            " nothing was changed",
+            "Create a new topic with the queues that you need, and delete this one",
+        )
     if settings.layout and (down := _missing(settings.layout.queues, brokers)):
         raise AdminError(
             f"the broker group {down[0]} has queues of {topic}, but does not run",

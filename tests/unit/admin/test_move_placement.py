@@ -46,6 +46,7 @@ def test_spread(names, queues, expected):
         ([group("a")], "no broker group has the topic T"),
         ([group("a", topic(perm=4))], "is read-only.* updateTopicPerm -c C -t T -p 6"),
         ([group("a", topic(attributes=LEVELS))], "priority level"),
+        ([group("a", topic(attributes={"message.type": "LITE"}))], "is a lite topic"),
         ([group("a", topic()), group("j", topic(), version="V5_3_3")], "move switch -t T"),
         ([group("a", topic(stored_layout=TopicLayout(queues={"a": 4, "b": 4})))], "-b b --lost"),
     ],
