@@ -129,6 +129,10 @@ func consume(s *step) {
 	}
 	check(c.Subscribe(s.options["topic"], selector,
 		func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+			// Not reported: the client retries without a pause, which would fill the output's pipe.
+			if key, isSet := s.options["suspend"]; isSet && messages[0].GetKeys() == key {
+				return consumer.SuspendCurrentQueueAMoment, nil
+			}
 			for _, m := range messages {
 				s.report("received",
 					map[string]any{"body": string(m.Body), "tags": m.GetTags(), "keys": m.GetKeys()})
@@ -136,9 +140,6 @@ func consume(s *step) {
 			}
 			if key, isSet := s.options["hang"]; isSet && messages[0].GetKeys() == key {
 				select {}
-			}
-			if key, isSet := s.options["suspend"]; isSet && messages[0].GetKeys() == key {
-				return consumer.SuspendCurrentQueueAMoment, nil
 			}
 			if s.options["fail"] == "once" && messages[0].ReconsumeTimes == 0 {
 				return consumer.ConsumeRetryLater, nil
