@@ -92,6 +92,7 @@ OF_ORDERED_POPS: Final[StallRules] = (
     Rule(lambda _: True, _AFTER_STALL, Kind.NOT_FETCHING),
 )
 OF_POPS: Final[StallRules] = (
+    Rule(lambda s: s.group.only_receives and s.queue.in_flight > 0, CONFIRM, Kind.BLOCKING_MESSAGE),
     # A pop may take any queue, and a client may have a buffer.
     Rule(lambda s: s.group.moves and not s.is_overtaken, 0, _FINE),
     Rule(lambda s: s.runs_long, CONFIRM, Kind.BLOCKING_MESSAGE),

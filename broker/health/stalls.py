@@ -15,6 +15,8 @@ from .facts import MANY_FAILURES, STALL, STUCK, GroupFacts, MemberFacts, Now, Ob
 
 # A Java consumer has handled a queue lately if it did so this long before its last pull.
 _LATELY_MS: Final = 10_000
+# So many unfinished messages in a row are no coincidence.
+_MANY_MESSAGES: Final = 10
 _HANGS_OR_FAILS: Final = "the client does not report whether its ordered handler hangs or fails"
 # A report of these causes names the clients that hold the queue or its message.
 _OF_HOLDERS: Final = frozenset(
@@ -41,6 +43,7 @@ class StalledGroup:
     Attributes:
         moves: it has recently made progress in some queue.
         has_backlog: it makes progress in a queue in which old messages wait.
+        only_receives: it keeps popping, and has finished none of many messages.
         busy: the members that read such a queue, or whose handlers all run within their timeout.
         silent: the members that have not responded.
         unknown: those without a report.
@@ -52,6 +55,11 @@ class StalledGroup:
         moving = [queue for queue in facts.queues if queue.moves(now)]
         backlogs = {self.key(q) for q in moving if now.age_ms(q.waiting_ms) >= STALL * now.round_ms}
         self.moves, self.has_backlog = bool(moving), bool(backlogs)
+        self.only_receives = (
+            self.moves
+            and all(q.is_stalled(now) and q.finished == q.head for q in facts.queues)
+            and sum(q.in_flight for q in facts.queues) >= _MANY_MESSAGES
+        )
         self.busy: set[str] = set()
         self.silent = [member.client_id for member in facts.members if member.is_silent]
         self.unknown = [member.client_id for member in facts.members if member.info is None]

@@ -188,7 +188,7 @@ def read_usual_acks(requests):
     cdef Field topic[3]
     cdef Field entry[3]
     cdef list message_ids = [], handles = []
-    cdef tuple kept = tuple(requests)  # the fields point into these
+    cdef tuple kept = tuple(requests)  # keeps the bytes alive to which `first_group` points
     cdef bytes data
     cdef str group_name = "", topic_name = ""
     for data in kept:

@@ -28,8 +28,7 @@ cdef enum:
     FIFO = 2
     PLAIN = 1
     MD5 = 2
-    MD5_BYTES = 16
-    # The heads of the fields that occur once, and the digest.
+    # Room for the numbers of a response, and for the tags and lengths of its nested messages.
     FIXED_BYTES = 40 * MAX_HEAD_BYTES
 
 # The properties of transactions, delays, priorities, dead letters, and of Java's retries.
@@ -63,7 +62,7 @@ cdef bytes _take(uint8_t *start, uint8_t *end):
 
 
 cdef uint8_t *_put_text(uint8_t *q, int number, str text) noexcept:
-    """Write a text that `_room` has measured, so that Python has its UTF-8 form."""
+    """Write a text. Call `_room` first: only that call can fail to encode it as UTF-8."""
     cdef Py_ssize_t size = 0
     cdef const char *data = PyUnicode_AsUTF8AndSize(text, &size)
     return put_bytes(q, number, data, size)

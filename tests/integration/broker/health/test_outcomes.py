@@ -70,6 +70,21 @@ async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> Non
 
 
 @pytest.mark.thorough
+async def test_a_group_that_never_acknowledges_within_a_long_invisible_time(site: Site) -> None:
+    consumer = await site.popping("stock")
+
+    async def send_and_receive() -> None:
+        while True:
+            await site.producer.send("Orders", "x")
+            await consumer.receive(invisible=3600)
+            await asyncio.sleep(0.01)
+
+    site.stack.callback(asyncio.create_task(send_and_receive()).cancel)
+    await finding(site.admin, "stock", "blocking_message")
+    await has_state(site, "stock", "stuck")
+
+
+@pytest.mark.thorough
 async def test_a_new_group_that_rejects_all_before_its_first_survey(site: Site) -> None:
     await site.producer.send_many("Orders", ["x"] * 12)
     leader = await site.brokers.leader()

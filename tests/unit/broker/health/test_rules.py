@@ -167,6 +167,18 @@ CASES = {
     "no members": (facts([queue()], []), Kind.NO_MEMBERS),
     "no heartbeats, but progress": (facts([queue(), MOVING], []), None),
     "a popped retry waits": (facts([queue(is_popped=True)], [POPPER]), None),
+    "pops go on without an ack": (
+        facts([queue(is_popped=True, moved_ms=38_000)], [POPPER]),
+        Kind.BLOCKING_MESSAGE,
+    ),
+    "pops go on, and a few messages wait": (
+        facts([queue(is_popped=True, lag=9, moved_ms=38_000)], [POPPER]),
+        None,
+    ),
+    "pops go on, and later messages are finished": (
+        facts([queue(is_popped=True, lag=20, in_flight=19, moved_ms=38_000)], [POPPER]),
+        None,
+    ),
     "pops have stopped": (facts([queue(is_popped=True, fetched=5)], [POPPER]), Kind.NOT_FETCHING),
     "a held pop skips them": (
         facts([queue(is_popped=True, fetched=5, is_awaited=True)], [POPPER]),
