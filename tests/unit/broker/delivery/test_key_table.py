@@ -16,7 +16,8 @@ PLACE = ("T", 1, 0)
 
 @pytest.mark.parametrize("seed", range(5))
 def test_a_search_finds_every_known_message_and_passes_no_unknown_one(seed, monkeypatch) -> None:
-    monkeypatch.setattr(hashes, "_BLOCK", 8)
+    monkeypatch.setattr(hashes, "_BLOCK", 4)
+    monkeypatch.setattr(hashes, "_SUMMARIZED", 4)
     rng, cache, known = Random(seed), KeyHashes(), set[int]()
     keys = rng.choices("abcd", k=60)
     for _ in range(100):
@@ -31,6 +32,14 @@ def test_a_search_finds_every_known_message_and_passes_no_unknown_one(seed, monk
         assert found == [offset for offset in passed if keys[offset] == "a"]
         assert is_cut == (following in offsets and following not in known)
         assert is_cut or following == offsets.stop or (len(found), keys[following]) == (3, "a")
+
+
+def test_a_search_skips_the_blocks_of_other_keys() -> None:
+    cache, keys = KeyHashes(), ["a", *"b" * 99_000, "a"]
+    cache.add(PLACE, 0, keys)
+    for number in range(1, 99_000 // hashes._BLOCK):
+        del cache._blocks[PLACE, number]  # a search that needs one is cut
+    assert cache.find(PLACE, "a", range(len(keys)), 1) == ([0], 99_001, False)
 
 
 @pytest.mark.parametrize("seed", range(5))
