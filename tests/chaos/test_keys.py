@@ -1,48 +1,109 @@
-"""Worker processes serve a topic with keys in order, while leaders and workers are killed."""
+"""Two workers and an official gRPC client share ordered keys; leader, proxy and worker die."""
 
 import asyncio
+import math
 import os
-import re
 import subprocess
 import sys
+import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
-from ledgermq import Admin, Producer
-from tests.support import wait_until
-from tests.support.cluster import ROOT, Cluster
+from ledgermq import Producer
+from tests.interop.conftest import unavailable
+from tests.interop.java_client import Session
+from tests.interop.old_clients import ClientMissingError
+from tests.support import go, wait_until
+from tests.support.certificates import Authority
+from tests.support.cluster import ROOT
+from tests.support.users import SHOP
+
+from .combined.site import PATIENCE_S, Site
+from .grpc_field import Setup
+from .grpc_load import AT, TOPIC, GrpcLoad
 
 pytestmark = pytest.mark.chaos
 
 KEYS, STEPS = int(os.environ.get("LEDGERMQ_KEYS", "2000")), 4
-# Each line is one write to a file that all workers append to, so the file has the true order.
-WORKER = """
-import asyncio, os, sys
+# A lease must outlast a failover; otherwise its key may have a second handler.
+LEASE_S = 12
+PROXY_KEYS = {"defaultInvisibleTimeMills": f"{LEASE_S}000", "renewAheadTimeMillis": "8000"}
+NO_USERS = {"authenticationEnabled": "false", "authorizationEnabled": "false"}
+WORKER = f"""
+import asyncio, os, sys, time
 from ledgermq import SimpleConsumer
 
 journal = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
 
-async def handle(message):
-    if message.key == "stuck":
-        await asyncio.Event().wait()
-    line = f"{os.getpid()} {message.key} {message.body.decode()}"
-    os.write(journal, f"begin {line}\\n".encode())
-    await asyncio.sleep(0.01)
-    os.write(journal, f"end {line}\\n".encode())
+def note(event, message):
+    fields = time.monotonic() * 1000, event, os.getpid(), message.body
+    os.write(journal, b"%f %s %d %s\\n" % fields)
 
-options = dict(start="earliest", ordered=True, lease=12, drain_timeout=0.5)
-asyncio.run(SimpleConsumer("ledger", "Accounts", **options).serve(handle))
+async def handle(message):
+    note(b"received", message)
+    await asyncio.sleep(3600 if message.key == "stuck" else 0.01)
+    note(b"handled", message)
+
+options = dict(start="earliest", ordered=True, lease={LEASE_S}, drain_timeout=0.5)
+asyncio.run(SimpleConsumer("ledger", "{TOPIC}", **options).serve(handle))
 """
 
 
+class Journal:
+    """The events of all handlers, with the times of the machine's monotonic clock.
+
+    Attributes:
+        ended_ms: when each worker was told to end, by process id.
+    """
+
+    def __init__(self, path: Path, client: Session) -> None:
+        self.path, self.client = path, client
+        self.ended_ms: dict[str, float] = {}
+        path.touch()
+
+    def events(self, name: str) -> Iterator[tuple[float, str, str]]:
+        """Yield time, consumer and body of the events `received` or `handled`."""
+        for line in self.path.read_text().split("\n")[:-1]:
+            at_ms, event, pid, body = line.split()
+            if event == name:
+                yield float(at_ms), pid, body
+        yield from ((e["atMs"], "gRPC", e["body"]) for e in self.client.report.of(name, "ledger"))
+
+    def wait_for(self, count: float) -> None:
+        """Wait until so many different messages are handled."""
+        deadline = time.monotonic() + PATIENCE_S * max(KEYS / 2000, 1)
+        while (found := len({body for *_, body in self.events("handled")})) < count:
+            assert time.monotonic() < deadline, f"{found} of {count} messages are handled"
+            time.sleep(KEYS / 10_000)
+
+    def will_end(self, process: subprocess.Popen[bytes]) -> None:
+        self.ended_ms[str(process.pid)] = time.monotonic() * 1000
+
+    def check(self, keys: Sequence[str]) -> None:
+        """Check that each key is complete and in order, and had one handler at a time."""
+        holders, done = dict[str, str](), defaultdict[str, int](int)
+        events = ((*e, name) for name in ("received", "handled") for e in self.events(name))
+        for at_ms, consumer, body, name in sorted(events):
+            key, step = body.split("_")
+            if name == "handled":
+                assert holders.pop(key) == consumer, f"key {key} has two holders"
+                done[key] = int(step) + 1
+                continue
+            if holder := holders.get(key):
+                assert self.ended_ms.get(holder, math.inf) < at_ms, f"key {key} has two holders"
+            assert done[key] - 1 <= int(step) <= done[key], f"{body} after {done[key] - 1}"
+            holders[key] = consumer
+        assert done == dict.fromkeys(keys, STEPS)
+
+
 @contextmanager
-def worker(cluster: Cluster, journal: Path) -> Iterator[subprocess.Popen[bytes]]:
-    variables = os.environ | {"NAMESRV_ADDR": cluster.name_server}
-    command = [sys.executable, "-c", WORKER, str(journal)]
+def worker(site: Site, journal: Journal) -> Iterator[subprocess.Popen[bytes]]:
+    variables = os.environ | {"NAMESRV_ADDR": site.servers.name_server}
+    command = [sys.executable, "-c", WORKER, str(journal.path)]
     with subprocess.Popen(command, cwd=ROOT, env=variables) as process:
         try:
             yield process
@@ -50,50 +111,90 @@ def worker(cluster: Cluster, journal: Path) -> Iterator[subprocess.Popen[bytes]]
             process.kill()
 
 
-async def fill(where: str) -> None:
-    async with Admin(where) as admin, Producer("bank", where) as producer:
-        await admin.create_topic("Accounts", queues=4)
-        keys = ["stuck", *map(str, range(KEYS))]
-        for step in range(STEPS):
+async def send(site: Site, keys: Sequence[str], steps: range) -> None:
+    async with Producer("bank", site.servers.name_server) as producer:
+        for step in steps:
             for at in range(0, len(keys), 500):
-                sends = (producer.send("Accounts", str(step), key=k) for k in keys[at : at + 500])
+                sends = (producer.send(TOPIC, f"{k}_{step}", key=k) for k in keys[at : at + 500])
                 await asyncio.gather(*sends)
 
 
-def check(journal: Path, killed: int) -> None:
-    """Check that each key is complete and in order, and had one handler at a time."""
-    holders, done = dict[str, int](), defaultdict[str, int](int)
-    for event, pid, key, step in map(str.split, journal.read_text().splitlines()):
-        if event == "end":
-            del holders[key]
-            done[key] = int(step) + 1
-            continue
-        assert holders.get(key, killed) == killed, f"key {key} has two holders"
-        assert done[key] - 1 <= int(step) <= done[key], f"key {key}: {step} after {done[key] - 1}"
-        holders[key] = int(pid)
-    assert list(done.values()) == [STEPS] * KEYS
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    try:
+        go.go_tool()
+    except go.GoMissingError as e:
+        unavailable(str(e))
+    site = Site(tmp_path, has_links=True)
+    try:
+        yield site
+    finally:
+        site.stop()
 
 
-def test_keys_stay_in_order_while_a_leader_and_a_worker_are_killed(tmp_path: Path) -> None:
-    journal = tmp_path / "journal"
-    journal.touch()
+def secure(folder: Path, patch: pytest.MonkeyPatch) -> Mapping[str, str]:
+    """Give all later processes and clients TLS and an account; return the TLS keys of clients."""
+    authority, file = Authority(folder), folder / "tls.properties"
+    client = {"tls.enable": "true", "tls.client.trustCertPath": str(authority.path)}
+    # The fixtures ask the name servers without TLS.
+    keys = authority.keys("permissive", hosts=("127.0.0.1", "127.0.0.2")) | client
+    file.write_text("".join(f"{key} = {value}\n" for key, value in keys.items()))
+    patch.setenv("LEDGERMQ_TLS_FILE", str(file))
+    patch.setenv("LEDGERMQ_ACCESS_KEY", SHOP.access_key)
+    patch.setenv("LEDGERMQ_SECRET_KEY", SHOP.secret_key)
+    return client
 
-    def wait_for(share: float) -> None:
-        def is_reached() -> bool:
-            text, count = journal.read_text(), share * KEYS * STEPS
-            return text.count("end") >= count and len({*re.findall(r"end \d+(.*)", text)}) >= count
 
-        wait_until(is_reached, 120, f"{share:.0%} of the messages")
+async def set_up(site: Site, setup: Setup, keys: Sequence[str], *, is_spread: bool) -> GrpcLoad:
+    """Start the servers and an idle gRPC client, and send all steps; a cut halves them."""
+    conf = {"tls.server.mode": "enforcing"} if setup.has_tls else NO_USERS
+    await site.add_group(3, conf)
+    try:
+        load = await site.add_grpc(setup)
+    except ClientMissingError as e:
+        unavailable(str(e))
+    await send(site, keys, range(STEPS // 2))
+    if is_spread:
+        await site.add_group(1, conf)
+    await site.mqadmin(f"updateSubGroup {AT} -g ledger --attributes +order.by=key")
+    if is_spread:
+        await site.mqadmin(f"spreadTopic -t {TOPIC} {AT} -w 3 --ordered --yes")
+    await send(site, keys, range(STEPS // 2, STEPS))
+    return load
 
-    with Cluster(tmp_path) as cluster, ExitStack() as stack:
-        asyncio.run(fill(cluster.name_server))
-        victim, *others = (stack.enter_context(worker(cluster, journal)) for _ in range(3))
-        wait_for(0.2)
-        cluster.kill9(wait_until(cluster.leader, 10, "a leader"))
-        wait_for(0.5)
-        victim.kill()
-        wait_for(1)
-        for process in others:
-            process.terminate()
-        assert [process.wait(30) for process in others] == [0, 0]
-    check(journal, victim.pid)
+
+@pytest.mark.parametrize("variant", ["plain", "secured", "spread"])
+def test_keys_stay_in_order_while_a_leader_a_proxy_and_a_worker_are_killed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, variant: str
+) -> None:
+    is_secured, is_spread = variant == "secured", variant == "spread"
+    tls = secure(site.folder, monkeypatch) if is_secured else {}
+    setup = Setup("python", is_secured, is_secured, {**PROXY_KEYS, **tls})
+    # A stuck key before a cut would block all keys after it.
+    keys = [*([] if is_spread else ["stuck"]), *map(str, range(KEYS))]
+    site.servers.start()
+    load = asyncio.run(set_up(site, setup, keys, is_spread=is_spread))
+    journal, total = Journal(site.folder / "journal", load.client), KEYS * STEPS
+
+    with ExitStack() as stack:
+        survivor = stack.enter_context(worker(site, journal))
+        first = f" {keys[0]}_0\n"
+        wait_until(lambda: first in journal.path.read_text(), PATIENCE_S, "the first message")
+        victim = stack.enter_context(worker(site, journal))
+        load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=0.01")
+        journal.wait_for(0.2 * total)
+        site.groups["G0"].kill9(site.leader("G0"))
+        journal.wait_for(0.4 * total)
+        with load.field.kill_proxy():
+            journal.wait_for(0.6 * total)
+            journal.will_end(victim)
+            victim.kill()
+            journal.wait_for(total)
+        journal.will_end(survivor)
+        survivor.terminate()
+        assert survivor.wait(30) == 0
+
+    # Only the gRPC client is left, for the stuck key and a new one.
+    asyncio.run(send(site, ["late"], range(STEPS)))
+    journal.wait_for((len(keys) + 1) * STEPS)
+    journal.check([*keys, "late"])

@@ -42,6 +42,7 @@ TLS = {"tls_enable": "tls" in sys.argv[2:]}
 
 
 def report(event: str, step: str, **fields: Any) -> None:
+    fields["atMs"] = time.monotonic() * 1000
     sys.stdout.write(json.dumps({"event": event, "step": step, **fields}) + "\n")
     sys.stdout.flush()
 
@@ -212,7 +213,7 @@ def stream(label: str, topic: str, groups: str) -> None:
             message.message_group = f"{label}{number % int(groups)}"
             try:
                 producer.send(message)
-                report("acked", label, body=body, atMs=time.monotonic() * 1000)
+                report("acked", label, body=body)
             except Exception as e:  # noqa: BLE001 - the test names it
                 report("error", label, error=repr(e))
 
