@@ -83,20 +83,26 @@ class Traffic:
 
     def finish(self) -> None:
         """Stop producing, consume everything, and check that nothing is missing."""
-        group, world = self._group, self._group.world
+        group = self._group
         self._is_producing = False
         for consumer in self._consumers:
             consumer.is_draining = True
-        end_us = world.now_us + _DRAIN_US
-        while group.deliveries.missing() and world.now_us < end_us:
-            world.run(_LOOK_US)
+        self._drain()
         if self._keys:
             self._keys.finish()
+            self._drain()  # the administrator has gone on sending
         self._process.kill()
         group.is_crowded = False
         group.deliveries.check_end()
         for mark in EXPECTED_SENDS:
             require(group.marks[mark] > 0, "sends_take_the_fast_path", f"never {mark.value}")
+
+    def _drain(self) -> None:
+        """Run until no message is missing, or the time is up."""
+        world = self._group.world
+        end_us = world.now_us + _DRAIN_US
+        while self._group.deliveries.missing() and world.now_us < end_us:
+            world.run(_LOOK_US)
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task; its error ends the run at once."""
