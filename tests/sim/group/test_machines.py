@@ -16,6 +16,8 @@ from .reincarnation import Reincarnation
 from .replacer import WAYS, request, retire, take_address
 from .test_member_changes import acknowledged, advance, calm_group, wipe
 
+pytestmark = pytest.mark.thorough
+
 
 def replace_machine(calm: Calm, old: Member, way: str) -> Member:
     """Run `replacePeer` to its end; return the new machine."""

@@ -55,6 +55,7 @@ def test_recent_messages_are_within_a_share_of_the_memory(
 # --- places -----------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 async def test_a_record_is_read_at_its_offset_and_nowhere_else(group: Brokers) -> None:
     for i in range(3):
         await group.send("T", b"body %d" % i)
