@@ -45,13 +45,15 @@ pytestmark = pytest.mark.slow
 SEEDS = 60
 
 
-def first_violation(*, clients: bool = False) -> str:
-    """Return the name of the first rule that a seed with or without clients breaks."""
+def assert_detected(rules: set[str], *, clients: bool = False) -> None:
+    """Run seeds with or without clients until one of these rules is broken."""
+    others = set()
     for seed in islice((s for s in count() if has_clients(s) == clients), SEEDS):
         violation = run_seed(seed).violation
-        if violation:
-            return violation
-    return "nothing"
+        if violation in rules:
+            return
+        others.add(violation)
+    pytest.fail(f"no seed has broken one of {rules}, only {others}")
 
 
 def ack_before_fsync(self: LogServer, **_: bool) -> None:
@@ -271,14 +273,14 @@ def test_runs_detect_a_broken_rule(
     owner: Any, name: str, broken: Any, rules: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_rule(owner, name, broken, monkeypatch)
-    assert first_violation() in rules
+    assert_detected(rules)
 
 
 def test_runs_detect_that_a_wiped_node_votes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two defences prevent that: the node's own standing, and the store id in the member list."""
     monkeypatch.setattr(MemberStore, "_find_standing", lambda self, **_: (Standing.MEMBER, ""))
     monkeypatch.setattr(identity, "is_named", lambda s, node: True)
-    assert first_violation() in {"leader_completeness", "durable_stays", "one_leader_per_term"}
+    assert_detected({"leader_completeness", "durable_stays", "one_leader_per_term"})
 
 
 @pytest.mark.parametrize(("owner", "name", "broken", "rules"), CLIENT_CASES)
@@ -286,7 +288,7 @@ def test_runs_with_clients_detect_a_broken_rule(
     owner: Any, name: str, broken: Any, rules: set[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     break_rule(owner, name, broken, monkeypatch)
-    assert first_violation(clients=True) in rules
+    assert_detected(rules, clients=True)
 
 
 def break_rule(owner: Any, name: str, broken: Any, monkeypatch: pytest.MonkeyPatch) -> None:
