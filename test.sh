@@ -5,8 +5,10 @@ root=$(CDPATH='' cd -- "$(dirname "$0")" && pwd) || exit 1
 . "$root/bin/python-env.sh"
 
 # ./test.sh runs the quick tests of these folders, ./test.sh check those of all others.
-# The client's unit tests wait for real timeouts, and take as long as all others.
-FIRST=$(cd "$root" && printf '%s\n' tests/unit/[a-z]* tests/scenario tests/golden | grep -vx tests/unit/client)
+# The client's unit tests wait for real timeouts; those of the twins and of the protocol generate
+# their inputs. Together they take longer than all others.
+FIRST=$(cd "$root" && printf '%s\n' tests/unit/[a-z]* tests/scenario tests/golden |
+    grep -Evx 'tests/unit/(client|compiled|remoting)')
 QUICK="not slow and not chaos and not interop and not thorough"
 FEW_EXAMPLES=--hypothesis-profile=quick
 DRILL=tests/chaos/test_drill.py::test_killed_leader
@@ -183,7 +185,7 @@ check() {
     part "Lint and import rules" lint
     part "Types" tool mypy
     # shellcheck disable=SC2046,SC2086  # lists of arguments
-    part "Client, integration tests, properties" quick_tests "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
+    part "Other unit tests, integration tests, properties" quick_tests "$FEW_EXAMPLES" $(printf ' --ignore %s' $FIRST)
     part "Rest of the group simulation" await_background
 }
 
