@@ -15,6 +15,7 @@ from ledgermq.dledger.errors import REFILL
 from .archive_state import ArchiveOp
 from .parts.archive import ArchivePart, ExpiryPart
 from .parts.base import MetadataError, Part, Tagged
+from .parts.claims import ClaimPart
 from .parts.groups import GroupPart, OffsetPart
 from .parts.log import Head, LogPart, Noop
 from .parts.stale_marks import StaleMarkPart
@@ -31,6 +32,7 @@ PARTS: Final[tuple[Part, ...]] = (
     UserPart(),
     OffsetPart(),
     StaleMarkPart(),
+    ClaimPart(),
 )
 
 # First byte of every payload. A node stops at an unknown version; its replica would differ.

@@ -13,14 +13,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls
-from ledgermq.remoting.bodies.lite import (
-    LOST,
-    SYNCED,
-    Action,
-    NameStart,
-    Subscribed,
-    SubscribeRequest,
-)
+from ledgermq.remoting.bodies.lite import Action, NameStart, Subscribed, SubscribeRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.pop import PopMessageRequest
@@ -35,7 +28,7 @@ _RESTORES: Final = 8
 class _Copy:
     """What a broker group has; the lock is held during a request."""
 
-    stamps: dict[str, int]
+    names: dict[str, bool]
     version: int = 0
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -64,8 +57,7 @@ class SubscribedNames:
 
     def names(self) -> set[str]:
         """Return the names that the client gets."""
-        stamps = (copy.stamps.items() for copy in self._copies.values())
-        return {name for items in stamps for name, stamp in items if stamp != LOST}
+        return {name for copy in self._copies.values() for name, has in copy.names.items() if has}
 
     async def change(
         self,
@@ -112,7 +104,7 @@ class SubscribedNames:
     def _copy(self, broker_name: str) -> _Copy:
         if broker_name not in self._copies:
             other = next(iter(self._copies.values()), None)
-            self._copies[broker_name] = _Copy(other.stamps.copy() if other else {})
+            self._copies[broker_name] = _Copy(other.names.copy() if other else {})
         return self._copies[broker_name]
 
     async def _ask(
@@ -130,7 +122,7 @@ class SubscribedNames:
                 topic=self.topic,
                 client_id=self._client_id,
                 action=action,
-                names=copy.stamps if action == "restore" else dict.fromkeys(names, SYNCED),
+                names=copy.names if action == "restore" else dict.fromkeys(names, True),
                 version=copy.version,
                 start=start,
             ).encode()
@@ -143,15 +135,15 @@ class SubscribedNames:
                 raise BrokerRefused(where, e.code, f"unreadable reply: {e.remark}") from e
 
     def _update(self, copy: _Copy, action: Action, names: Collection[str], now: Subscribed) -> None:
-        before, copy.version = copy.stamps, now.version
+        before, copy.version = copy.names, now.version
         if now.names is not None:
-            copy.stamps = now.names
-            for name, stamp in now.names.items():
+            copy.names = now.names
+            for name, has in now.names.items():
                 # A client that lists a lost name has missed the first notice.
-                if stamp == LOST and (action == "replace" or before.get(name) != LOST):
+                if not has and (action == "replace" or before.get(name, True)):
                     self._on_lost(name)
         elif action == "add":
-            before.update(dict.fromkeys(names, now.version))
+            before.update(dict.fromkeys(names, True))
         else:
             for name in names:
                 before.pop(name, None)

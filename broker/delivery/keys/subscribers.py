@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
-from ledgermq.remoting.bodies.lite import LOST, SYNCED, Action
+from ledgermq.remoting.bodies.lite import Action
 
 # A subscriber is forgotten so long after its last request.
 KEPT_MS: Final = 120_000
 # The limit of all subscribers and their names.
 MAX_ENTRIES: Final = 1_000_000
+# Beyond the first number, the oldest claims without a subscriber go; the second is their limit.
+KEPT_CLAIMS, MAX_CLAIMS = 100_000, 200_000
 
 
 @dataclass(slots=True, eq=False)
@@ -21,7 +23,7 @@ class Subscriber:
     """A client of a consumer group.
 
     Attributes:
-        stamps: of all its names, also the lost ones.
+        listed: all its names; False: it has lost that one.
         names: those that it gets.
         version: rises with each change; it is about the time of that change.
         has_news: it has lost a name, and its copy does not say so yet.
@@ -30,7 +32,8 @@ class Subscriber:
     """
 
     group: str
-    stamps: dict[str, int] = field(default_factory=dict)
+    client_id: str
+    listed: dict[str, bool] = field(default_factory=dict)
     names: set[str] = field(default_factory=set)
     version: int = -1
     has_news: bool = False
@@ -48,12 +51,12 @@ class Subscribers:
     def __init__(self) -> None:
         self.all: dict[tuple[str, str], Subscriber] = {}
         self._by_name: dict[tuple[str, str], dict[Subscriber, None]] = {}
-        self._stamps = 0
+        self._listed = 0
 
     @property
     def room(self) -> int:
         """How many further subscribers and names there may be."""
-        return MAX_ENTRIES - len(self.all) - self._stamps
+        return MAX_ENTRIES - len(self.all) - self._listed
 
     def of(self, group: str, names: Iterable[str]) -> list[Subscriber]:
         """Return the subscribers that get any of these names."""
@@ -63,36 +66,34 @@ class Subscribers:
         self,
         own: Subscriber,
         action: Action,
-        names: Mapping[str, int],
+        names: Mapping[str, bool],
         version: int,
-        *,
-        is_exclusive: bool,
+        claims: Mapping[tuple[str, str], str] | None,
     ) -> list[Subscriber]:
         """Apply a request, after which the subscriber has this version; return those it evicts.
 
-        An exclusive name goes to the latest explicit add. A list of all names takes none from
-        another client, and regains no lost one.
+        `claims` is None unless the group is exclusive. Then only the client of a name's claim gets
+        it; without a claim, the first client does.
         """
         own.version = version
         if action != "add":
             is_listed = action == "remove"
-            self._remove(own, [name for name in own.stamps if (name in names) == is_listed])
+            self._remove(own, [name for name in own.listed if (name in names) == is_listed])
         if action == "remove":
             return []
-        if action == "add":
-            others = self.of(own.group, names) if is_exclusive else ()
-            own.version = max((version, *(other.version + 1 for other in others)))
-            names = dict.fromkeys(names, own.version)
-        elif action == "replace":
-            names = {name: SYNCED for name in names if name not in own.stamps}
+        if action == "replace":
+            names = {name: True for name in names if name not in own.listed}
         evicted: dict[Subscriber, None] = {}
-        for name, stamp in names.items():
-            rivals = self.of(own.group, [name]) if is_exclusive else []
-            rivals = [rival for rival in rivals if rival is not own]
-            wins = all(stamp > rival.stamps[name] for rival in rivals)
-            self._set(own, name, stamp if wins else LOST)
-            for rival in rivals if wins else ():
-                self._set(rival, name, LOST)
+        for name, has in names.items():
+            rivals: list[Subscriber] = []
+            is_allowed = True
+            if claims is not None:
+                rivals = [rival for rival in self.of(own.group, [name]) if rival is not own]
+                claim = claims.get((own.group, name))
+                is_allowed = not rivals if claim is None else claim == own.client_id
+            self._set(own, name, has=has and is_allowed)
+            for rival in rivals if name in own.names else ():
+                self._set(rival, name, has=False)
                 rival.version, rival.has_news = max(rival.version + 1, own.version), True
                 evicted[rival] = None
         return list(evicted)
@@ -100,25 +101,25 @@ class Subscribers:
     def forget(self, group: str, client_id: str) -> None:
         """Remove a subscriber with its names."""
         own = self.all.pop((group, client_id))
-        self._remove(own, list(own.stamps))
+        self._remove(own, list(own.listed))
 
     def forget_lost(self, own: Subscriber, most: int) -> bool:
         """Remove the oldest lost names while there are over `most` names; return whether any."""
-        lost = (name for name, stamp in own.stamps.items() if stamp == LOST)
-        names = list(islice(lost, max(len(own.stamps) - most, 0)))
+        lost = (name for name, has in own.listed.items() if not has)
+        names = list(islice(lost, max(len(own.listed) - most, 0)))
         self._remove(own, names)
         return bool(names)
 
     def _remove(self, own: Subscriber, names: Collection[str]) -> None:
         for name in names:
-            self._set(own, name, LOST)
-            del own.stamps[name]
-        self._stamps -= len(names)
+            self._set(own, name, has=False)
+            del own.listed[name]
+        self._listed -= len(names)
 
-    def _set(self, own: Subscriber, name: str, stamp: int) -> None:
-        self._stamps += name not in own.stamps
-        own.stamps[name] = max(stamp, LOST)
-        if stamp > LOST:
+    def _set(self, own: Subscriber, name: str, *, has: bool) -> None:
+        self._listed += name not in own.listed
+        own.listed[name] = has
+        if has:
             own.names.add(name)
             self._by_name.setdefault((own.group, name), {})[own] = None
         elif name in own.names:

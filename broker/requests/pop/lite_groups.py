@@ -11,12 +11,14 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
 from ledgermq.broker.delivery.invisible import GroupQueue
-from ledgermq.broker.delivery.keys.subscribers import KEPT_MS, Subscriber, Subscribers
+from ledgermq.broker.delivery.keys.subscribers import KEPT_CLAIMS, KEPT_MS, Subscriber, Subscribers
 from ledgermq.broker.delivery.keys.table import KeyTable
 from ledgermq.broker.delivery.popped import PoppedMessages
 from ledgermq.broker.log.leader_task import LeaderTask
+from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
-from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.state.parts.base import slices
+from ledgermq.broker.state.parts.claims import ClaimsDelete
 
 from .waiting_pops import ANY_QUEUE, WaitingPops
 
@@ -29,11 +31,12 @@ class LiteGroups(LeaderTask):
     """Chooses the keys of a subscriber, and wakes its pops."""
 
     def __init__(
-        self, metadata: Metadata, reader: MessageReader, popped: PoppedMessages, pops: WaitingPops
+        self, node: BrokerNode, reader: MessageReader, popped: PoppedMessages, pops: WaitingPops
     ) -> None:
         super().__init__()
         self.subscribers = Subscribers()
-        self._metadata = metadata
+        self._node = node
+        self._metadata = node.metadata
         self._reader = reader
         self._popped = popped
         self._pops = pops
@@ -94,10 +97,25 @@ class LiteGroups(LeaderTask):
 
     @override
     async def _run(self) -> None:
+        restored_ms = mono_ms() + KEPT_MS  # by then all subscribers have restored their names
         while True:
             await asyncio.sleep(_SWEEP_S)
-            with suppress(PeerError):  # a failed read; the next sweep repeats it
+            with suppress(PeerError):  # a failed read or append; the next sweep repeats it
+                if mono_ms() > restored_ms:
+                    await self.trim_claims()
                 await self.sweep()
+
+    async def trim_claims(self) -> None:
+        """Forget the oldest claims without a subscriber while there are too many."""
+        if len(self._metadata.claims) <= KEPT_CLAIMS:
+            return
+        for some in slices(self._metadata.claims.copy().items()):
+            if (excess := len(self._metadata.claims) - KEPT_CLAIMS) <= 0:
+                return
+            idle = [(g, name, one) for (g, name), one in some if not self.subscribers.of(g, [name])]
+            if idle:
+                await self._node.change(ClaimsDelete(idle[:excess]))
+            await budget.pause()
 
     async def sweep(self) -> None:
         """Forget the subscribers that have left, and drop the rows of expired names."""

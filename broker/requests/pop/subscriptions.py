@@ -6,10 +6,12 @@ from contextlib import ExitStack
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.keys.rows import bounded
-from ledgermq.broker.delivery.keys.subscribers import Subscriber
+from ledgermq.broker.delivery.keys.subscribers import MAX_CLAIMS, Subscriber
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.attributes import MAX_LITE_QUOTA
+from ledgermq.broker.state.parts.base import slices
+from ledgermq.broker.state.parts.claims import ClaimsPut
 from ledgermq.remoting.bodies.group import (
     LITE_QUOTA,
     RESET_AT_REMOVAL,
@@ -37,7 +39,12 @@ async def subscribe(
     group = _checked(broker, body)
     if not group.has_subscribers:
         return response(ResponseCode.SUCCESS, body=Subscribed(names={}).encode())
-    start, names = _moved(broker, body, group, _subscriber(broker, body, group))
+    own = _subscriber(broker, body, group)
+    claimed = body.names if body.action == "add" and group.is_exclusive else {}
+    claims = broker.metadata.claims
+    if sum((own.group, name) not in claims for name in claimed) > max(MAX_CLAIMS - len(claims), 0):
+        raise _no_room()
+    start, names = _moved(broker, body, group, own)
     # The pauses outlast the change, or a client that loses a name would take it from its new start.
     with ExitStack() as pauses:
         for name in names:
@@ -45,7 +52,15 @@ async def subscribe(
             _checked(broker, body)
             pauses.enter_context(broker.lite.paused(group.group_name, name))
             await move_name(broker, group.group_name, name, start)
+        await _claim(broker, own, claimed)
         return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
+
+
+async def _claim(broker: RequestContext, own: Subscriber, names: Collection[str]) -> None:
+    """Record in the log that these exclusive names are the client's, and wait for the commit."""
+    for some in slices(names):
+        await enable(broker)
+        await broker.node.change(ClaimsPut([(own.group, name, own.client_id) for name in some]))
 
 
 def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:
@@ -71,20 +86,24 @@ def _over_quota(group: SubscriptionGroupConfig) -> PeerError:
     )
 
 
+def _no_room() -> PeerError:
+    problem = f"{OVER_QUOTA} at this broker group; unsubscribe from some names"
+    return PeerError(ResponseCode.INVALID_PARAMETER, problem)
+
+
 def _subscriber(
     broker: RequestContext, body: SubscribeRequest, group: SubscriptionGroupConfig
 ) -> Subscriber:
     """Return the client, if the request can be applied to it now."""
     subscribers, name = broker.lite.subscribers, (body.consumer_group, bounded(body.client_id))
-    own = subscribers.all.get(name) or Subscriber(body.consumer_group)
+    own = subscribers.all.get(name) or Subscriber(*name)
     if body.action != "restore" and own.version < max(body.version, 0):
         raise outdated_copy()
     new = 0 if body.action == "remove" else sum(name not in own.names for name in body.names)
     if body.action == "add" and len(own.names) + new > group.lite_quota:
         raise _over_quota(group)
     if new + (name not in subscribers.all) > max(subscribers.room, 0):
-        problem = f"{OVER_QUOTA} at this broker group; unsubscribe from some names"
-        raise PeerError(ResponseCode.INVALID_PARAMETER, problem)
+        raise _no_room()
     own.seen_ms = mono_ms()
     return subscribers.all.setdefault(name, own)
 
@@ -114,12 +133,13 @@ def _apply(
         version = max(own.version + 1, body.version + 1, broker.popped.now_ms())
         if body.action == "restore":  # it must not seem newer than the copy of another proxy
             version = max(body.version, 0)
-        evicted = lite.subscribers.change(
-            own, body.action, body.names, version, is_exclusive=group.is_exclusive
-        )
-    if body.action == "add" and lite.subscribers.forget_lost(own, group.lite_quota):
-        is_copy_current = False
+        claims = broker.metadata.claims if group.is_exclusive else None
+        evicted = lite.subscribers.change(own, body.action, body.names, version, claims)
+    if body.action == "add":
+        has_forgotten = lite.subscribers.forget_lost(own, group.lite_quota)
+        # Another client may have claimed a name during the commit.
+        is_copy_current &= not has_forgotten and own.names.issuperset(body.names)
     own.has_news = False
-    reply = Subscribed(version=own.version, names=None if is_copy_current else own.stamps.copy())
+    reply = Subscribed(version=own.version, names=None if is_copy_current else own.listed.copy())
     lite.wake([own, *evicted])
     return reply

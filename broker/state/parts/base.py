@@ -82,6 +82,7 @@ class State:
         users: its users by name.
         expiry: retention times of topics, and what has expired. The object is never replaced.
         stale_marks: the consumers that may hold offsets of deleted topics.
+        claims: consumer group and name -> the client that has added this exclusive name last.
         topic_version: number of changes of topics.
         group_version: number of changes of groups.
         offset_version: number of records that changed offsets.
@@ -104,6 +105,7 @@ class State:
         self.users = self.user_store.users
         self.expiry = Expiry()
         self.stale_marks = StaleMarks()
+        self.claims: dict[tuple[str, str], str] = {}
         self.topic_version = 0
         self.group_version = 0
         self.offset_version = 0

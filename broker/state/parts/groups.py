@@ -66,6 +66,8 @@ class GroupPart(Part):
         name = op.config.group_name
         if isinstance(op, GroupCreate) and name in state.groups:
             return None
+        if not op.config.is_exclusive:
+            _drop_claims(state, name)
         state.groups[name] = op.config
         state.group_version += 1
         return Change(ChangeKind.GROUP_PUT, name)
@@ -79,7 +81,13 @@ class GroupPart(Part):
         state.groups = {config.group_name: config for row in rows for config in row.rows}
 
 
+def _drop_claims(state: State, group: str) -> None:
+    if group in state.groups and state.groups[group].is_exclusive:
+        state.claims = {of: client_id for of, client_id in state.claims.items() if of[0] != group}
+
+
 def _delete(state: State, op: GroupDelete) -> Change | None:
+    _drop_claims(state, op.name)
     had_offsets = op.clean_offsets and state.offsets.pop(op.name, None) is not None
     had_config = state.groups.pop(op.name, None) is not None
     was_barred = state.forbidden.pop(op.name, None) is not None

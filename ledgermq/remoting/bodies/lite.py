@@ -2,8 +2,8 @@
 """Subscriptions to the names of a lite topic: request 77051 of ledgermq, and its reply.
 
 The leader keeps a client's subscriptions in memory. mqproxy or the Python consumer keeps a copy,
-and restores them from it at a new leader. Each name has a *stamp*: the version at which the client
-added it, or `SYNCED` or `LOST`. In an exclusive group, the client with the highest stamp gets it.
+and restores them from it at a new leader. In an exclusive group, the log has the *claim* of each
+name: the client that has added it last. No copy and no list of names gives it to another client.
 """
 
 from typing import Final, Literal
@@ -12,8 +12,6 @@ from ledgermq.remoting.headers.base import Int64
 
 from .base import Body
 
-# SYNCED: the name came in a full list of the client's names. LOST: another client has taken it.
-SYNCED, LOST = 0, -1
 # The error text for a client with too many names starts so.
 OVER_QUOTA: Final = "too many subscriptions"
 
@@ -37,7 +35,7 @@ class SubscribeRequest(Body):
 
     Attributes:
         action: "restore" offers the copy to the leader, which keeps the newer of both.
-        names: with "restore", each has its stamp.
+        names: False, with "restore": another client has taken the name.
         version: that of the copy. The response is code 25 if the leader needs a "restore" first.
         start: with "add"; None: the names continue where the consumer group is.
     """
@@ -46,13 +44,13 @@ class SubscribeRequest(Body):
     topic: str = ""
     client_id: str = ""
     action: Action = "restore"
-    names: dict[str, Int64] = {}
+    names: dict[str, bool] = {}
     version: Int64 = 0
     start: NameStart | None = None
 
 
 class Subscribed(Body):
-    """The client's names with their stamps; None: the copy lacks only this add or removal."""
+    """The client's names, as in a restore; None: the copy lacks only this add or removal."""
 
     version: Int64 = 0
-    names: dict[str, Int64] | None = None
+    names: dict[str, bool] | None = None

@@ -10,7 +10,8 @@ import pytest
 from ledgermq import Admin, SimpleConsumer
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.delivery.keys import leases
-from ledgermq.broker.requests.pop import lite_groups, name_start
+from ledgermq.broker.requests.pop import lite_groups, name_start, subscriptions
+from ledgermq.broker.state.metadata import Metadata
 from ledgermq.errors import BrokerRefused, InvalidArgument
 from ledgermq.remoting.bodies.layout import LayoutPlan
 from ledgermq.remoting.bodies.registration import TopicConfig
@@ -108,19 +109,47 @@ async def test_a_name_starts_where_its_subscriber_says(tmp_path, monkeypatch, is
 
 
 @pytest.mark.thorough
-async def test_an_evicted_subscriber_gets_nothing_also_after_a_failover(tmp_path: Path) -> None:
+@pytest.mark.parametrize("event", ["nothing", "failover", "restart", "silence"])
+async def test_an_evicted_subscriber_gets_nothing(tmp_path: Path, monkeypatch, event: str) -> None:
+    """It sends no request between its eviction and the event, and the first one after it."""
     async with (
         opened(tmp_path, nodes=3) as chat,
         chat.consumer("a", "b", exclusive=True) as old,
         chat.consumer("a", exclusive=True) as new,
     ):
+        if event == "failover":
+            await chat.fail_over()
+        elif event == "restart":
+            for name in (names := list(chat.group.apps)):
+                await chat.group.stop(name)
+            for name in names:
+                await chat.group.start(name)
+        elif event == "silence":
+            monkeypatch.setattr(lite_groups, "KEPT_MS", -1)
+            await (await chat.group.leader()).requests.lite.sweep()
         await chat.send("a1 b1")
         await takes(old, "b1")
         assert old.subscribed() == {"b"}
-        await chat.fail_over()
-        await chat.send("a2 b2")
-        await takes(old, "b2")
-        await takes(new, "a1 a2")
+        await takes(new, "a1")
+
+
+@pytest.mark.thorough
+async def test_claims_are_bounded_and_a_subscriber_keeps_its_own(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(lite_groups, "KEPT_CLAIMS", 2)
+    monkeypatch.setattr(subscriptions, "MAX_CLAIMS", 3)
+    async with opened(tmp_path) as chat, chat.consumer("a", "b", "c", exclusive=True) as consumer:
+        leader, copy = await chat.group.leader(), Metadata()
+        await consumer.unsubscribe("b")
+        await consumer.unsubscribe("c")
+        with pytest.raises(BrokerRefused, match="too many subscriptions at this broker group"):
+            await consumer.subscribe("d")
+        await leader.requests.lite.trim_claims()
+        await consumer.subscribe("d")
+        copy.restore(leader.metadata.dump())
+        assert list(copy.claims.items()) == list(leader.metadata.claims.items())
+        assert [name for _, name in copy.claims] == ["a", "c", "d"]
+        await chat.ask(group_request("CG", "+lite.sub.model=Shared"))
+        assert not leader.metadata.claims
 
 
 @pytest.mark.thorough
@@ -175,7 +204,7 @@ async def test_neither_lost_names_nor_a_lower_quota_stop_a_subscriber(tmp_path: 
             await chat.send("z1")
             await takes(old, "z1")
         lite = (await chat.group.leader()).requests.lite
-        assert max(len(own.stamps) for own in lite.subscribers.all.values()) == 2
+        assert max(len(own.listed) for own in lite.subscribers.all.values()) == 2
         await chat.ask(group_request("CG", "+lite.sub.client.quota=1"))
         lite.lead(ready=True)  # as a new leader
         await chat.send("z2")

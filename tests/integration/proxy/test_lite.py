@@ -84,6 +84,19 @@ async def test_an_evicted_client_is_told_and_does_not_regain_its_name(tmp_path):
 
 
 @pytest.mark.thorough
+async def test_an_evicted_client_regains_nothing_at_a_new_proxy_and_a_new_leader(tmp_path):
+    async with opened(tmp_path, "+lite.sub.model=Exclusive") as first, first.other_proxy() as other:
+        await sync(first, ADD, "a", "b")
+        await sync(first, ADD, "a", client="c2")
+        (await first.group.leader()).requests.lite.lead(ready=True)  # as a new leader
+        await send(first, "a1 b1")
+        assert await sync(other, REPLACE, "a", "b") == OK
+        assert await received(other) == "b1"
+        assert await sync(other, REPLACE, "a", client="c2") == OK
+        assert await received(other, client="c2") == "a1"
+
+
+@pytest.mark.thorough
 async def test_errors_have_the_codes_that_clients_know(tmp_path):
     async def sent(**system) -> int:
         messages = [message("T", kind=LITE, **system)]

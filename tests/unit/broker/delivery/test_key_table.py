@@ -82,11 +82,14 @@ def test_a_gap_expires_the_earlier_messages_of_a_name() -> None:
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["old first", "new first"])
-def test_the_latest_add_has_an_exclusive_name_whoever_restores_first(order: int) -> None:
-    subscribers, old, new = Subscribers(), Subscriber("G"), Subscriber("G")
-    for own, stamp in ((old, 5), (new, 6))[::order]:
-        subscribers.change(own, "restore", {"a": stamp}, stamp, is_exclusive=True)
-    subscribers.change(old, "replace", {"a": 0, "b": 0}, 9, is_exclusive=True)
-    assert (subscribers.of("G", "a"), old.names) == ([new], {"b"})
-    assert subscribers.change(old, "add", {"a": 0}, 1, is_exclusive=True) == [new]
-    assert (old.stamps["a"] > 6, new.names, new.has_news) == (True, set(), True)
+def test_the_claim_has_an_exclusive_name_whoever_restores_first(order: int) -> None:
+    subscribers, old, new = Subscribers(), Subscriber("G", "old"), Subscriber("G", "new")
+    claims = {("G", "a"): "new"}
+    for own in (old, new)[::order]:
+        subscribers.change(own, "restore", {"a": True}, 5, claims)
+        assert not old.names
+    subscribers.change(old, "replace", {"a": True, "b": True}, 9, claims)
+    subscribers.change(new, "replace", {"a": True, "b": True}, 9, claims)
+    assert (old.names, new.names) == ({"b"}, {"a"})
+    assert subscribers.change(old, "add", {"a": True}, 10, {("G", "a"): "old"}) == [new]
+    assert (old.names, new.names, new.has_news) == ({"a", "b"}, set(), True)
