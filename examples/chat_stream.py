@@ -16,7 +16,7 @@ import re
 import sys
 from contextlib import closing, suppress
 
-from ledgermq import Admin, MessageExt, Producer, Retry, SimpleConsumer
+from ledgermq import Admin, MessageExt, Producer, SimpleConsumer
 from ledgermq.errors import ClientError
 
 TOPIC = "Chat"
@@ -41,7 +41,7 @@ class Server:
     async def forward(self, message: MessageExt) -> None:
         """Pass a message to its browser, unless that has it already."""
         if message.key not in self._readers:
-            raise Retry
+            return  # its next browser says where to continue
         (browser, wanted), (number, word) = self._readers[message.key], message.value
         if number >= wanted:
             self._readers[message.key] = browser, number + 1
