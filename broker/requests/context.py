@@ -104,7 +104,7 @@ class RequestContext(BrokerService):
         self.waiting_pops = WaitingPops(delivery.popped.has_free_messages)
         self.unsent_pop_bytes = 0
         self.waiting_notifications = WaitingPops(delivery.popped.has_unread)
-        self.lite = LiteGroups(engine.node, engine.reader, delivery.popped, self.waiting_pops)
+        self.lite = LiteGroups(engine.node, engine.reader, delivery, self.waiting_pops)
         self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)

@@ -20,7 +20,7 @@ class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
         first: queue offset of the first one, or a lower one after the key's last finished message.
         last: queue offset of the last one before the cursor.
         count: their number. Only reports use it: expiry and acks out of order make it inexact.
-        stored_ms: store time of the last one, ms since 1970.
+        stored_ms: store time of the key's newest known message, ms since 1970.
         lease: the latest lease of the message at `first`; it may have expired.
         failed: whether the end of that lease counts as a failure.
     """

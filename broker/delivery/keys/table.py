@@ -112,13 +112,27 @@ class KeyTable:
             lease = row.lease
             if lease is not None and lease.end > row.last:
                 lease = replace(lease, end=first)  # saves the search for it
-            self.put(key, Row(row.first, last, row.count + more, stored_ms, lease, row.failed))
+            newest_ms = max(row.stored_ms, stored_ms)
+            self.put(key, Row(row.first, last, row.count + more, newest_ms, lease, row.failed))
 
     def _has_expired(self, key: str, seen: Sequence[int] | None, oldest_ms: int) -> bool:
         row = self.rows.get(key)
         if row is None:
             return seen is not None and seen[3] < oldest_ms
         return key in self.ready and (row.stored_ms if seen is None else seen[3]) < oldest_ms
+
+    def look_ahead(self, messages: Iterable[tuple[str, int]], gap_ms: int) -> bool:
+        """Let the next messages behind the cursor postpone the expiry of their keys' rows.
+
+        Returns:
+            Whether a row has changed.
+        """
+        has_changed = False
+        for key, stored_ms in messages:
+            if (row := self.rows.get(key)) and 0 < stored_ms - row.stored_ms <= gap_ms:
+                self.put(key, replace(row, stored_ms=stored_ms))
+                has_changed = True
+        return has_changed
 
     def drop_idle(self, keys: Iterable[str], oldest_ms: int) -> bool:
         """Drop those ready keys whose last message is older; return whether there are any."""

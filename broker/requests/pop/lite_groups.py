@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
@@ -11,19 +11,22 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.override import override
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.keys.rows import key_of
 from ledgermq.broker.delivery.keys.subscribers import KEPT_CLAIMS, KEPT_MS, Subscriber, Subscribers
 from ledgermq.broker.delivery.keys.table import KeyTable
-from ledgermq.broker.delivery.popped import PoppedMessages
+from ledgermq.broker.delivery.services import DeliveryServices
 from ledgermq.broker.log.leader_task import LeaderTask
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.reader import MessageReader
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.claims import ClaimsDelete
+from ledgermq.remoting.message import decode_properties
 
 from .waiting_pops import ANY_QUEUE, WaitingPops
 
-_SWEEP_S: Final = 10.0
-# Rows or subscribers that one step of a sweep visits.
+# The pause between two sweeps; at least so many times as long as the last one has taken.
+_SWEEP_S, _PAUSE_FACTOR = 10.0, 4
+# Rows or messages that one step of a sweep visits.
 _SLICE: Final = 500
 
 
@@ -31,14 +34,15 @@ class LiteGroups(LeaderTask):
     """Chooses the keys of a subscriber, and wakes its pops."""
 
     def __init__(
-        self, node: BrokerNode, reader: MessageReader, popped: PoppedMessages, pops: WaitingPops
+        self, node: BrokerNode, reader: MessageReader, delivery: DeliveryServices, pops: WaitingPops
     ) -> None:
         super().__init__()
         self.subscribers = Subscribers()
         self._node = node
         self._metadata = node.metadata
         self._reader = reader
-        self._popped = popped
+        self._popped = delivery.popped
+        self._queues = delivery.pop_queues
         self._pops = pops
         # The consumer groups and names whose start is being searched.
         self._paused: Counter[tuple[str, str]] = Counter()
@@ -98,12 +102,15 @@ class LiteGroups(LeaderTask):
     @override
     async def _run(self) -> None:
         restored_ms = mono_ms() + KEPT_MS  # by then all subscribers have restored their names
+        took_ms = 0
         while True:
-            await asyncio.sleep(_SWEEP_S)
+            await asyncio.sleep(max(_SWEEP_S, _PAUSE_FACTOR * took_ms / 1000))
+            start_ms = mono_ms()
             with suppress(PeerError):  # a failed read or append; the next sweep repeats it
                 if mono_ms() > restored_ms:
                     await self.trim_claims()
                 await self.sweep()
+            took_ms = mono_ms() - start_ms
 
     async def trim_claims(self) -> None:
         """Forget the oldest claims without a subscriber while there are too many."""
@@ -128,22 +135,43 @@ class LiteGroups(LeaderTask):
             await budget.pause()
             table = self._popped.keys.table(queue)
             if table is not None and (expiration_ms := self.expiration_ms(queue)):
-                oldest_ms = await self._scanned_ms(queue, table) - expiration_ms
-                await self._expire(queue, table, list(table.ready), oldest_ms)
+                await self._expire(queue, table, expiration_ms)
 
-    async def _scanned_ms(self, queue: GroupQueue, table: KeyTable) -> int:
-        """Return the time up to which the rows have all messages; now, if the rows are full."""
-        now_ms = self._popped.now_ms()
-        if queue in self._popped.keys.full or table.cursor >= self._reader.max_offset(*queue[1:]):
-            return now_ms
-        return await self._reader.store_time_at(*queue[1:], table.cursor) or 0
+    async def _expire(self, queue: GroupQueue, table: KeyTable, expiration_ms: int) -> None:
+        keys, cursor = self._popped.keys, table.cursor
+        async for known_ms in self._known_times(queue, table, expiration_ms):
+            for names in slices(list(table.ready), _SLICE):
+                # A look ahead may have passed the messages of a newer row.
+                old = (n for n in names if (row := table.rows.get(n)) and row.first < cursor)
+                if keys.table(queue) is table and table.drop_idle(old, known_ms - expiration_ms):
+                    keys.store(queue, table)
+                await budget.pause()
 
-    async def _expire(
-        self, queue: GroupQueue, table: KeyTable, names: Sequence[str], oldest_ms: int
-    ) -> None:
-        keys = self._popped.keys
-        for start in range(0, len(names), _SLICE):
-            some = names[start : start + _SLICE]
-            if keys.table(queue) is table and table.drop_idle(some, oldest_ms):
+    async def _known_times(
+        self, queue: GroupQueue, table: KeyTable, expiration_ms: int
+    ) -> AsyncIterator[int]:
+        """Yield times up to which the rows know all messages of their names.
+
+        At the limit of rows the cursor waits for names to expire, so this looks ahead of it.
+        """
+        keys, now_ms = self._popped.keys, self._popped.now_ms()
+        offset, end = table.cursor, self._reader.max_offset(*queue[1:])
+        if offset < end:
+            yield (known_ms := await self._reader.store_time_at(*queue[1:], offset) or 0)
+            if all(row.stored_ms >= now_ms - expiration_ms for row in table.rows.values()):
+                return
+        while offset < end:
+            if keys.room(queue) > 0:
+                return
+            found = await self._queues.read_from(queue[1:], offset, _SLICE)
+            if not found or keys.table(queue) is not table:
+                return
+            names = (key_of(decode_properties(one.message.properties)) for one in found)
+            times = [one.store_ms for one in found]
+            if table.look_ahead(zip(names, times, strict=True), expiration_ms):
                 keys.store(queue, table)
+            offset = found[-1].offset + 1
+            if times[-1] > known_ms + expiration_ms:
+                yield (known_ms := times[-1])
             await budget.pause()
+        yield now_ms

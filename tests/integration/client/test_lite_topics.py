@@ -233,6 +233,24 @@ async def test_idle_names_expire_and_make_room(tmp_path: Path, monkeypatch) -> N
 
 
 @pytest.mark.thorough
+async def test_a_message_behind_the_limit_keeps_its_name(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(leases, "MAX_ROWS", 2)
+    async with opened(tmp_path) as chat, chat.consumer("c") as consumer:
+        await chat.send("a1 b1 c1")
+        await takes(consumer, "")
+        leader, since_ms = await chat.group.leader(), wall_ms()
+        await until(lambda: wall_ms() > since_ms + 2000)
+        await chat.send("a2 c2")
+        monkeypatch.setattr(TopicConfig, "lite_expiration_ms", 4000)
+        await until(lambda: wall_ms() > since_ms + 4000)
+        await leader.requests.lite.sweep()
+        monkeypatch.setattr(TopicConfig, "lite_expiration_ms", 0)
+        await consumer.subscribe("a")
+        await consumer.subscribe("b")
+        await takes(consumer, "a1 a2 c1 c2")
+
+
+@pytest.mark.thorough
 async def test_what_cannot_work_is_refused(tmp_path: Path) -> None:
     async with opened(tmp_path, "+lite.sub.client.quota=1") as chat, chat.consumer("a") as consumer:
         with pytest.raises(BrokerRefused, match="too many subscriptions"):

@@ -79,6 +79,10 @@ def test_a_gap_expires_the_earlier_messages_of_a_name() -> None:
     table.scan([(0, "a", 0), (1, "b", 0), (2, "c", 0), (3, "c", 11)], 4, 3, gap_ms=10)
     table.scan([(4, "a", 10), (5, "b", 11)], 6, 0, gap_ms=10)
     assert {key: row.first for key, row in table.rows.items()} == {"a": 0, "b": 5, "c": 3}
+    assert table.look_ahead([("a", 20), ("b", 22), ("z", 22), ("a", 30)], 10)
+    table.scan([(6, "a", 20)], 7, 0, gap_ms=10)
+    assert table.drop_idle("abc", 25)
+    assert list(table.rows) == ["a"]
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["old first", "new first"])
