@@ -32,6 +32,7 @@ from .consumers.answered_reset import AnsweredReset
 from .consumers.client_manager import ClientManager
 from .pop.ack_batcher import AckBatcher
 from .pop.lite_groups import LiteGroups
+from .pop.split_keys import SplitKeys
 from .pop.waiting_pops import ANY_QUEUE, WaitingPops
 from .pull.leader_hint import LeaderHint
 from .pull.long_polling import LongPolling
@@ -105,6 +106,7 @@ class RequestContext(BrokerService):
         self.unsent_pop_bytes = 0
         self.waiting_notifications = WaitingPops(delivery.popped.has_unread)
         self.lite = LiteGroups(engine.node, engine.reader, delivery, self.waiting_pops)
+        self.split_keys = SplitKeys(delivery.popped.keys)
         self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)

@@ -79,6 +79,7 @@ class BrokerStatus:
         self.disk_used = number(table, "commitLogDiskRatio")
         self.disk_capacity = table.get("commitLogDirCapacity", "")
         self.ignored_reserve_times = table.get(route.IGNORED_RESERVE_TIMES, "").split()
+        self.split_keys = table.get(route.SPLIT_KEYS, "").split()
         self.archive = ArchiveStatus(table)
 
         self.node, self.role = table.get(route.NODE, ""), table.get(route.ROLE, "")

@@ -103,6 +103,7 @@ class Sender:
         retries: attempts after the first one, of all sends.
         keyed: the sends with a key, by topic.
         strict_topics: those that have rejected a send without a layout mark.
+        message_group_topics: see `Producer`.
     """
 
     def __init__(self, instance: Instance) -> None:
@@ -112,6 +113,7 @@ class Sender:
         self.closed = False
         self.keyed: dict[str, KeyedSends] = {}
         self.strict_topics: set[str] = set()
+        self.message_group_topics = frozenset[str]()
         self._pickers = defaultdict[str, QueuePicker](
             lambda: QueuePicker(random.randrange(1 << 16))
         )
@@ -203,7 +205,8 @@ class Delivery:
         self._done = done
         self._fixed_queue = queue
         self._key = "" if queue is not None else key
-        self._queue_of = queue_of
+        is_group = key and topic in sender.message_group_topics
+        self._queue_of = TopicRoute.queue_of_group if is_group else queue_of
         self._oneway = oneway
         self._keyed: KeyedSends | None = None
         if self._key and not oneway:  # a one-way send gets no rejection, so it cannot retry

@@ -78,6 +78,8 @@ class Producer:
         in_flight: sends that may wait for their reply; further ones wait for room, up to their
             timeout.
         hooks: run around each send, see `Hooks`.
+        message_group_topics: in these, a `key` goes to the queue of the equal message group of gRPC
+            producers. Adding a topic moves its keys. Lite topics need no entry, and must have none.
         access_key, secret_key: of the account, if the servers have accounts (`aclEnable=true`). By
             default those of $LEDGERMQ_ACCESS_KEY and $LEDGERMQ_SECRET_KEY, else of the file that
             $LEDGERMQ_KEY_FILE names, else of $ROCKETMQ_HOME/conf/tools.yml.
@@ -98,6 +100,7 @@ class Producer:
         serializer: Serializer | None = None,
         in_flight: int = MAX_IN_FLIGHT,
         hooks: Iterable[Hooks] = (),
+        message_group_topics: Iterable[str] = (),
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> None:
@@ -105,6 +108,7 @@ class Producer:
         check_compression(compress)
         check_functions(serializer=serializer)
         _check_in_flight(in_flight)
+        message_group_topics = _checked_topics(message_group_topics)
         self.group = group
         self._timeout_s = to_seconds("timeout", timeout)
         self._timeout_ms(None)  # checks it
@@ -123,6 +127,7 @@ class Producer:
             keys=keys_of(access_key, secret_key),
         )
         self._sender = Sender(self._instance)
+        self._sender.message_group_topics = message_group_topics
         self._links = self._instance.transport.links
         # Hooks and serializers need not be thread-safe, so they run only in the event loop.
         self._links.is_enabled &= not self._hooks and serializer is None
@@ -573,6 +578,15 @@ def _check_bodies(bodies: Iterable[Any]) -> None:
     if isinstance(bodies, str | bytes | Mapping | Message) or not isinstance(bodies, Iterable):
         kind = type(bodies).__name__
         raise WrongType(f"bodies of type {kind}", "Give a list of bodies, or use send for one")
+
+
+def _checked_topics(topics: Iterable[str]) -> frozenset[str]:
+    if isinstance(topics, str) or not isinstance(topics, Iterable):
+        raise WrongType(f"message_group_topics={topics!r}", 'Give a list, such as ["Accounts"]')
+    names = list(topics)
+    for name in names:
+        check_topic(name)
+    return frozenset(names)
 
 
 def _check_in_flight(in_flight: int) -> None:

@@ -95,6 +95,7 @@ class TransactionProducer(Producer):
         serializer: Serializer | None = None,
         in_flight: int = MAX_IN_FLIGHT,
         hooks: Iterable[Hooks] = (),
+        message_group_topics: Iterable[str] = (),
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> None:
@@ -107,6 +108,7 @@ class TransactionProducer(Producer):
             serializer=serializer,
             in_flight=in_flight,
             hooks=hooks,
+            message_group_topics=message_group_topics,
             access_key=access_key,
             secret_key=secret_key,
         )

@@ -7,6 +7,7 @@ from hashlib import blake2b
 from ledgermq.client.result import MessageQueue
 from ledgermq.remoting.bodies.layout import layout_mark
 from ledgermq.remoting.bodies.route import TopicRouteData
+from ledgermq.remoting.message import java_hash
 from ledgermq.remoting.names import LEADER_ID, PERM_READ, PERM_WRITE
 
 
@@ -93,6 +94,11 @@ class TopicRoute:
         scores = {name: _hash(f"{name}\0{key}") for name in self._writable}
         name = max(scores, key=lambda name: scores[name])
         return MessageQueue(self.topic, name, jump_hash(scores[name], self._writable[name]))
+
+    def queue_of_group(self, message_group: str) -> MessageQueue | None:
+        """Like `queue_of`, for a gRPC message group: as RocketMQ's own proxy chooses the queue."""
+        queues = self.keyed_queues
+        return queues[jump_hash(java_hash(message_group), len(queues))] if queues else None
 
     def address(self, broker_name: str, broker_id: int, avoid: Collection[str] = ()) -> str | None:
         """Return an address to read from: that of `broker_id`, else of the next id, else any.

@@ -16,7 +16,7 @@ from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.stats import StoreInfo
 from ledgermq.remoting.bodies.registration import DataVersion
-from ledgermq.remoting.bodies.route import ARCHIVE_ACCESS_PROBLEM, UNDELIVERED, KVTable
+from ledgermq.remoting.bodies.route import ARCHIVE_ACCESS_PROBLEM, SPLIT_KEYS, UNDELIVERED, KVTable
 from ledgermq.remoting.bodies.stats import BrokerStatsData, BrokerStatsItem
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import VERSION, RemotingCommand, response
@@ -111,6 +111,8 @@ async def runtime_info(
     stored = _store_items(broker, await read_store_info(broker.config, broker.engine))
     table = _UNUSED_FIGURES | broker.stats.items() | stored | _broker_items(broker)
     table |= broker.services.status()
+    if split := broker.split_keys.topics():
+        table[SPLIT_KEYS] = " ".join(split)
     header = RuntimeInfoRequest.of(command)
     if header.read_delayed and table[UNDELIVERED]:
         table[UNDELIVERED] = await broker.delivery.describe_undelivered()

@@ -180,6 +180,9 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
         keys.full.discard(queue)
     if table.cursor != cursor:
         keys.store(queue, table)
+        if topic := broker.metadata.topics.get(queue.topic):
+            scanned = {key for offset, key, _ in span.wanted if key and offset < table.cursor}
+            broker.split_keys.check(queue, scanned, topic.read_queue_nums)
 
 
 async def _lease(broker: RequestContext, p: Search, queue: GroupQueue, table: KeyTable) -> None:

@@ -457,6 +457,20 @@ def layouts(facts: Facts) -> Iterator[Finding]:
     yield from doctor_layouts.findings(facts.cuts, names, facts.command)
 
 
+def split_keys(facts: Facts) -> Iterator[Finding]:
+    """Topics in which a consumer group that is ordered by key has found a key in two queues."""
+    for address, status in facts.statuses.items():
+        for topic in status.split_keys if isinstance(status, BrokerStatus) else ():
+            yield Finding(
+                f"a key of the topic {topic} has had messages in two queues, so it had no order",
+                "Its producers choose different queues, as gRPC and Python producers do by default,"
+                " or updateTopic has changed the number of queues",
+                f"within the last hour; the log of {address} names the key",
+                "Unless it is a lite topic, give its Python producers"
+                f' message_group_topics=["{topic}"]. Change queues only with spreadTopic',
+            )
+
+
 def consumer_groups(facts: Facts) -> Iterator[Finding]:
     """Consumer groups that are stuck, fall behind, or lose messages."""
     yield from doctor_consumers.findings(facts.consumers, facts.command)
@@ -475,6 +489,7 @@ CHECKS: tuple[Callable[[Facts], Iterator[Finding]], ...] = (
     users,
     topics,
     layouts,
+    split_keys,
     consumer_groups,
 )
 

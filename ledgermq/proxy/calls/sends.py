@@ -13,8 +13,8 @@ from ledgermq.client.errors import ClientError
 from ledgermq.client.outgoing import Outgoing
 from ledgermq.client.producer.delivery import Attempt, Delivery, Outcome, Stored
 from ledgermq.client.producer.send_request import send_request
-from ledgermq.client.result import MessageQueue, SendStatus
-from ledgermq.client.routing.route_table import TopicRoute, jump_hash
+from ledgermq.client.result import SendStatus
+from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, UsualSend, outgoing, read_usual_send, sent_type
@@ -23,7 +23,7 @@ from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.needs import Need, Perm
-from ledgermq.remoting.message import SysFlag, java_hash, parse_offset_msg_id
+from ledgermq.remoting.message import PropertyName, SysFlag, parse_offset_msg_id
 from ledgermq.remoting.message.recall_handle import handles_at
 
 from .responder import Responder
@@ -31,6 +31,7 @@ from .transactions import TransactionId
 
 _OK = int(Code.OK)
 _HALF = int(SysFlag.TRANSACTION_PREPARED)
+_LITE_PROPERTY = f"{PropertyName.LITE_TOPIC}\x01"
 
 
 def _result(status: SendStatus, code: Code) -> bytes:
@@ -174,6 +175,8 @@ class _Send:
         """Send the next message, unless its `first` attempt has; `_on_outcome` continues."""
         out = self._outs[len(self._stored)]
         build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
+        # A name of a lite topic has the queue that Python's producers choose.
+        is_lite = out.key and _LITE_PROPERTY in out.properties
         delivery = Delivery(
             self._upstream.sender,
             out.topic,
@@ -181,7 +184,7 @@ class _Send:
             timeout_ms,
             self._on_outcome,
             key=out.key,
-            queue_of=queue_of,
+            queue_of=TopicRoute.queue_of if is_lite else TopicRoute.queue_of_group,
         )
         self._responder.abandon = delivery.abandon
         try:
@@ -229,12 +232,6 @@ class _Send:
                 set_error(response.entries.add(message_id=out.msg_id).status, error)
         summarize(response)
         self._responder.respond(response, sum(not stored.status for stored in self._stored))
-
-
-def queue_of(route: TopicRoute, message_group: str) -> MessageQueue | None:
-    """Return the queue for all messages of a group, as RocketMQ's own proxy chooses it."""
-    queues = route.keyed_queues
-    return queues[jump_hash(java_hash(message_group), len(queues))] if queues else None
 
 
 def _add_result(response: pb.SendMessageResponse, out: Outgoing, stored: Stored) -> None:

@@ -114,6 +114,8 @@ COPIED_STORE = "copiedStore"
 FENCED = "fenced"
 # At a group's leader: "Logs Clicks", some topics whose `reserve.time` has no effect.
 IGNORED_RESERVE_TIMES = "ignoredReserveTimes"
+# At a group's node: "Accounts Orders", the topics that have recently had a key in two queues.
+SPLIT_KEYS = "splitKeys"
 # At the leader of a group with an archive: age and size of the committed entries that the archive
 # lacks, both 0 in an idle group; why uploads or deletions fail, else ""; the ranges of the log that
 # were removed before they were archived.

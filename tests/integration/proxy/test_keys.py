@@ -2,16 +2,18 @@
 
 import pytest
 
-from ledgermq.client.errors import BrokerRefused
+from ledgermq import Producer
+from ledgermq.client.errors import BrokerRefused, WrongType
 from ledgermq.proxy.receipts import Receipt
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
+from tests.support.brokers import pull_all
 from tests.unit.proxy.endpoint import Endpoint
 
 pytestmark = pytest.mark.thorough
 
-FIFO = 2
+FIFO, LITE = 2, 5
 
 
 async def fill(endpoint: Endpoint, text: str) -> None:
@@ -57,3 +59,20 @@ async def test_a_refused_dead_letter_delays_only_its_key(tmp_path, monkeypatch):
             await endpoint.send("T", f"{key}2".encode(), kind=FIFO, message_group=key)
         await endpoint.about("ChangeInvisibleDuration", "T", failed, invisible_duration={})
         assert await received(endpoint) == "b2"
+
+
+@pytest.mark.parametrize("kind", ["FIFO", "LITE"])
+async def test_python_producers_can_share_keys_with_grpc_producers(tmp_path, kind):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T", kind, queues=4)
+        where, topics = await endpoint.group.name_server(), ["T"] * (kind == "FIFO")
+        async with Producer("p", where, message_group_topics=topics) as producer:
+            for key in "abcdefgh":
+                system = {"kind": FIFO, "message_group": key}
+                await endpoint.send("T", **system if topics else {"kind": LITE, "lite_topic": key})
+                await producer.send("T", "x", key=key)
+        for queue_id in range(4):
+            keys = [message.key for message in await pull_all(endpoint.group, "T", queue_id)]
+            assert keys[::2] == keys[1::2]
+    with pytest.raises(WrongType, match="Give a list"):
+        Producer("p", message_group_topics="T")

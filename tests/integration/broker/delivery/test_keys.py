@@ -7,11 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq.admin.commands import doctor
 from ledgermq.broker.app import BrokerApp
 from ledgermq.broker.delivery import pop_notes, popped
 from ledgermq.broker.delivery.keys import hashes, leases
 from ledgermq.broker.requests.pop import by_key
+from ledgermq.client.admin.status import BrokerStatus
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
+from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.message import decode_records, join_properties
@@ -266,6 +269,25 @@ async def test_an_operator_dead_letters_the_blocking_message(tmp_path: Path) -> 
         (letter,) = await pull_all(keys.group, "%DLQ%CG")
         assert (letter.body, letter.properties["RETRY_TOPIC"]) == (b"a1", "T")
         await keys.ask(skip("c"), 208)
+
+
+@pytest.mark.thorough
+async def test_doctor_names_a_topic_with_a_key_in_two_queues(tmp_path: Path, caplog) -> None:
+    async def problems() -> list[str]:
+        reply = await keys.ask(request(RequestCode.GET_BROKER_RUNTIME_INFO))
+        facts = doctor.Facts(statuses={"b:1": BrokerStatus(KVTable.decode(reply.body).table)})
+        return [finding.problem for finding in doctor.split_keys(facts)]
+
+    async with started(tmp_path) as keys:
+        for queue_id, body in enumerate(("a1", "b1")):
+            await keys.ask(send_request("T", b"none", queue_id))
+            await keys.send(body, queue_id)
+            await keys.pop(f"none {body}", queueId=queue_id)
+        assert not await problems()
+        await keys.send("a2", queue_id=1)
+        await keys.pop("a2")
+        assert "a key of the topic T" in (await problems())[0]
+        assert "key 'a' has messages in the queues 1 and 0 of T" in caplog.text
 
 
 @pytest.mark.thorough
