@@ -430,7 +430,13 @@ class PoppedMessages(LeaderService):
         return invisible is not None and invisible.note.failed
 
     async def change(
-        self, handle: Handle, offset: int, invisible_ms: int, *, failed: bool = True
+        self,
+        handle: Handle,
+        offset: int,
+        invisible_ms: int,
+        *,
+        failed: bool = True,
+        is_renewal: bool = False,
     ) -> tuple[int, int] | None:
         """Restart the invisible time of a message; `failed`: its redelivery counts as a retry.
 
@@ -442,7 +448,9 @@ class PoppedMessages(LeaderService):
         """
         if self.keys.lease_of(handle, offset) is not None:
             visible_ms = self.now_ms() + invisible_ms
-            await self.keys.prolong(handle, offset, visible_ms, failed=failed)
+            await self.keys.prolong(
+                handle, offset, visible_ms, failed=failed, is_renewal=is_renewal
+            )
             return handle.pop_ms, visible_ms - handle.pop_ms
         lease = self._lease_of(handle)
         if lease is not None and offset in lease.waiting:

@@ -237,7 +237,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
             if cause.offset >= 0:
                 place = cause.topic, cause.queue_ids[0], cause.offset
                 (await read_message(self._engine.reader, *place)).add_to(cause, progress.now)
-            if cause.kind in {Kind.BLOCKING_MESSAGE, Kind.RETRIED_MESSAGE}:
+            if cause.kind in {Kind.BLOCKING_MESSAGE, Kind.RETRIED_MESSAGE, Kind.CRASH_LOOP}:
                 keys = self._popped.keys
                 cause.stuck_keys = await self._queues.stuck_keys(keys, group, cause, progress.now)
         return report

@@ -181,13 +181,16 @@ class KeyLeases:
             self.announce(queue, table)
         return others
 
-    async def prolong(self, handle: Handle, offset: int, visible_ms: int, *, failed: bool) -> None:
+    async def prolong(
+        self, handle: Handle, offset: int, visible_ms: int, *, failed: bool, is_renewal: bool
+    ) -> None:
         """Set the expiry of a message for which `lease_of` returns a lease."""
         table = self._kept[handle.queue].table
         held = table.holder(offset, handle.pop_ms)
         assert held is not None
         key, lease = held[0], held[1].prolonged(offset, visible_ms, failed=failed)
-        table.put(key, replace(table.rows[key], lease=lease, failed=failed))
+        row = replace(table.rows[key], lease=lease, failed=failed)
+        table.put(key, row if is_renewal else replace(row, unsettled=0))
         await self.stored(handle.queue, table)
 
     @asynccontextmanager

@@ -9,6 +9,8 @@ import msgspec
 from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.remoting.message.properties import order_key
 
+# So many renewed leases of a message may expire in a row without using up a retry.
+FREE_DEATHS: Final = 3
 _MAX_KEY_CHARS: Final = 96
 _DIGEST_BYTES: Final = 16
 
@@ -23,6 +25,7 @@ class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
         stored_ms: store time of the key's newest known message, ms since 1970.
         lease: the latest lease of the message at `first`; it may have expired.
         failed: whether the end of that lease counts as a failure.
+        unsettled: how often in a row that message was leased without a report of its consumer.
     """
 
     first: int
@@ -31,6 +34,12 @@ class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
     stored_ms: int
     lease: OrderedLease | None = None
     failed: bool = True
+    unsettled: int = 0
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the next lease is a retry; a message that keeps crashing its consumer fails."""
+        return self.failed or self.unsettled > FREE_DEATHS
 
 
 class RowChanges(msgspec.Struct, array_like=True):

@@ -112,8 +112,8 @@ class KeyTable:
             lease = row.lease
             if lease is not None and lease.end > row.last:
                 lease = replace(lease, end=first)  # saves the search for it
-            newest_ms = max(row.stored_ms, stored_ms)
-            self.put(key, Row(row.first, last, row.count + more, newest_ms, lease, row.failed))
+            total, newest_ms = row.count + more, max(row.stored_ms, stored_ms)
+            self.put(key, replace(row, last=last, count=total, stored_ms=newest_ms, lease=lease))
 
     def _has_expired(self, key: str, seen: Sequence[int] | None, oldest_ms: int) -> bool:
         row = self.rows.get(key)
@@ -159,9 +159,12 @@ class KeyTable:
     ) -> OrderedLease:
         """Lease a key's next messages; it has no further ones before the offset `following`."""
         row = self.rows[key]
-        lease = next_lease(row.lease, pop_ms, offsets, visible_ms, attempt, failed=row.failed)
+        first, unsettled = offsets[0], 1
+        if row.lease is not None and row.lease.first == first:
+            unsettled = row.unsettled + (key not in self.of_attempt(attempt))
+        lease = next_lease(row.lease, pop_ms, offsets, visible_ms, attempt, failed=row.has_failed)
         lease = replace(lease, end=following)
-        self.put(key, Row(offsets[0], row.last, row.count, row.stored_ms, lease, failed))
+        self.put(key, Row(first, row.last, row.count, row.stored_ms, lease, failed, unsettled))
         return lease
 
     def acknowledge(self, pop_ms: int, offsets: Collection[int]) -> bool:

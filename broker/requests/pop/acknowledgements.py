@@ -115,7 +115,11 @@ async def change_time(
     handle, changed = _handle(header), None
     if not (header.lmq_renewal and broker.popped.has_failed(handle, header.offset)):
         changed = await broker.popped.change(
-            handle, header.offset, header.invisible_time, failed=not header.suspend
+            handle,
+            header.offset,
+            header.invisible_time,
+            failed=not header.suspend,
+            is_renewal=bool(header.lmq_renewal),
         )
     if changed is None:
         raise PeerError(

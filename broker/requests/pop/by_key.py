@@ -8,6 +8,7 @@ so the pop changes a table only after its reads, and only where the table is sti
 import asyncio
 from collections.abc import Collection, Iterable, Iterator
 from itertools import groupby, islice
+from random import randint
 from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
@@ -301,12 +302,14 @@ def _keep(
         if own:
             records |= own
             p.keys += 1
+            # The keys of a dead consumer must not keep returning together: one may crash it.
+            extra_ms = randint(0, header.invisible_time) if row.unsettled and not row.failed else 0
             times[min(own)] = table.lease(
                 key,
                 list(own),
                 following,
                 pop_ms=p.pop_ms,
-                visible_ms=visible_ms,
+                visible_ms=visible_ms + extra_ms,
                 attempt=attempt,
                 failed=not header.lmq_renewable,
             ).times

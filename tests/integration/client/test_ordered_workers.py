@@ -225,3 +225,25 @@ async def test_blocking_handlers_run_in_threads_and_may_exit(tmp_path: Path) -> 
         await shop.send("a1 a2 a3")
         await asyncio.to_thread(run)
         assert shop.seen[:4] == ["a1#0", "a1#1", "a2#0", "a3#0"]
+
+
+CRASHING_WORKER = """
+import os, sys
+from ledgermq import sync
+
+def handle(message):
+    os._exit(9 if message.body == b"a1" else 0)
+
+options = dict(start="earliest", ordered=True, lease=0.3, max_retries=1)
+sync.SimpleConsumer("G", "T", sys.argv[1], **options).serve(handle)
+"""
+
+
+@pytest.mark.thorough
+async def test_a_message_that_crashes_its_worker_becomes_a_dead_letter(tmp_path: Path) -> None:
+    async with opened(tmp_path) as shop:
+        await shop.send("a1 a2")
+        for code in (9, 9, 9, 9, 9, 0):  # three deaths are free, and then it has two attempts
+            command = sys.executable, "-c", CRASHING_WORKER, shop.where
+            assert await (await asyncio.create_subprocess_exec(*command)).wait() == code
+        assert [letter[:2] for letter in await shop.dead_letters()] == [(b"a1", 2)]

@@ -135,6 +135,20 @@ async def test_a_key_returns_at_its_first_unacknowledged_message(tmp_path: Path)
 
 
 @pytest.mark.thorough
+async def test_only_repeated_deaths_of_its_consumer_use_up_retries(tmp_path: Path) -> None:
+    async def failures_before(**last_request: object) -> int:
+        reply = await keys.pop("a1", lmqRenewable="true", lmqPerKey=1)
+        await keys.send("a2")
+        await keys.ack(reply, "a1", invisibleTime=0, suspend="true", **last_request)
+        return int(reply.ext["orderCountInfo"].split()[-1])
+
+    async with started(tmp_path) as keys:
+        await keys.send("a1")
+        assert [await failures_before() for _ in range(5)] == [0] * 5  # it gives the message back
+        assert [await failures_before(lmqRenewal="true") for _ in range(6)] == [0, 0, 0, 0, 1, 2]
+
+
+@pytest.mark.thorough
 async def test_keys_take_turns(tmp_path: Path) -> None:
     async with started(tmp_path) as keys:
         await keys.send("a1 a2 a3 b1 b2 c1")
