@@ -6,7 +6,6 @@ import pytest
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.route_table import TopicRoute
-from ledgermq.proxy.calls.sends import queue_of
 from ledgermq.proxy.calls.transactions import TransactionId
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.messages import delivered, outgoing
@@ -121,7 +120,7 @@ def test_a_message_group_has_the_queue_that_the_java_proxy_chooses():
     queues = tuple(MessageQueue("T", "b", i) for i in range(7))
     route = TopicRoute("T", {}, queues, queues)
     expected = {"order-0": 0, "order-1": 3, "order-4": 6, "é": 6, "订单": 1, "x" * 60: 1, "Z": 3}
-    assert {group: queue_of(route, group).queue_id for group in expected} == expected
+    assert {group: route.queue_of_group(group).queue_id for group in expected} == expected
 
 
 def test_ids_for_clients_are_read_again():

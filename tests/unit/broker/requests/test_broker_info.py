@@ -33,6 +33,7 @@ def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], Bench]:
             engine=None,
             services=Services(),
             delivery=SimpleNamespace(undelivered="open transactions"),
+            split_keys=SimpleNamespace(topics=lambda: ["Orders", "Visits"]),
         )
         return bench
 
@@ -96,6 +97,7 @@ async def test_figures(serve: Callable[[bool], Bench], is_active: bool) -> None:
     assert table["brokerActive"] == ("true" if is_active else "false")
     assert table["undelivered"] == ("open transactions" if is_active else "")
     assert table["brokerVersionDesc"] == f"ledgermq-{ledgermq.__version__}"
+    assert table["splitKeys"] == "Orders Visits"
     assert table["runtime"] == "[ 1 days, 2 hours, 3 minutes, 4 seconds ]"
     assert (table["commitLogMinOffset"], table["commitLogMaxOffset"]) == ("48", "4711")
     assert table["earliestMessageTimeStamp"] == "5"
