@@ -85,6 +85,8 @@ class SilenceWatch:
                 self._transport.give_up(address, connection, "its host does not react")
 
     def _check_answers(self, address: str, connection: Watched, now_ms: int) -> None:
+        if now_ms - connection.last_activity_ms < SLOW_MS:
+            return  # the search below takes long if many requests are held
         asked_ms = connection.oldest_call_ms(_HELD)
         if asked_ms is None:
             if now_ms - connection.last_activity_ms >= IDLE_MS:

@@ -25,7 +25,7 @@ cdef extern from *:
 
 cdef enum:
     # Copying the bytes between two ranges is cheaper than another system call up to this size.
-    MAX_GAP_BYTES = 4096
+    MAX_GAP_BYTES = 16384
     MAX_PARTS = 384
 
 # Receives the gaps; it is never read.

@@ -478,9 +478,9 @@ class Connection(asyncio.Protocol):
         if self.closed:
             on_reply(ConnectionLostError(self.remote, "already closed"))
             return
-        opaque, code, data = request
-        self._calls.add(opaque, code, timeout_ms, on_reply, reads_fields=reads_fields)
-        self.send_bytes(data)
+        calls = self._calls
+        calls.add(request.opaque, request.code, timeout_ms, on_reply, reads_fields=reads_fields)
+        self.send_bytes(request.data)
 
     def call_all(
         self, data: bytes, opaques: list[int], code: int, timeout_ms: int, on_reply: OnReply

@@ -6,7 +6,6 @@ length, header, body. Source: upstream/remoting.md §1.
 
 from enum import IntEnum
 from struct import Struct
-from typing import NamedTuple
 
 import msgspec
 
@@ -40,7 +39,7 @@ class SerializeType(IntEnum):
     ROCKETMQ = header_rocketmq.type_marker
 
 
-class EncodedRequest(NamedTuple):
+class EncodedRequest(msgspec.Struct, gc=False):
     """A request as one whole frame.
 
     Attributes:

@@ -3,7 +3,6 @@
 Source: AckMessageProcessor and ChangeInvisibleTimeProcessor of RocketMQ.
 """
 
-import base64
 import binascii
 from collections.abc import Callable
 from functools import partial
@@ -168,8 +167,8 @@ def _batch_ack(ack: BatchAck) -> tuple[Handle, list[int]]:
     try:
         if len(ack.bits) > _MAX_BITS_CHARS:
             raise ValueError("too long")
-        bits = base64.b64decode(ack.bits, validate=True)
-    except (binascii.Error, ValueError) as e:
+        bits = binascii.a2b_base64(ack.bits, strict_mode=True)
+    except ValueError as e:
         raise PeerError(
             ResponseCode.MESSAGE_ILLEGAL,
             f"the acknowledged offsets (b) cannot be read: {e}",

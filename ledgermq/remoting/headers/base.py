@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Annotated, Any, Self
 
 import msgspec
+from msgspec.structs import astuple
 
 from ledgermq.base.errors import PeerError, shortened
 from ledgermq.remoting.command import RemotingCommand
@@ -63,25 +64,19 @@ class Header(msgspec.Struct, kw_only=True, rename="camel", gc=False):
     def to_ext(self) -> dict[str, str]:
         """Return the ext fields to send, without None."""
         ext: dict[str, str] = {}
-        for name, wire in _names(type(self)):
-            value = getattr(self, name)
-            if value is None:
-                continue
-            if value is True or value is False:
-                ext[wire] = "true" if value else "false"
-            else:
-                ext[wire] = value if type(value) is str else str(value)
+        for name, value in zip(self.__struct_encode_fields__, astuple(self), strict=False):
+            if type(value) is str:
+                ext[name] = value
+            elif type(value) is bool:
+                ext[name] = "true" if value else "false"
+            elif value is not None:
+                ext[name] = str(value)
         return ext
 
 
 @lru_cache(maxsize=256)
 def _decoder(cls: type[Header]) -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(cls, strict=False)
-
-
-@lru_cache(maxsize=256)
-def _names(cls: type[Header]) -> tuple[tuple[str, str], ...]:
-    return tuple(zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True))
 
 
 def _readable_fields(cls: type[Header], ext: dict[str, str]) -> dict[str, Any]:
