@@ -109,8 +109,9 @@ class Transport:
 
     def signed(self, request: EncodedRequest) -> EncodedRequest:
         """Return an encoded request with its signature, if the client has an account."""
-        keys = self.keys
-        return request if keys is None else request._replace(data=keys.sign_frame(request.data))
+        if self.keys is None:
+            return request
+        return EncodedRequest(request.opaque, request.code, self.keys.sign_frame(request.data))
 
     def connections(self) -> list[tuple[str, Watched]]:
         """Return the open connections and links with their addresses."""

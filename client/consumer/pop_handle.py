@@ -1,13 +1,13 @@
 """How brokers know a popped message: the property POP_CK, and the replies that it comes from."""
 
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Sequence
 from typing import NamedTuple, Self
 
 import msgspec
 
 from ledgermq.remoting.bodies.consumer import HandlerInfo
-from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
+from ledgermq.remoting.bodies.pop import BatchAck
 from ledgermq.remoting.bodies.stats import MessageQueue
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import (
@@ -100,42 +100,39 @@ class PopHandle(NamedTuple):
         )
 
 
-def batch_ack_body(group: str, topic: str, handles: Sequence[PopHandle]) -> bytes:
-    """Return the request that acknowledges messages of one topic at one broker."""
+def batch_acks(group: str, topic: str, handles: Sequence[PopHandle]) -> list[BatchAck]:
+    """Return the entries of a batch ack for messages of one topic at one broker."""
     # For each pop and queue: a bit for each message, at its distance from the first one.
     pops: dict[tuple[str, int, int, int, str, str, int], int] = {}
     for handle in handles:
         pop = handle[:-1]
         pops[pop] = pops.get(pop, 0) | 1 << handle.offset - int(handle.start)
-    acks = [
-        BatchAck(
-            consumer_group=group,
-            topic=topic,
-            retry=retry,
-            start_offset=int(start),
-            queue_id=queue_id,
-            revive_queue_id=revive_queue_id,
-            pop_time=pop_time,
-            invisible_time=invisible_time,
-            bits=b64encode(bits.to_bytes(bits.bit_length() // 8 + 1, "little")).decode(),
+    acks = []
+    for (start, pop_time, invisible_time, revive_id, retry, _, queue_id), bits in pops.items():
+        data = bits.to_bytes(bits.bit_length() // 8 + 1, "little")
+        acks.append(
+            BatchAck(
+                consumer_group=group,
+                topic=topic,
+                retry=retry,
+                start_offset=int(start),
+                queue_id=queue_id,
+                revive_queue_id=revive_id,
+                pop_time=pop_time,
+                invisible_time=invisible_time,
+                bits=b2a_base64(data, newline=False).decode(),
+            )
         )
-        for (
-            start,
-            pop_time,
-            invisible_time,
-            revive_queue_id,
-            retry,
-            _,
-            queue_id,
-        ), bits in pops.items()
-    ]
-    return BatchAckRequest(broker_name=handles[0].broker_name, acks=acks).encode()
+    return acks
 
 
 def start_offsets(header: PopMessageResponse) -> dict[tuple[str, int], str]:
     """Return `PopHandle.start` by `retry` and queue id; ValueError if the header is malformed."""
-    rows = (row.split(" ") for row in header.start_offset_info.split(";") if row)
-    return {(retry, int(queue_id)): start for retry, queue_id, start in rows}
+    starts = {}
+    for row in filter(None, header.start_offset_info.split(";")):
+        retry, queue_id, start = row.split(" ")
+        starts[retry, int(queue_id)] = start
+    return starts
 
 
 def decode_popped(

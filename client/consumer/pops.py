@@ -18,6 +18,7 @@ from ledgermq.client.subscription import Subscription
 from ledgermq.remoting.bodies.consumer import MAX_HANDLERS, ConsumerRunningInfo, HandlerInfo
 from ledgermq.remoting.bodies.group import LITE_TOPIC
 from ledgermq.remoting.bodies.heartbeat import ConsumerData
+from ledgermq.remoting.bodies.pop import BatchAckRequest
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request, response
 from ledgermq.remoting.connection import Connection
@@ -32,7 +33,7 @@ from ledgermq.remoting.message.properties import order_key
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .group_order import ensure_attributes
-from .pop_handle import PopHandle, batch_ack_body, count_deliveries, decode_popped
+from .pop_handle import PopHandle, batch_acks, count_deliveries, decode_popped
 from .queue_calls import QueueCalls
 from .renewal import Renewals
 from .running_info import reported_ms
@@ -306,7 +307,8 @@ class Pops:
         await asyncio.gather(*(self._ack_many(*each) for each in by_source.items()))
 
     async def _ack_many(self, queue: MessageQueue, handles: list[PopHandle]) -> None:
-        body = batch_ack_body(self.group, queue.topic, handles)
+        acks = batch_acks(self.group, queue.topic, handles)
+        body = BatchAckRequest(broker_name=queue.broker_name, acks=acks).encode()
         code = RequestCode.BATCH_ACK_MESSAGE
         await self.calls.ask("ack", queue, code, Header(), self.timeout_ms, body)
 

@@ -20,7 +20,8 @@ _encode_text = msgspec.json.Encoder().encode
 # character, and the text after the last marker is not searched.
 _PLACEHOLDER = "\0"
 _PLACEHOLDER_JSON = _encode_text(_PLACEHOLDER)
-_BORN_TIMESTAMP, _FLAG = "g", "h"
+# Queue id, born timestamp and flag.
+_NUMBERS = "e", "g", "h"
 
 
 def send_request(
@@ -37,46 +38,42 @@ def send_request(
 
     With `may_create`, a broker that lacks the topic may create it.
     """
-    begin, to_timestamp, to_flag, to_properties, end = _header_parts(
-        code, ONEWAY_FLAG if oneway else 0, group, out.topic, queue, out.sys_flag, mark, may_create
-    )
+    flag, broker_name = ONEWAY_FLAG if oneway else 0, queue.broker_name
+    template = _template(code, flag, group, out.topic, broker_name, out.sys_flag, mark, may_create)
     opaque, properties = next_opaque(), _encode_text(out.properties)
-    header = b'%b%d%b"%d"%b"%d"%b%b%b' % (
-        begin, opaque, to_timestamp, wall_ms(), to_flag, out.flag, to_properties, properties, end,
-    )  # fmt: skip
+    header = template % (opaque, queue.queue_id, wall_ms(), out.flag, properties)
     return EncodedRequest(opaque, code, json_frame(header, out.body))
 
 
-@lru_cache(maxsize=4096)
-def _header_parts(
+@lru_cache(maxsize=16_384)
+def _template(
     code: RequestCode,
     command_flag: int,
     group: str,
     topic: str,
-    queue: MessageQueue,
+    broker_name: str,
     sys_flag: int,
     mark: int,
     may_create: bool,
-) -> tuple[bytes, bytes, bytes, bytes, bytes]:
-    """Return the header's constant parts, between opaque, born timestamp, flag and properties."""
+) -> bytes:
+    """Return the header, with formats for opaque, queue id, born timestamp, flag and properties."""
     fields = SendMessageRequestV2(
         producer_group=group,
         topic=topic,
         default_topic=DEFAULT_TOPIC if may_create else "",
         default_topic_queue_nums=DEFAULT_TOPIC_QUEUES,
-        queue_id=queue.queue_id,
+        queue_id=0,
         sys_flag=sys_flag,
         born_timestamp=0,
         flag=0,
         properties=_PLACEHOLDER,
         reconsume_times=0,
         batch=code == RequestCode.SEND_BATCH_MESSAGE,
-        broker_name=queue.broker_name,
+        broker_name=broker_name,
         layout=mark or None,
     )
-    ext = {**fields.to_ext(), _BORN_TIMESTAMP: _PLACEHOLDER, _FLAG: _PLACEHOLDER}
-    header = header_json.encode(RemotingCommand(code, ext, flag=command_flag))
-    number = b'"opaque":'
-    begin, rest = header.split(number + b"0", 1)
-    to_timestamp, to_flag, to_properties, end = rest.split(_PLACEHOLDER_JSON, 3)
-    return begin + number, to_timestamp, to_flag, to_properties, end
+    ext = fields.to_ext() | dict.fromkeys(_NUMBERS, _PLACEHOLDER)
+    header = header_json.encode(RemotingCommand(code, ext, flag=command_flag)).replace(b"%", b"%%")
+    header = header.replace(b'"opaque":0', b'"opaque":%d', 1)
+    header = header.replace(_PLACEHOLDER_JSON, b'"%d"', len(_NUMBERS))
+    return header.replace(_PLACEHOLDER_JSON, b"%b", 1)

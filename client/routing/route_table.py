@@ -22,6 +22,7 @@ class TopicRoute:
         provisional: True if the topic does not exist yet; the first send creates it.
         keyed_queues: the write queues, and those of groups that are down, whose keys must wait.
         mark: identifies these; see `layout_mark`.
+        all_masters: the addresses of the leaders; empty if a group has none.
     """
 
     def __init__(
@@ -42,6 +43,8 @@ class TopicRoute:
         self.keyed_queues = tuple(sorted(write_queues + absent)) if absent else write_queues
         self._writable = Counter(queue.broker_name for queue in self.keyed_queues)
         self.mark = layout_mark(self._writable)
+        masters = [ids[LEADER_ID] for ids in brokers.values() if LEADER_ID in ids]
+        self.all_masters = masters if len(masters) == len(brokers) else []
 
     @classmethod
     def from_data(
@@ -181,8 +184,8 @@ class QueuePicker:
         self, route: TopicRoute, count: int, suspect: Callable[[str], bool]
     ) -> list[MessageQueue]:
         """`pick` the queues of several sends; none if no group has a leader."""
-        queues, masters = route.write_queues, map(route.master, route.brokers)
-        if queues and count > len(route.brokers) and all(m and not suspect(m) for m in masters):
+        queues = route.write_queues
+        if queues and route.all_masters and not any(map(suspect, route.all_masters)):
             first, self._next = self._next, self._next + count
             return [queues[n % len(queues)] for n in range(first, self._next)]
         return [queue for _ in range(count) if (queue := self.pick(route, None, suspect))]

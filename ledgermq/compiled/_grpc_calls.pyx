@@ -3,13 +3,13 @@
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
-from libc.string cimport memcpy
+from libc.string cimport memcmp, memcpy, memmove
 
 from ._bytes cimport int64_t, load32, store32, uint8_t, uint32_t
-from ._hpack cimport Block, decode
+from ._hpack cimport Block, Field, HeaderTable, Text, decoded, equals
 
 # Set by `twin_in`.
-WholeCalls = Stream = response_headers = response_trailers = None
+OpenedWhole = Stream = kept_headers = response_headers = response_trailers = None
 
 cdef enum:
     HEAD_BYTES = 9
@@ -18,6 +18,8 @@ cdef enum:
     MAX_PAYLOAD_BYTES = 16384
     MAX_DIGITS = 8
     MAX_SPREAD_MS = 20
+    PSEUDO_FIELDS = 4
+    MAX_KEPT = 8
     # Frame types and flags.
     DATA = 0
     HEADERS = 1
@@ -25,8 +27,13 @@ cdef enum:
     END_HEADERS = 0x4
     HAS_PRIORITY = 0x20
 
-cdef frozenset PSEUDO = frozenset((":method", ":scheme", ":path", ":authority"))
-cdef frozenset VARYING = frozenset(("grpc-timeout", "x-mq-request-id"))
+# Longer than any timeout that `_timeout_ms` reads.
+cdef int64_t NO_TIMEOUT = 1LL << 50
+
+# What the server needs of a request's headers. A missing field has no `start`.
+cdef struct Headers:
+    Text kept[MAX_KEPT]
+    Text timeout
 
 cdef struct Frame:
     uint8_t kind
@@ -48,36 +55,92 @@ cdef bint _read_frame(const uint8_t *p, const uint8_t *end, Frame *frame) noexce
     return True
 
 
-cdef int64_t _timeout_ms(str text) except -2:
+cdef int64_t _timeout_ms(Text text) noexcept:
     """Return the value of `grpc-timeout`; -1 if it is invalid, or in hours or minutes."""
-    cdef Py_ssize_t n, size = 0
-    cdef const char *p = PyUnicode_AsUTF8AndSize(text, &size)
+    cdef Py_ssize_t n
     cdef int64_t value = 0
-    if not 1 < size <= MAX_DIGITS + 1:
+    if not 1 < text.size <= MAX_DIGITS + 1:
         return -1
-    for n in range(size - 1):
-        if not c'0' <= p[n] <= c'9':
+    for n in range(text.size - 1):
+        if not c'0' <= text.start[n] <= c'9':
             return -1
-        value = 10 * value + (p[n] - c'0')
-    if p[size - 1] == c'S':
+        value = 10 * value + (text.start[n] - c'0')
+    cdef uint8_t unit = text.start[text.size - 1]
+    if unit == c'S':
         return value * 1000
-    if p[size - 1] == c'm':
+    if unit == c'm':
         return value
-    return value // 1000 if p[size - 1] == c'u' else value // 1_000_000 if p[size - 1] == c'n' else -1
+    return value // 1000 if unit == c'u' else value // 1_000_000 if unit == c'n' else -1
 
 
-cdef dict _headers(list fields):
-    """Return the fields by name; None unless they begin a gRPC request, and none is repeated."""
-    cdef dict headers = dict(fields)
-    if len(headers) < len(fields) or len(fields) < len(PSEUDO) or "content-length" in headers:
-        return None
-    for field in fields[:len(PSEUDO)]:
-        if field[0] not in PSEUDO:
-            return None
-    if headers[":method"] != "POST" or ":status" in headers:
-        return None
-    is_grpc = (<str?>headers.get("content-type", "")).startswith("application/grpc")
-    return headers if is_grpc and (<str?>headers[":path"]).startswith("/") else None
+cdef Text _utf8(str text) except *:
+    cdef Py_ssize_t size = 0
+    cdef const char *start = PyUnicode_AsUTF8AndSize(text, &size)
+    return Text(<const uint8_t *>start, size)
+
+
+cdef inline bint _is_equal(Text a, Text b) noexcept:
+    return a.size == b.size and memcmp(a.start, b.start, a.size) == 0
+
+
+cdef inline bint _starts_with(Text text, const char *start, Py_ssize_t size) noexcept:
+    return text.size >= size and memcmp(text.start, start, size) == 0
+
+
+cdef bint _set_once(Text *place, Text value) noexcept:
+    cdef bint is_first = place.start == NULL
+    place[0] = value
+    return is_first
+
+
+cdef bint _has_pseudo_fields(const Block *block) noexcept:
+    """Whether a block starts with the four pseudo-headers of a POST request."""
+    cdef int n, seen = 0
+    cdef Field field
+    for n in range(min(block.count, PSEUDO_FIELDS)):
+        field = block.fields[n]
+        seen |= (
+            (equals(field.name, b":method") and equals(field.value, b"POST"))
+            | (equals(field.name, b":path") and _starts_with(field.value, b"/", 1)) << 1
+            | equals(field.name, b":scheme") << 2
+            | equals(field.name, b":authority") << 3
+        )
+    return seen == (1 << PSEUDO_FIELDS) - 1
+
+
+cdef bint _read_headers(const Block *block, const Text *names, int count, Headers *found) noexcept:
+    """Return whether a block begins a gRPC request, and repeats no field that the server reads."""
+    cdef Text kind = Text(NULL, 0)
+    cdef Field field
+    cdef int n, k
+    found.timeout = kind
+    for k in range(count):
+        found.kept[k] = kind
+    for n in range(block.count):
+        field = block.fields[n]
+        if (
+            (n >= PSEUDO_FIELDS and _starts_with(field.name, b":", 1))
+            or equals(field.name, b"content-length")
+            or (equals(field.name, b"content-type") and not _set_once(&kind, field.value))
+            or (equals(field.name, b"grpc-timeout") and not _set_once(&found.timeout, field.value))
+        ):
+            return False
+        for k in range(count):
+            if _is_equal(field.name, names[k]) and not _set_once(found.kept + k, field.value):
+                return False
+    return _has_pseudo_fields(block) and _starts_with(kind, b"application/grpc", 16)
+
+
+cdef bint _is_like(const Headers *found, tuple names, dict headers) except -1:
+    """Whether a request has the same kept headers as an earlier one."""
+    cdef int k
+    for k in range(len(names)):
+        value = headers.get(names[k])
+        if (value is None) != (found.kept[k].start == NULL):
+            return False
+        if value is not None and not _is_equal(found.kept[k], _utf8(value)):
+            return False
+    return True
 
 
 cdef bint _read_call(
@@ -104,62 +167,53 @@ cdef bint _read_call(
     return head.end - head.start >= PRIORITY_BYTES and load32(head.start) & 0x7FFFFFFF != head.stream
 
 
-cdef bint _is_like(list fields, list first) except -1:
-    """Whether two requests have the same fields, apart from their ids and timeouts."""
-    cdef Py_ssize_t n
-    cdef tuple field, other
-    if len(fields) != len(first):
-        return False
-    for n in range(len(fields)):
-        field, other = fields[n], first[n]
-        if field is other:
-            continue
-        if field[0] != other[0] or (field[0] not in VARYING and field[1] != other[1]):
-            return False
-    return True
-
-
-def read_calls(bytes data not None, size_t at, list table not None, Py_ssize_t free_bytes, new):
+def read_calls(bytes data not None, size_t at, HeaderTable table not None, new, dict open_streams not None):
     cdef const uint8_t *begin = data
     cdef const uint8_t *end = begin + len(data)
     cdef const uint8_t *p = begin + min(at, <size_t>len(data))
     limits, now, window = new.limits, new.now_ms, new.send_window
-    cdef Py_ssize_t count = new.count, message_bytes = limits.message_bytes
+    cdef Py_ssize_t max_streams = limits.streams, message_bytes = limits.message_bytes
     cdef Py_ssize_t header_bytes = limits.header_bytes, header_fields = limits.header_fields
-    cdef Py_ssize_t timeout_at = -1, data_bytes = 0
+    cdef Py_ssize_t data_bytes = 0
     cdef int64_t now_ms = now, timeout_ms = 0, first_ms = 0
     cdef uint32_t last_id = new.last_id
+    cdef tuple names = kept_headers[:MAX_KEPT]
+    cdef Text name_texts[MAX_KEPT]
     cdef Frame head, body
     cdef Block block
-    cdef dict streams = {}, headers = None
-    cdef list first = None
-    while len(streams) < count and _read_call(p, end, last_id, &head, &body):
+    cdef Headers found
+    cdef list streams = [], requests = []
+    cdef dict headers = {}
+    cdef int k
+    for k in range(len(names)):
+        name_texts[k] = _utf8(names[k])
+    while len(open_streams) < max_streams and _read_call(p, end, last_id, &head, &body):
         if body.end - body.start - PREFIX_BYTES > message_bytes or head.end - head.start > header_bytes:
             break
         head.start += PRIORITY_BYTES if head.flags & HAS_PRIORITY else 0
-        block = decode(head.start, head.end, table, free_bytes)
-        if block is None or len(block.fields) > header_fields:
+        if not table.decode(head.start, head.end, &block) or block.count > header_fields:
             break
+        if not _read_headers(&block, name_texts, len(names), &found):
+            break
+        timeout_ms = NO_TIMEOUT if found.timeout.start == NULL else _timeout_ms(found.timeout)
         if not streams:
-            first, headers = block.fields, _headers(block.fields)
-            if headers is None:
-                break
-            timeout_at = list(headers).index("grpc-timeout") if "grpc-timeout" in headers else -1
-        elif not _is_like(block.fields, first):
+            first_ms = timeout_ms
+            headers = {names[k]: decoded(found.kept[k]) for k in range(len(names)) if found.kept[k].start}
+        elif not (-MAX_SPREAD_MS <= timeout_ms - first_ms <= MAX_SPREAD_MS and _is_like(&found, names, headers)):
             break
-        if timeout_at >= 0:
-            timeout_ms = _timeout_ms(block.fields[timeout_at][1])
-            first_ms = first_ms if streams else timeout_ms
-            if timeout_ms < 0 or not -MAX_SPREAD_MS <= timeout_ms - first_ms <= MAX_SPREAD_MS:
-                break
-        deadline = now_ms + timeout_ms if timeout_at >= 0 else None
+        if timeout_ms < 0:
+            break
+        deadline = None if timeout_ms == NO_TIMEOUT else now_ms + timeout_ms
         request = body.start[PREFIX_BYTES:body.end - body.start]
         number = <object>head.stream
-        streams[number] = Stream(number, headers, None, now, 0, window, deadline, True, request)
-        block.commit()
-        p, last_id, free_bytes = body.end, head.stream, block.free_bytes
+        stream = Stream(number, headers, None, now, 0, window, deadline, True, request)
+        open_streams[number] = stream
+        streams.append(stream)
+        requests.append(request)
+        table.commit(&block)
+        p, last_id = body.end, head.stream
         data_bytes += body.end - body.start
-    return WholeCalls(streams, data_bytes, p - begin, free_bytes) if streams else None
+    return OpenedWhole(streams, requests, data_bytes, p - begin) if streams else None
 
 
 cdef uint8_t *_put_head(uint8_t *q, uint32_t size, uint8_t kind, uint8_t flags, uint32_t stream) noexcept:
@@ -173,30 +227,57 @@ cdef uint8_t *_put(uint8_t *q, bytes data) noexcept:
     return q + len(data)
 
 
+cdef uint8_t *_put_data(
+    uint8_t *q, tuple messages, Py_ssize_t size, Py_ssize_t max_payload, uint32_t stream
+) noexcept:
+    """Write the DATA frames of messages that have `size` bytes with their prefixes."""
+    # The data goes behind the room for all frame heads; then each part moves forward.
+    cdef uint8_t *data = q + _heads_bytes(size, max_payload)
+    cdef uint8_t *end = data
+    cdef Py_ssize_t part
+    for message in messages:
+        end[0] = 0  # not compressed
+        end = _put(store32(end + 1, len(<bytes>message)), <bytes>message)
+    while data != end:
+        part = min(end - data, max_payload)
+        q = <uint8_t *>memmove(_put_head(q, part, DATA, 0, stream), data, part) + part
+        data += part
+    return q
+
+
+cdef inline Py_ssize_t _heads_bytes(Py_ssize_t size, Py_ssize_t max_payload) noexcept:
+    return (size + max_payload - 1) // max_payload * HEAD_BYTES
+
+
+cdef Py_ssize_t _data_bytes(tuple messages) except -1:
+    cdef Py_ssize_t size = 0
+    for message in messages:
+        size += PREFIX_BYTES + len(<bytes?>message)
+    return size
+
+
 def frame_responses(
-    list streams not None, list messages not None, dict open_streams not None,
-    int64_t window, int64_t max_payload,
+    list streams not None, responses, dict open_streams not None, int64_t window, Py_ssize_t max_payload
 ):
-    cdef bytes message, headers = response_headers, trailers = response_trailers
-    cdef list numbers = []
+    cdef bytes headers = response_headers, trailers = response_trailers
+    cdef list framed = []
+    cdef tuple messages
     cdef Py_ssize_t n, size, room = 0
-    for n in range(min(len(streams), len(messages))):
-        stream, size = streams[n], PREFIX_BYTES + len(<bytes?>messages[n])
-        number = stream.id
-        if size > min(window, max_payload, <int64_t>stream.send_window) or number not in open_streams:
+    cdef uint32_t number
+    for n in range(min(len(streams), len(responses)) if max_payload > 0 else 0):
+        stream, response = streams[n], responses[n]
+        messages = (response,) if isinstance(response, bytes) else tuple(response)
+        size, key = _data_bytes(messages), stream.id
+        if not 0 < size <= min(window, <int64_t>stream.send_window) or key not in open_streams:
             break
-        del open_streams[number]
-        numbers.append(number)
+        del open_streams[key]
+        framed.append((key, messages))
         window -= size
-        room += 3 * HEAD_BYTES + len(headers) + size + len(trailers)
+        room += 2 * HEAD_BYTES + len(headers) + _heads_bytes(size, max_payload) + size + len(trailers)
     cdef bytes data = PyBytes_FromStringAndSize(NULL, room)
     cdef uint8_t *q = <uint8_t *>PyBytes_AS_STRING(data)
-    cdef uint32_t stream_id
-    for n in range(len(numbers)):
-        stream_id, message = numbers[n], messages[n]
-        q = _put(_put_head(q, len(headers), HEADERS, END_HEADERS, stream_id), headers)
-        q = _put_head(q, PREFIX_BYTES + len(message), DATA, 0, stream_id)
-        q[0] = 0  # not compressed
-        q = _put(store32(q + 1, len(message)), message)
-        q = _put(_put_head(q, len(trailers), HEADERS, END_HEADERS | END_STREAM, stream_id), trailers)
-    return data, len(numbers), window
+    for number, messages in framed:
+        q = _put(_put_head(q, len(headers), HEADERS, END_HEADERS, number), headers)
+        q = _put_data(q, messages, _data_bytes(messages), max_payload, number)
+        q = _put(_put_head(q, len(trailers), HEADERS, END_HEADERS | END_STREAM, number), trailers)
+    return data, len(framed), window

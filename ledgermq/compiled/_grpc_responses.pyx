@@ -90,6 +90,11 @@ def acknowledged(str message_id not None, str handle not None):
     return _take(start, wrap(entry, wrap(q, put_number(q, 1, OK), 3), 2))
 
 
+def delivered_at(int64_t ms):
+    cdef uint8_t start[4 * MAX_HEAD_BYTES]
+    return start[:_put_time(start, 3, ms) - start]
+
+
 cdef bytes _encode_message(
     const uint8_t *p, Record *record, dict properties, str topic, str handle,
     int64_t attempt, int64_t invisible_ms,

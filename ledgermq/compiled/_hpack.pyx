@@ -1,17 +1,14 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""Twin of `decode_usual` in `proxy/http2/header_decoder.py`."""
+"""Twin of `proxy/http2/header_table.py`."""
 
-from cpython.unicode cimport PyUnicode_DecodeASCII
-
-from ._bytes cimport uint8_t
+from cpython.bytes cimport PyBytes_AS_STRING
+from libc.string cimport memcpy, memmove, strchr
 
 # Set by `twin_in`.
-is_allowed = huffman_steps = None
+static_fields = huffman_steps = None
 
 cdef enum:
     FIRST_DYNAMIC = 62
-    FIELD_BYTES = 32
-    MAX_TEXT_BYTES = 1024
 
 # A step of `huffman.packed_steps`.
 cdef struct Step:
@@ -43,89 +40,183 @@ cdef Py_ssize_t _integer(const uint8_t **at, const uint8_t *end, int mask) noexc
     return -1
 
 
-cdef str _text(const uint8_t **at, const uint8_t *end):
-    """Read a string; None unless it is printable ASCII, without a space at either end."""
-    cdef uint8_t decoded[2 * MAX_TEXT_BYTES]  # half a byte yields at most one character
-    cdef bint is_coded = at[0] != end and at[0][0] >= 0x80
-    cdef Py_ssize_t n, count = 0, size = _integer(at, end, 0x7F)
-    cdef const uint8_t *text = at[0]
+cdef bint _expand(Text *text, Block *block) except -1:
+    """Replace Huffman code by its text in the block's scratch space."""
     cdef const Step *steps = <const Step *><const uint8_t *><bytes?>huffman_steps
     cdef Step step = Step(0, 0, False, False, True)
-    if not 0 <= size <= min(end - text, MAX_TEXT_BYTES):
-        return None
+    cdef uint8_t *q = block.scratch + block.scratch_bytes
+    cdef Py_ssize_t n, count = 0
+    if 2 * text.size > SCRATCH_BYTES - block.scratch_bytes:  # half a byte yields at most one
+        return False
+    for n in range(2 * text.size):
+        step = steps[step.state << 4 | (text.start[n >> 1] >> (0 if n & 1 else 4) & 0xF)]
+        if step.fails:
+            return False
+        q[count] = step.symbol
+        count += step.emits
+    text[0] = Text(q, count)
+    block.scratch_bytes += count
+    return step.may_end != 0
+
+
+cdef bint _read_text(const uint8_t **at, const uint8_t *end, Text *text, Block *block) except -1:
+    """Read a string; False unless it is printable ASCII, without a space at either end."""
+    cdef bint is_coded = at[0] != end and at[0][0] >= 0x80
+    cdef Py_ssize_t n, size = _integer(at, end, 0x7F)
+    if not 0 <= size <= end - at[0]:
+        return False
+    text[0] = Text(at[0], size)
     at[0] += size
-    if is_coded:
-        for n in range(2 * size):
-            step = steps[step.state << 4 | (text[n >> 1] >> (0 if n & 1 else 4) & 0xF)]
-            if step.fails:
-                return None
-            decoded[count] = step.symbol
-            count += step.emits
-        if not step.may_end:
+    if is_coded and not _expand(text, block):
+        return False
+    for n in range(text.size):
+        if not c' ' <= text.start[n] <= c'~':
+            return False
+    return text.size == 0 or text.start[0] != c' ' != text.start[text.size - 1]
+
+
+cdef bint _save(Text *text, Block *block) noexcept:
+    """Move a text to the block's scratch space, so that it outlasts changes of the table."""
+    if text.size > SCRATCH_BYTES - block.scratch_bytes:
+        return False
+    text.start = <uint8_t *>memcpy(block.scratch + block.scratch_bytes, text.start, text.size)
+    block.scratch_bytes += text.size
+    return True
+
+
+cdef bint _is_allowed(const Field *field) noexcept:
+    """Whether a request may have a field with a printable value (RFC 9113 §8.2 and §8.3)."""
+    cdef Text name = field.name
+    cdef Py_ssize_t n
+    cdef uint8_t c
+    if name.size and name.start[0] == c':':
+        return (
+            equals(name, b":method") or equals(name, b":scheme") or equals(name, b":path")
+            or equals(name, b":authority")
+        )
+    for n in range(name.size):
+        c = name.start[n]
+        if not (c'a' <= c <= c'z' or c == c'-' or (c and strchr(b"0123456789!#$%&'*+.^_`|~", c))):
+            return False
+    return name.size != 0 and not (
+        equals(name, b"connection") or equals(name, b"keep-alive") or equals(name, b"upgrade")
+        or equals(name, b"proxy-connection") or equals(name, b"transfer-encoding")
+        or (equals(name, b"te") and not equals(field.value, b"trailers"))
+    )
+
+
+cdef Text _text_of(bytes data):
+    return Text(<const uint8_t *>PyBytes_AS_STRING(data), len(data))
+
+
+cdef Field _static(Py_ssize_t index) except *:
+    name, value = (<list?>static_fields)[index]
+    return Field(_text_of(name), _text_of(value))
+
+
+cdef inline Py_ssize_t _size(Field field) noexcept:
+    return field.name.size + field.value.size + FIELD_BYTES
+
+
+cdef class HeaderTable:
+    """The table of one connection, in one piece of memory."""
+
+    def __cinit__(self):
+        self._max_bytes = TABLE_BYTES
+
+    def get(self, Py_ssize_t index):
+        if not 0 <= index < FIRST_DYNAMIC + self._count:
+            raise IndexError(index)
+        cdef Field field = _static(index) if index < FIRST_DYNAMIC else self._field(index - FIRST_DYNAMIC)
+        return decoded(field.name), decoded(field.value)
+
+    def add(self, str name not None, str value not None):
+        cdef bytes name_bytes = name.encode("latin-1"), value_bytes = value.encode("latin-1")
+        cdef Field field = Field(_text_of(name_bytes), _text_of(value_bytes))
+        self._add(&field)
+
+    def resize(self, int max_bytes):
+        self._max_bytes = max(min(max_bytes, TABLE_BYTES), 0)
+        self._evict(0)
+
+    def decode_usual(self, bytes data not None):
+        cdef const uint8_t *p = data
+        cdef Block block
+        if not self.decode(p, p + len(data), &block):
             return None
-        text, size = decoded, count
-    for n in range(size):
-        if not c' ' <= text[n] <= c'~' or (text[n] == c' ' and n in (0, size - 1)):
-            return None
-    return PyUnicode_DecodeASCII(<const char *>text, size, NULL)
+        fields = [(decoded(f.name), decoded(f.value)) for f in block.fields[:block.count]]
+        self.commit(&block)
+        return fields
 
+    cdef Field _field(self, int newer) noexcept:
+        """Return the field that has so many newer ones."""
+        cdef Entry entry = self._entries[(self._oldest + self._count - 1 - newer) % MAX_ENTRIES]
+        cdef const uint8_t *name = self._text + entry.at
+        return Field(Text(name, entry.name_bytes), Text(name + entry.name_bytes, entry.value_bytes))
 
-cdef inline Py_ssize_t _size(field) except -1:
-    return len(field[0]) + len(field[1]) + FIELD_BYTES
+    cdef void _evict(self, Py_ssize_t room) noexcept:
+        while self._count and self._used_bytes + room > self._max_bytes:
+            self._used_bytes -= _size(self._field(self._count - 1))
+            self._oldest, self._count = (self._oldest + 1) % MAX_ENTRIES, self._count - 1
 
+    cdef void _add(self, const Field *field) noexcept:
+        cdef int n, unused
+        self._evict(_size(field[0]))
+        if _size(field[0]) > self._max_bytes:
+            return
+        if self._text_end + field.name.size + field.value.size > TABLE_BYTES:
+            unused = self._entries[self._oldest].at if self._count else self._text_end
+            self._text_end -= unused
+            memmove(self._text, self._text + unused, self._text_end)
+            for n in range(self._count):
+                self._entries[(self._oldest + n) % MAX_ENTRIES].at -= unused
+        n = (self._oldest + self._count) % MAX_ENTRIES
+        self._entries[n] = Entry(self._text_end, field.name.size, field.value.size)
+        memcpy(self._text + self._text_end, field.name.start, field.name.size)
+        memcpy(self._text + self._text_end + field.name.size, field.value.start, field.value.size)
+        self._text_end += field.name.size + field.value.size
+        self._used_bytes += _size(field[0])
+        self._count += 1
 
-cdef class Block:
-    """A decoded block. Until `commit`, the table consists of `added` and its own `kept` first."""
+    cdef bint decode(self, const uint8_t *p, const uint8_t *end, Block *block) except -1:
+        # So far, the block has left so many of the table's fields, and so much room.
+        cdef Py_ssize_t index, newer, kept = self._count, free_bytes = self._max_bytes - self._used_bytes
+        cdef uint8_t first
+        cdef Field *field
+        block.count = block.added_count = block.scratch_bytes = 0
+        while p != end:
+            first, field = p[0], block.fields + block.count
+            index = _integer(&p, end, 0x7F if first >= 0x80 else 0x3F if first >= 0x40 else 0x0F)
+            newer = index - FIRST_DYNAMIC
+            if first == 0x80 or 0x20 <= first < 0x40 or index < 0 or block.count == MAX_FIELDS:
+                return False
+            if newer < 0:
+                field[0] = _static(index)
+            elif newer < block.added_count:
+                field[0] = block.fields[block.added[block.added_count - 1 - newer]]
+            elif newer < block.added_count + kept:
+                field[0] = self._field(newer - block.added_count)
+            else:
+                return False
+            if first < 0x80 and not (
+                (index != 0 or _read_text(&p, end, &field.name, block))
+                and _read_text(&p, end, &field.value, block)
+                and _is_allowed(field)
+            ):
+                return False
+            if 0x40 <= first < 0x80:
+                free_bytes -= _size(field[0])
+                while free_bytes < 0 < kept:
+                    kept -= 1
+                    free_bytes += _size(self._field(kept))
+                if free_bytes < 0 or not _save(&field.name, block):
+                    return False
+                block.added[block.added_count] = block.count
+                block.added_count += 1
+            block.count += 1
+        return True
 
-    cdef int commit(self) except -1:
-        if self.added:
-            del self.table[self.kept:]
-            self.table[FIRST_DYNAMIC:FIRST_DYNAMIC] = self.added[::-1]
-        return 0
-
-
-cdef Block decode(const uint8_t *p, const uint8_t *end, list table, Py_ssize_t free_bytes):
-    cdef list fields = [], added = []
-    cdef Py_ssize_t index, kept = len(table)
-    cdef uint8_t first
-    while p != end:
-        first = p[0]
-        index = _integer(&p, end, 0x7F if first >= 0x80 else 0x3F if first >= 0x40 else 0x0F)
-        if first == 0x80 or 0x20 <= first < 0x40 or not 0 <= index < kept + len(added):
-            return None
-        if index < FIRST_DYNAMIC <= kept:
-            field = table[index]
-        elif index < FIRST_DYNAMIC:
-            return None
-        elif index - FIRST_DYNAMIC < len(added):
-            field = added[len(added) - 1 - (index - FIRST_DYNAMIC)]
-        else:
-            field = table[index - len(added)]
-        if first < 0x80:
-            name = field[0] if index else _text(&p, end)
-            value = None if name is None else _text(&p, end)
-            if value is None or not is_allowed(name) or (name == "te" and value != "trailers"):
-                return None
-            field = name, value
-        if 0x40 <= first < 0x80:
-            added.append(field)
-            free_bytes -= _size(field)
-            while free_bytes < 0:
-                if kept <= FIRST_DYNAMIC:
-                    return None
-                kept -= 1
-                free_bytes += _size(table[kept])
-        fields.append(field)
-    cdef Block block = Block.__new__(Block)
-    block.fields, block.added, block.table = fields, added, table
-    block.kept, block.free_bytes = kept, free_bytes
-    return block
-
-
-def decode_usual(bytes data not None, list table not None, Py_ssize_t free_bytes):
-    cdef const uint8_t *p = data
-    cdef Block block = decode(p, p + len(data), table, free_bytes)
-    if block is None:
-        return None
-    block.commit()
-    return block.fields, block.free_bytes
+    cdef void commit(self, const Block *block) noexcept:
+        cdef int n
+        for n in range(block.added_count):
+            self._add(block.fields + block.added[n])

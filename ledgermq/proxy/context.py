@@ -1,6 +1,7 @@
 """What the handlers of gRPC calls share, and what they know about the calling client."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec import Struct
 
@@ -9,10 +10,15 @@ from ledgermq.client.routing.instance import Identity
 from ledgermq.remoting.acl.credentials import Credentials
 
 from .clients.consumer import Consumer
+from .clients.producer import Producer
+from .clients.shared import MAX_SHARED_REQUEST_BYTES
 from .clients.table import Clients
 from .config import ProxyConfig
 from .metadata import Metadata
 from .upstream import Upstream
+
+# The languages that brokers know; Java's brokers reject a heartbeat with any other name.
+_LANGUAGES: Final = frozenset({"JAVA", "CPP", "DOTNET", "PYTHON", "HTTP", "GO", "PHP", "RUST"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,28 +41,52 @@ class Caller(Struct):
 
     Attributes:
         endpoint: the mqproxy that serves it.
-        identity: the id and the language that the client reports.
+        client_id, language: what the client reports; see `identity`.
         keys: the keys of its account.
         deadline_ms: when the response is due, on the clock of `mono_ms`.
     """
 
     endpoint: Endpoint
-    identity: Identity
+    client_id: str
+    language: str
     keys: Credentials | None
     deadline_ms: int
+
+    @property
+    def identity(self) -> Identity:
+        """The client's id and language, as brokers accept them."""
+        return Identity(self.client_id, self.language if self.language in _LANGUAGES else "OTHER")
 
     @property
     def left_ms(self) -> int:
         """The time until the deadline; at least 1 ms."""
         return max(self.deadline_ms - mono_ms(), 1)
 
-    def producer(self, request_bytes: int) -> Upstream:
+    def producer(self) -> Producer:
+        """Return the client as a producer.
+
+        Raises:
+            Rejection: it is new, and there are too many clients.
+        """
+        clients = self.endpoint.clients
+        known = clients.get(self.client_id, "", self.keys)
+        if isinstance(known, Producer):
+            return known
+        return clients.add_producer(self.identity, self.keys)
+
+    def upstream(self, request_bytes: int) -> Upstream:
         """Return the connections for a producer's request of this size; they may not be open."""
-        return self.endpoint.clients.upstream_of_producer(self.identity, self.keys, request_bytes)
+        client = self.producer()
+        is_large = request_bytes > MAX_SHARED_REQUEST_BYTES
+        return client.upstream if is_large else client.shared.upstream
 
     def consumer(self, group: str) -> Consumer:
-        """Return the client as a member of a consumer group; its connections may not be open."""
-        return self.endpoint.clients.consumer(self.identity, group, self.keys)
+        """Like `producer`, as a member of a consumer group; its connections may not be open."""
+        clients = self.endpoint.clients
+        known = clients.get(self.client_id, group, self.keys)
+        if isinstance(known, Consumer):
+            return known
+        return clients.add_consumer(self.identity, group, self.keys)
 
     async def connected_consumer(self, group: str) -> Consumer:
         """Like `consumer`, but connected to the cluster.

@@ -1,10 +1,11 @@
-"""The topic and consumer group names that gRPC clients may use. No I/O."""
+"""The topic and consumer group names that gRPC clients may use, and their permissions. No I/O."""
 
 from functools import lru_cache
 from typing import Final
 
 from ledgermq.client.errors import InvalidArgument
 from ledgermq.client.outgoing import check_group, check_topic
+from ledgermq.remoting.acl.needs import Need, Perm
 from ledgermq.remoting.names import (
     BENCHMARK_TOPIC,
     CHECK_MAX_TIME_TOPIC,
@@ -37,9 +38,25 @@ _SYSTEM_TOPICS: Final = frozenset(
 )
 _SYSTEM_TOPIC_PREFIXES: Final = (SYSTEM_PREFIX, "RMQ_SYS_LEDGERMQ_")
 _SYSTEM_GROUP_PREFIX: Final = "CID_RMQ_SYS_"
+# The size of the caches that have an entry for each topic or consumer group in use.
+MAX_CACHED_NAMES: Final = 16_384
 
 
-@lru_cache(maxsize=4096)  # every send checks its topic
+@lru_cache(maxsize=MAX_CACHED_NAMES)
+def needs_to_publish(topic: str) -> tuple[Need, ...]:
+    """Return the permissions for sending to a topic; reject an invalid name."""
+    check_topic_name(topic)
+    return (Need.topic(topic, Perm.PUB),)
+
+
+@lru_cache(maxsize=MAX_CACHED_NAMES)
+def needs_to_consume(topic: str, group: str) -> tuple[Need, ...]:
+    """Return the permissions for receiving from a topic; reject an invalid name."""
+    check_topic_name(topic)
+    check_group_name(group)
+    return Need.topic(topic, Perm.SUB), Need.group(group)
+
+
 def check_topic_name(name: str) -> None:
     """Reject a malformed topic name, and the name of a system topic."""
     try:
@@ -50,7 +67,6 @@ def check_topic_name(name: str) -> None:
         raise Rejection(Code.ILLEGAL_TOPIC, f"{name} is a system topic; use another name")
 
 
-@lru_cache(maxsize=4096)  # every receive and ack checks its group
 def check_group_name(name: str) -> None:
     """Reject a malformed consumer group name, and the name of a system group."""
     try:

@@ -92,10 +92,10 @@ class Popped(Struct):
         """Return `encode` of `decode`, but faster; None if a message is unusual or not wanted."""
         try:
             pop = PopMessageResponse.of(self.reply)
-            starts, before = start_offsets(pop), delivery_counts(pop)
+            starts = start_offsets(pop)
+            if pop.order_count_info and any(delivery_counts(pop).values()):
+                return None
         except (PeerError, ValueError):
-            return None
-        if any(before.values()):
             return None
         return encode_usual(self.reply.body, pop, starts, self.header, self.broker_name, wanted)
 

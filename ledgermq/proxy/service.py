@@ -1,14 +1,11 @@
 """Dispatches gRPC calls: authenticates the client, checks its permissions, starts the handler."""
 
-from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
+from time import perf_counter
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.client.routing.instance import Identity
-from ledgermq.remoting.acl.needs import Need
 
 from .accounts import Accounts
 from .calls.batch_responder import BatchResponder
@@ -18,7 +15,6 @@ from .calls.telemetry import telemetry
 from .context import Caller, Endpoint
 from .http2.call import Batch, BatchHandlers, Call, GrpcError, GrpcStatus
 from .metrics import CallCounts
-from .names import check_group_name, check_topic_name
 from .schema import pb
 from .status import Code, Rejection, set_error
 
@@ -28,8 +24,6 @@ log = get_logger(__name__)
 _DEFAULT_TIMEOUT_MS: Final = 30_000
 # mqproxy stops waiting this long before the client, so that the client gets the error text.
 _MARGIN_MS: Final = 100
-# The languages that brokers know; Java's brokers reject a heartbeat with any other name.
-_LANGUAGES: Final = frozenset({"JAVA", "CPP", "DOTNET", "PYTHON", "HTTP", "GO", "PHP", "RUST"})
 
 
 class Service:
@@ -61,7 +55,8 @@ class Service:
             raise GrpcError(GrpcStatus.UNIMPLEMENTED, f"{call.path} is not implemented")
 
     def _start(self, method: Method, call: Call, data: bytes) -> None:
-        responder = Responder(call, method.name, method.response, self._counts)
+        responder = Responder(call, method.name, method.response, self._counts, perf_counter())
+        call.on_cancel = responder.cancel
         if self._accounts.is_ready_for(call.headers):
             self._dispatch(method, responder, data)
         else:
@@ -77,7 +72,7 @@ class Service:
             caller = self._identify(call)
             request = method.read(data, self._endpoint.config)
             needs = method.needs(request)
-            self._check(caller, call.remote, needs)
+            self._accounts.check(caller.keys, call.remote, needs)
             if method.is_long_poll:
                 responder.on_end = self._accounts.watch(call, needs, responder.interrupt)
             method.start(caller, request, responder)
@@ -86,19 +81,20 @@ class Service:
 
     def _serve_batch(self, method: Method, start: StartBatch, batch: Batch) -> None:
         """Offer a batch to the batched path; each call that it leaves gets the usual handler."""
-        started = 0
-        with suppress(Rejection):
-            if self._accounts.is_ready_for(batch.headers):
-                caller = self._identify(batch)
-                responder = BatchResponder(batch, method.name, method.response, self._counts)
-                started = start(caller, responder, partial(self._check, caller, batch.remote))
+        accounts, started = self._accounts, 0
+        try:
+            if accounts.is_ready_for(batch.headers):
+                caller, counts = self._identify(batch), self._counts
+                responder = BatchResponder(
+                    batch, method.name, method.response, counts, perf_counter()
+                )
+                started = start(
+                    caller, responder, partial(accounts.check, caller.keys, batch.remote)
+                )
+        except Rejection:
+            pass  # the usual handler reports it
         for at in range(started, len(batch.requests)):
             batch.start(at)
-
-    def _check(self, caller: Caller, remote: str, needs: Sequence[Need]) -> None:
-        for need in needs:
-            (check_group_name if need.is_group else check_topic_name)(need.name)
-        self._accounts.check(caller.keys, remote, needs)
 
     async def _telemetry(self, call: Call) -> None:
         try:
@@ -113,11 +109,10 @@ class Service:
         call.finish()
 
     def _identify(self, call: Call | Batch) -> Caller:
-        keys = self._accounts.identify(call.headers, call.remote)
-        client_id = call.headers.get("x-mq-client-id", "")
+        headers = call.headers
+        keys = self._accounts.identify(headers, call.remote)
+        client_id, language = headers.get("x-mq-client-id"), headers.get("x-mq-language", "")
         if not client_id:
             raise Rejection(Code.CLIENT_ID_REQUIRED, "the header x-mq-client-id is missing")
-        language = call.headers.get("x-mq-language", "")
-        identity = Identity(client_id, language if language in _LANGUAGES else "OTHER")
         deadline_ms = call.deadline_ms or mono_ms() + _DEFAULT_TIMEOUT_MS
-        return Caller(self._endpoint, identity, keys, deadline_ms - _MARGIN_MS)
+        return Caller(self._endpoint, client_id, language, keys, deadline_ms - _MARGIN_MS)

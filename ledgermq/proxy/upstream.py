@@ -1,6 +1,7 @@
 """Connections to name servers and brokers, opened when they are first needed."""
 
 import asyncio
+from typing import NamedTuple
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.tasks import cancel_all
@@ -9,6 +10,14 @@ from ledgermq.client.producer.delivery import Sender
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.remoting.connection import Connection
+
+
+class Leader(NamedTuple):
+    """The leader of a broker group, and the connection to it."""
+
+    address: str
+    connection: Connection
 
 
 class Upstream:
@@ -26,6 +35,7 @@ class Upstream:
         self.calls = LeaderCalls(instance)
         self.sender = Sender(instance)
         self.is_open = False
+        self._leaders: dict[str | None, Leader] = {}
         self._opening: asyncio.Task[None] | None = None
 
     async def open(self, timeout_ms: int) -> None:
@@ -61,6 +71,20 @@ class Upstream:
         route = self.instance.routes.cached(topic) if self.instance.watches_brokers else None
         return None if route is None or route.provisional else route
 
+    def ready_leader(self, topic: str, broker_name: str) -> Leader | None:
+        """Return the leader in a topic's `ready_route`; None unless its connection is open."""
+        route = self.ready_route(topic)
+        address = route.master(broker_name) if route else None
+        leader = self._leaders.get(address)
+        if leader is not None and not leader.connection.closed:
+            return leader
+        if address and (connection := self.instance.transport.peek(address)):
+            self._leaders = {
+                a: old for a, old in self._leaders.items() if not old.connection.closed
+            }
+            return self._leaders.setdefault(address, Leader(address, connection))
+        return None
+
     async def route(self, topic: str, timeout_ms: int) -> TopicRoute:
         """Return the route of a topic; see `Routes.get`."""
         routes = self.instance.routes
@@ -74,3 +98,4 @@ class Upstream:
         await cancel_all(self._opening)
         self.sender.close()
         await self.instance.close()
+        self._leaders.clear()

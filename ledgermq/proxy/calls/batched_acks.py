@@ -1,27 +1,53 @@
-"""The batched path of acks: those that a push consumer sends together become one request."""
+"""The batched path of acks: those of one loop iteration become one request to each leader."""
 
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ledgermq.client.consumer.pop_handle import PopHandle, batch_ack_body
+from msgspec import Struct
+
+from ledgermq.base.clock import mono_ms
+from ledgermq.client.consumer.pop_handle import PopHandle, batch_acks
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
+from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.requests import UsualAcks, read_usual_acks
 from ledgermq.proxy.schema import wire
 from ledgermq.remoting.acl.needs import Need
+from ledgermq.remoting.bodies.pop import BatchAck, BatchAckRequest
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RemotingCommand, request
+from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.pending_calls import Outcome
 
 from .batch_responder import BatchResponder
-from .leader_call import ready_leader, write_request
-from .settlements import needs_to_ack
 
-_ACK: Final = int(RequestCode.ACK_MESSAGE)
 _BATCH_ACK: Final = int(RequestCode.BATCH_ACK_MESSAGE)
-# Brokers serve fewer acks faster as single requests.
-_MIN_MERGED: Final = 4
+# A request takes no further batch once it names so many pops; that bounds the steps of both sides.
+_MAX_POPS: Final = 64
+
+
+class _Part(Struct):
+    """The first `count` calls of a batch."""
+
+    client: Consumer
+    responder: BatchResponder
+    acks: UsualAcks
+    count: int
+
+
+class _Request(Struct):
+    """The acks for one leader; it waits for the latest of their deadlines."""
+
+    broker_name: str
+    deadline_ms: int = 0
+    parts: list[_Part] = []
+    pops: list[BatchAck] = []
+
+
+# The requests that still take acks. Only clients of one account share a connection.
+_unsent: Final[dict[Connection, _Request]] = {}
 
 
 def merge_acks(
@@ -35,21 +61,21 @@ def merge_acks(
     acks = read_usual_acks(responder.batch.requests)
     if not acks.handles:
         return 0
-    check(needs_to_ack(acks))
+    check(needs_to_consume(acks.topic, acks.group))
     client = caller.consumer(acks.group)
     handles = _stop_renewals(client, acks.topic, acks.handles)
-    upstream = client.shared.upstream
-    leader = ready_leader(upstream, acks.topic, handles[0].broker_name) if handles else None
+    if not handles:
+        return 0
+    leader = client.shared.upstream.ready_leader(acks.topic, handles[0].broker_name)
     if leader is None:
         return 0
-    respond, left_ms = partial(_respond, client, responder, acks), caller.left_ms
-    if len(handles) >= _MIN_MERGED:
-        command = request(_BATCH_ACK, body=batch_ack_body(acks.group, acks.topic, handles))
-        leader.connection.call(command, left_ms, partial(respond, range(len(handles))))
-        return len(handles)
-    for at, handle in enumerate(handles):
-        header, done = handle.ack_request(acks.group, acks.topic), partial(respond, (at,))
-        write_request(upstream, leader.connection, _ACK, header, left_ms, done)
+    merged = _unsent.get(leader.connection)
+    if merged is None or len(merged.pops) >= _MAX_POPS:
+        merged = _unsent[leader.connection] = _Request(handles[0].broker_name)
+        asyncio.get_running_loop().call_soon(_send, leader.connection, merged)
+    merged.deadline_ms = max(merged.deadline_ms, caller.deadline_ms)
+    merged.parts.append(_Part(client, responder, acks, len(handles)))
+    merged.pops += batch_acks(acks.group, acks.topic, handles)
     return len(handles)
 
 
@@ -69,20 +95,25 @@ def _stop_renewals(client: Consumer, topic: str, texts: Sequence[str]) -> list[P
     return handles
 
 
-def _respond(
-    client: Consumer,
-    responder: BatchResponder,
-    acks: UsualAcks,
-    positions: Sequence[int],
-    outcome: Outcome,
-) -> None:
+def _send(connection: Connection, merged: _Request) -> None:
+    if _unsent.get(connection) is merged:
+        del _unsent[connection]
+    body = BatchAckRequest(broker_name=merged.broker_name, acks=merged.pops).encode()
+    left_ms = max(merged.deadline_ms - mono_ms(), 1)
+    connection.call(request(_BATCH_ACK, body=body), left_ms, partial(_respond, merged.parts))
+
+
+def _respond(parts: list[_Part], outcome: Outcome) -> None:
     """End the calls of one request to the leader."""
     if not isinstance(outcome, RemotingCommand) or outcome.code:
         # Repeating an ack is harmless. The handler follows the leader, or reports the error.
-        for at in positions:
-            responder.batch.start(at)
+        for part in parts:
+            for at in range(part.count):
+                part.responder.batch.start(at)
         return
-    ids, texts = acks.message_ids, acks.handles
-    for at in positions:
-        client.renewals.remove(texts[at])
-    responder.finish({at: wire.acknowledged(ids[at], texts[at]) for at in positions})
+    for part in parts:
+        responses, ids, texts = {}, part.acks.message_ids, part.acks.handles
+        for at in range(part.count):
+            part.client.renewals.remove(texts[at])
+            responses[at] = wire.acknowledged(ids[at], texts[at])
+        part.responder.finish(responses)

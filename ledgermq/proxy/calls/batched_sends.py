@@ -5,10 +5,10 @@ SEND_OK, the call continues in `sends.py`.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import groupby, repeat
+from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
@@ -20,25 +20,26 @@ from ledgermq.client.producer.send_request import send_request
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, UsualSend, read_usual_send
+from ledgermq.proxy.names import needs_to_publish
 from ledgermq.proxy.schema import wire
 from ledgermq.proxy.status import Rejection
-from ledgermq.proxy.upstream import Upstream
+from ledgermq.proxy.upstream import Leader, Upstream
 from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import RESPONSE_FLAG
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.frame import EncodedRequest
 from ledgermq.remoting.headers.base import Header, Int64
-from ledgermq.remoting.headers.bodiless import decoder_of, read_bodiless
+from ledgermq.remoting.headers.bodiless import decoder_of, has_body, read_bodiless
 from ledgermq.remoting.pending_calls import Outcome
 
 from .batch_responder import BatchResponder
-from .leader_call import Leader, ready_leader
-from .sends import continue_send, needs_of_topic, route_if_ready
+from .sends import continue_send, route_if_ready, send_message
 
 # After so many replies the connection checks whether its share of the loop iteration is used up.
 _MAX_FRAMES: Final = 256
 _SEND: Final = int(RequestCode.SEND_MESSAGE_V2)
+_NORMAL: Final = {NORMAL}
+_OUT, _TOPIC = attrgetter("out"), attrgetter("topic")
 
 
 class _Stored(Header):
@@ -57,7 +58,8 @@ class _Write(Struct, eq=False):
     responder: BatchResponder
     upstream: Upstream
     leader: Leader
-    requests: list[EncodedRequest] = []
+    opaques: list[int] = []
+    frames: list[bytes] = []
 
 
 # The sends that wait for a reply, by opaque, which is unique in the process: their write, their
@@ -69,23 +71,38 @@ def send_batch(
     caller: Caller, responder: BatchResponder, check: Callable[[Sequence[Need]], None]
 ) -> int:
     """Send messages whose leaders are connected; see `Method.start_batch`."""
-    sends = map(read_usual_send, responder.batch.requests, repeat(caller.endpoint.config))
-    writer = _Writer(caller, responder)
+    config, sends = caller.endpoint.config, list[UsualSend]()
+    for data in responder.batch.requests:
+        send = read_usual_send(data, config)
+        if send is None or (sends and bool(send.out.key) != bool(sends[0].out.key)):
+            break
+        sends.append(send)
+    if sends and sends[0].out.key:
+        return _start_each(caller, responder, check, sends)
+    writer = _Writer(caller, responder, caller.upstream(0), check)  # batched requests are small
     with suppress(Rejection):
-        for topic, outs in groupby(_plain_messages(sends), attrgetter("topic")):
-            check(needs_of_topic(topic))
-            if not writer.add(topic, list(outs)):
+        for topic, some in groupby(map(_OUT, sends), _TOPIC):
+            if not writer.add(topic, list(some)):
                 break
     for write in writer.writes.values():
         _send(write)
     return writer.count
 
 
-def _plain_messages(sends: Iterable[UsualSend | None]) -> Iterator[Outgoing]:
-    for send in sends:
-        if send is None or send.out.key:
-            return
-        yield send.out
+def _start_each(
+    caller: Caller,
+    responder: BatchResponder,
+    check: Callable[[Sequence[Need]], None],
+    sends: list[UsualSend],
+) -> int:
+    """Pass parsed sends with message groups to their handler, which keeps them in order."""
+    for at, send in enumerate(sends):
+        try:
+            check(needs_to_publish(send.out.topic))
+        except Rejection:
+            return at
+        responder.continue_alone(at, partial(send_message, caller, send))
+    return len(sends)
 
 
 class _Writer(Struct):
@@ -98,49 +115,53 @@ class _Writer(Struct):
 
     caller: Caller
     responder: BatchResponder
+    upstream: Upstream
+    check: Callable[[Sequence[Need]], None]
     writes: dict[str, _Write] = {}
     count: int = 0
 
     def add(self, topic: str, outs: list[Outgoing]) -> bool:
         """Add messages of one topic until one would have to wait; return whether none has to."""
-        upstream = self.caller.producer(0)  # batched requests are small, so their size is ignored
-        route = route_if_ready(self.caller, upstream, topic, {NORMAL})
+        self.check(needs_to_publish(topic))
+        upstream = self.upstream
+        route = route_if_ready(self.caller, upstream, topic, _NORMAL)
         if route is None or topic in upstream.sender.strict_topics:
             return False
-        queues, transport = upstream.sender.pick_all(route, len(outs)), upstream.instance.transport
+        queues, keys = upstream.sender.pick_all(route, len(outs)), upstream.instance.transport.keys
         for out, queue in zip(outs, queues, strict=False):
-            write = self.writes.get(queue.broker_name) or self._start_write(upstream, queue)
+            write = self.writes.get(queue.broker_name) or self._start_write(queue)
             if write is None:
                 return False
             request = send_request(topic, out, queue)
-            write.requests.append(transport.signed(request) if transport.keys else request)
+            write.opaques.append(request.opaque)
+            write.frames.append(keys.sign_frame(request.data) if keys else request.data)
             _waiting[request.opaque] = write, self.count, out, queue
             self.count += 1
         return bool(queues)
 
-    def _start_write(self, upstream: Upstream, queue: MessageQueue) -> _Write | None:
-        leader = ready_leader(upstream, queue.topic, queue.broker_name)
+    def _start_write(self, queue: MessageQueue) -> _Write | None:
+        upstream = self.upstream
+        leader = upstream.ready_leader(queue.topic, queue.broker_name)
         if leader is None or upstream.instance.routes.is_suspect(leader.address):
             return None
-        write = self.writes[queue.broker_name] = _Write(
-            self.caller, self.responder, upstream, leader
-        )
-        return write
+        write = _Write(self.caller, self.responder, upstream, leader)
+        return self.writes.setdefault(queue.broker_name, write)
 
 
 def _send(write: _Write) -> None:
-    requests, write.requests = write.requests, []
-    opaques, data = [r.opaque for r in requests], b"".join([r.data for r in requests])
-    connection = write.leader.connection
+    connection, opaques, data = write.leader.connection, write.opaques, b"".join(write.frames)
+    write.frames.clear()
     connection.reply_path = _take_replies
     connection.call_all(data, opaques, _SEND, write.caller.left_ms, partial(_on_outcome, opaques))
 
 
 def _take_replies(connection: Connection, frames: list[bytes], at: int) -> int:
     """End the calls of stored messages; return the position of the first other frame."""
+    if not _waiting or has_body(frames[at]):
+        return at
     responses: dict[_Write, dict[int, bytes]] = defaultdict(dict)
     opaques: list[int] = []
-    for frame in frames[at : at + _MAX_FRAMES] if _waiting else ():
+    for frame in frames[at : at + _MAX_FRAMES]:
         reply = read_bodiless(_decode_reply, frame, RESPONSE_FLAG)
         if reply is None or reply.code or reply.opaque not in _waiting:
             break

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.client.errors import ClientError
@@ -14,50 +15,17 @@ from ledgermq.remoting.command import RemotingCommand, next_opaque
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.frame import encode_bodiless
 from ledgermq.remoting.headers.base import Header
-from ledgermq.remoting.pending_calls import OnReply
 
 Outcome = RemotingCommand | ClientError
 
 
-class Leader(NamedTuple):
-    """The leader of a broker group, and the open connection to it."""
-
-    address: str
-    connection: Connection
-
-
-def ready_leader(upstream: Upstream, topic: str, broker_name: str) -> Leader | None:
-    """Return the leader in a topic's cached route; None if a request would have to wait for it."""
-    route = upstream.ready_route(topic)
-    address = route.master(broker_name) if route else None
-    connection = upstream.instance.transport.peek(address) if address else None
-    return Leader(address, connection) if address and connection else None
-
-
-def write_request(
-    upstream: Upstream,
-    connection: Connection,
-    code: int,
-    header: Header,
-    timeout_ms: int,
-    on_reply: OnReply,
-) -> int:
-    """Sign and write a request without a body; return its opaque."""
-    fields, opaque = header.to_ext(), next_opaque()
-    if keys := upstream.instance.transport.keys:
-        keys.sign_fields(fields, b"")
-    encoded = encode_bodiless(code, opaque, fields)
-    connection.call_encoded(encoded, timeout_ms, on_reply, reads_fields=True)
-    return opaque
-
-
-class LeaderCall:
+class LeaderCall(Struct, eq=False):
     """Like `LeaderCalls.ask`, with a callback.
 
-    Args:
+    Attributes:
         what: the request's name in errors.
         upstream: the connections; they need not be open.
-        queue: its topic and broker name select the leader.
+        topic, broker_name: select the leader.
         code: the request's code.
         header: its header.
         deadline_ms: for all attempts, on the clock of `mono_ms`.
@@ -65,40 +33,34 @@ class LeaderCall:
             close a connection that clients share.
     """
 
-    __slots__ = (
-        "_address", "_code", "_deadline_ms", "_done", "_header", "_on_late", "_opaque", "_queue",
-        "_start_ms", "_task", "_upstream", "_what",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        what: str,
-        upstream: Upstream,
-        queue: MessageQueue,
-        code: int,
-        header: Header,
-        deadline_ms: int,
-        done: Callable[[Outcome], None],
-    ) -> None:
-        self._what, self._upstream, self._queue = what, upstream, queue
-        self._code, self._header, self._deadline_ms, self._done = code, header, deadline_ms, done
-        self._start_ms = mono_ms()
-        self._address, self._opaque = "", 0
-        self._task: asyncio.Task[None] | None = None
-        self._on_late: Callable[[RemotingCommand], None] | None = None
+    what: str
+    upstream: Upstream
+    topic: str
+    broker_name: str
+    code: int
+    header: Header
+    deadline_ms: int
+    done: Callable[[Outcome], None]
+    _start_ms: int = 0
+    # Of the last attempt.
+    _address: str = ""
+    _opaque: int = 0
+    _task: asyncio.Task[None] | None = None
+    _on_late: Callable[[RemotingCommand], None] | None = None
 
     def start(self) -> None:
         """Write the request at once if the leader's connection is open."""
-        upstream, queue = self._upstream, self._queue
-        leader = ready_leader(upstream, queue.topic, queue.broker_name)
+        self._start_ms = now_ms = mono_ms()
+        leader = self.upstream.ready_leader(self.topic, self.broker_name)
         if leader is None:
             self._continue_in_task()
             return
-        left_ms = max(self._deadline_ms - self._start_ms, 1)
-        opaque = write_request(
-            upstream, leader.connection, self._code, self._header, left_ms, self._replied
-        )
-        self._note_attempt(leader.address, opaque)
+        self._address, connection = leader
+        self._opaque = next_opaque()
+        request = encode_bodiless(self.code, self._opaque, self.header.to_ext())
+        request = self.upstream.instance.transport.signed(request)
+        left_ms = max(self.deadline_ms - now_ms, 1)
+        connection.call_encoded(request, left_ms, self._replied, reads_fields=True)
 
     def cancel(self, on_late: Callable[[RemotingCommand], None]) -> tuple[Connection, int] | None:
         """Send no further attempt, and pass a reply that still arrives to `on_late`.
@@ -109,7 +71,7 @@ class LeaderCall:
         self._on_late = on_late
         if self._task is not None:
             self._task.cancel()
-        connection = self._upstream.instance.transport.peek(self._address)
+        connection = self.upstream.instance.transport.peek(self._address)
         return (connection, self._opaque) if connection else None
 
     def _note_attempt(self, address: str, opaque: int) -> None:
@@ -118,30 +80,30 @@ class LeaderCall:
     def _replied(self, outcome: RemotingCommand | Exception) -> None:
         failure = classify_outcome(self._address, outcome)
         if failure is None and isinstance(outcome, RemotingCommand):
-            (self._on_late or self._done)(outcome)
+            (self._on_late or self.done)(outcome)
         elif failure is None or self._on_late is not None:
             return
-        elif failure.step is Step.FOLLOW_LEADER and not self._upstream.instance.transport.closed:
-            self._upstream.instance.routes.suspect(self._address)
+        elif failure.step is Step.FOLLOW_LEADER and not self.upstream.instance.transport.closed:
+            self.upstream.instance.routes.suspect(self._address)
             self._continue_in_task()
         else:
-            self._done(as_client_error(self._what, self._address, failure.error))
+            self.done(as_client_error(self.what, self._address, failure.error))
 
     def _continue_in_task(self) -> None:
-        self._task = self._upstream.instance.spawn(self._what, self._ask())
+        self._task = self.upstream.instance.spawn(self.what, self._ask())
 
     async def _ask(self) -> None:
-        upstream, queue = self._upstream, self._queue
+        upstream, queue = self.upstream, MessageQueue(self.topic, self.broker_name, 0)
         try:
             await upstream.open(self._left_ms())
             if self._address:
                 routes = upstream.instance.routes
                 await routes.wait_for_leader(queue.topic, queue.broker_name, self._left_ms())
-            header = header_after(self._header, mono_ms() - self._start_ms)
+            header = header_after(self.header, mono_ms() - self._start_ms)
             outcome: Outcome = await upstream.calls.ask(
-                self._what,
+                self.what,
                 queue,
-                self._code,
+                self.code,
                 header,
                 self._left_ms(),
                 on_late=self._pass_late,
@@ -150,11 +112,11 @@ class LeaderCall:
         except ClientError as e:
             outcome = e
         self._task = None
-        self._done(outcome)
+        self.done(outcome)
 
     def _pass_late(self, _connection: Connection, reply: RemotingCommand) -> None:
         if self._on_late is not None:
             self._on_late(reply)
 
     def _left_ms(self) -> int:
-        return max(self._deadline_ms - mono_ms(), 1)
+        return max(self.deadline_ms - mono_ms(), 1)

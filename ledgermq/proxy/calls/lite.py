@@ -6,9 +6,10 @@ from typing import Final
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import check_lite_name
+from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.bodies.group import LITE_TOPIC, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.lite import OVER_QUOTA, Action, NameStart
 from ledgermq.remoting.codes import ResponseCode
@@ -21,7 +22,7 @@ _POLICIES: Final = {0: None, 1: NameStart(by="offset"), 2: NameStart(by="tail")}
 
 def needs_to_subscribe(request: pb.SyncLiteSubscriptionRequest) -> Sequence[Need]:
     """The permissions for `sync_lite_subscription`."""
-    return Need.topic(request.topic.name, Perm.SUB), Need.group(request.group.name)
+    return needs_to_consume(request.topic.name, request.group.name)
 
 
 def check_binding(settings: SubscriptionGroupConfig, topic: str) -> None:

@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
+
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused
-from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.clients.shared import MAX_SHARED_RESPONSE_BYTES
 from ledgermq.proxy.popped import Popped
@@ -30,60 +31,58 @@ _NOTHING = frozenset(
 )
 
 
-class Pop:
+class Pop(Struct, eq=False):
     """One pop at the leader of a broker group.
 
-    Args:
+    Attributes:
         client: the consumer.
         header: the request.
         broker_name: the broker group.
-        deadline_ms: for all attempts, on the clock of `mono_ms`.
         done: gets the messages, None or the error, unless the pop is cancelled. It must not raise.
     """
 
-    __slots__ = ("_broker_name", "_call", "_client", "_done", "_header", "_pause")
+    client: Consumer
+    header: PopMessageRequest
+    broker_name: str
+    done: Callable[[Popped | Exception | None], None]
+    _call: LeaderCall | None = None
+    _pause: asyncio.TimerHandle | None = None
 
-    def __init__(
-        self,
-        client: Consumer,
-        header: PopMessageRequest,
-        broker_name: str,
-        deadline_ms: int,
-        done: Callable[[Popped | Exception | None], None],
-    ) -> None:
-        self._client, self._header, self._broker_name = client, header, broker_name
-        self._done = done
-        self._pause: asyncio.TimerHandle | None = None
-        upstream = client.shared.for_pop(header.topic, is_bulky=client.is_bulky)
-        queue = MessageQueue(header.topic, broker_name, header.queue_id)
-        self._call: LeaderCall | None = LeaderCall(
-            "receive", upstream, queue, _POP, header, deadline_ms, self._on_outcome
-        )
-
-    def start(self) -> None:
-        """Send the request."""
-        assert self._call is not None
-        if self._client.is_closed:
+    def start(self, deadline_ms: int) -> None:
+        """Send the request; the deadline is that of all attempts, on the clock of `mono_ms`."""
+        client, header = self.client, self.header
+        if client.is_closed:
             self._end()
-        else:
-            self._client.on_close.add(self._end)
-            self._call.start()
+            return
+        upstream = client.shared.for_pop(header.topic, is_bulky=client.is_bulky)
+        self._call = LeaderCall(
+            "receive",
+            upstream,
+            header.topic,
+            self.broker_name,
+            _POP,
+            header,
+            deadline_ms,
+            self._on_outcome,
+        )
+        client.on_close.add(self._end)
+        self._call.start()
 
     def _end(self) -> None:
         # Java's simple consumer leaves its receive open when it shuts down.
         self.cancel()
-        self._done(Rejection(Code.MESSAGE_NOT_FOUND, "the consumer has been closed"))
+        self.done(Rejection(Code.MESSAGE_NOT_FOUND, "the consumer has been closed"))
 
     def cancel(self) -> None:
         """Ask the broker to stop holding the pop, and release the messages that it has taken."""
         call, self._call = self._call, None
-        self._client.on_close.discard(self._end)
+        self.client.on_close.discard(self._end)
         if self._pause is not None:
             self._pause.cancel()
         if call is None:
             return
-        self._client.shared.cancelled_ms = mono_ms()
-        header = self._header
+        self.client.shared.cancelled_ms = mono_ms()
+        header = self.header
         if sent := call.cancel(self._on_late):
             connection, opaque = sent
             withdrawal = CancelPopRequest(
@@ -97,24 +96,24 @@ class Pop:
 
     def _on_late(self, reply: RemotingCommand) -> None:
         if reply.code == ResponseCode.SUCCESS:
-            _release(self._client, Popped(reply, self._header, self._broker_name))
+            _release(self.client, Popped(reply, self.header, self.broker_name))
 
     def _on_outcome(self, outcome: Outcome) -> None:
         self._call = None  # it refers to this pop
-        self._client.on_close.discard(self._end)
-        header = self._header
+        self.client.on_close.discard(self._end)
+        header = self.header
         if isinstance(outcome, RemotingCommand):
-            self._client.is_bulky = len(outcome.body) > MAX_SHARED_RESPONSE_BYTES
-            if self._client.is_bulky:
-                self._client.shared.prepare_bulk(header.topic)
-            self._done(Popped(outcome, header, self._broker_name) if outcome.body else None)
+            self.client.is_bulky = len(outcome.body) > MAX_SHARED_RESPONSE_BYTES
+            if self.client.is_bulky:
+                self.client.shared.prepare_bulk(header.topic)
+            self.done(Popped(outcome, header, self.broker_name) if outcome.body else None)
         elif not isinstance(outcome, BrokerRefused) or outcome.code not in _NOTHING:
-            self._done(outcome)
+            self.done(outcome)
         elif outcome.code == ResponseCode.POLLING_FULL:
             pause_s = min(header.poll_time, _FULL_PAUSE_MS) / 1000
-            self._pause = asyncio.get_running_loop().call_later(pause_s, self._done, None)
+            self._pause = asyncio.get_running_loop().call_later(pause_s, self.done, None)
         else:
-            self._done(None)
+            self.done(None)
 
 
 async def pop(
@@ -122,8 +121,8 @@ async def pop(
 ) -> Popped | None:
     """Run a `Pop`; cancelling the caller cancels it."""
     outcomes: asyncio.Queue[Popped | Exception | None] = asyncio.Queue()
-    running = Pop(client, header, broker_name, mono_ms() + timeout_ms, outcomes.put_nowait)
-    running.start()
+    running = Pop(client, header, broker_name, outcomes.put_nowait)
+    running.start(mono_ms() + timeout_ms)
     try:
         outcome = await outcomes.get()
     except asyncio.CancelledError:

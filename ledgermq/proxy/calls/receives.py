@@ -7,19 +7,24 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from msgspec import Struct
+
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
+from ledgermq.client.consumer.renewal import Held
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
-from ledgermq.client.subscription import ALL, SQL, TAG, Subscription
+from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
+from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.popped import Encoded, Popped, Received, Wanted, encode
-from ledgermq.proxy.requests import checked_field, checked_invisible_ms
-from ledgermq.proxy.schema import pb, set_ms, to_ms
+from ledgermq.proxy.receipts import Receipt
+from ledgermq.proxy.requests import ReceiveRequest, checked_field, checked_invisible_ms
+from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.message.properties import order_key
@@ -31,7 +36,7 @@ from .responder import Responder
 
 log = get_logger(__name__)
 
-_SQL_FILTER = 2
+_OK: Final = int(Code.OK)
 _ANY_QUEUE = -1
 _FROM_END = 1
 _GO: Final = "GO"
@@ -46,91 +51,81 @@ _NOT_FOUND: Final = pb.ReceiveMessageResponse(
 ).SerializeToString()
 
 
-def needs_to_receive(request: pb.ReceiveMessageRequest) -> Sequence[Need]:
+def needs_to_receive(request: ReceiveRequest) -> Sequence[Need]:
     """The permissions for `receive_message`."""
-    topic = Need.topic(request.message_queue.topic.name, Perm.SUB)
-    return topic, Need.group(request.group.name)
+    return needs_to_consume(request.topic, request.group)
 
 
-def receive_message(
-    caller: Caller, request: pb.ReceiveMessageRequest, responder: Responder
-) -> None:
+def receive_message(caller: Caller, request: ReceiveRequest, responder: Responder) -> None:
     """Pop messages, once the settings of the consumer group are known."""
-    metadata = caller.endpoint.metadata
-    group, topic = request.group.name, request.message_queue.topic.name
-
-    async def look_up() -> None:
-        settings = await metadata.group(group, [topic], caller.left_ms)
-        _Receive(caller, request, responder, settings).start()
-
-    if settings := metadata.cached_group(group, topic):
-        _Receive(caller, request, responder, settings).start()
+    if settings := caller.endpoint.metadata.cached_group(request.group, request.topic):
+        _start(caller, request, responder, settings)
     else:
-        responder.run(look_up)
+        responder.run(partial(_look_up_and_start, caller, request, responder))
 
 
-class _Receive:
+async def _look_up_and_start(caller: Caller, request: ReceiveRequest, responder: Responder) -> None:
+    settings = await caller.endpoint.metadata.group(request.group, [request.topic], caller.left_ms)
+    _start(caller, request, responder, settings)
+
+
+def _start(
+    caller: Caller, request: ReceiveRequest, responder: Responder, settings: SubscriptionGroupConfig
+) -> None:
+    """Register a new or changed subscription, and send the pop."""
+    client, is_push = caller.consumer(request.group), request.auto_renew
+    known = client.subscriptions.get(request.topic)
+    if known is None or known.kind != request.filter_kind or known.expression != request.expression:
+        known = subscription_of(request.topic, request.filter_kind, request.expression)
+        client.subscribe([known])
+    client.is_ordered = settings.consume_message_orderly
+    header = _pop_header(caller, responder.call, request, known, is_ordered=client.is_ordered)
+    if settings.is_ordered_by_key or client.kind in _LITE_KINDS:
+        _choose_keys(header, client, settings, is_push=is_push)
+    wanted = Wanted(max_attempts(settings), known.wants if known.tags else None)
+    receive = _Receive(caller, responder, client, settings, header, request.broker_name, wanted)
+    if settings.has_subscribers:
+        responder.run(partial(receive.pop_names, is_push=is_push))
+    elif is_push or has_one_source(client, header.topic):
+        running = Pop(client, header, request.broker_name, receive.on_popped)
+        responder.abandon = running.cancel
+        running.start(caller.deadline_ms)
+    else:
+        responder.run(receive.poll)
+
+
+class _Receive(Struct, eq=False):
     """One call from its pop to its response."""
 
-    __slots__ = (
-        "_broker_name", "_caller", "_client", "_header", "_is_push", "_responder", "_settings",
-        "_wanted",
-    )  # fmt: skip
+    _caller: Caller
+    _responder: Responder
+    _client: Consumer
+    _settings: SubscriptionGroupConfig
+    _header: PopMessageRequest
+    _broker_name: str
+    _wanted: Wanted
 
-    def __init__(
-        self,
-        caller: Caller,
-        request: pb.ReceiveMessageRequest,
-        responder: Responder,
-        settings: SubscriptionGroupConfig,
-    ) -> None:
-        self._caller, self._responder = caller, responder
-        self._client = client = caller.consumer(request.group.name)
-        queue, is_ordered = request.message_queue, settings.consume_message_orderly
-        subscription = _subscribe(client, queue.topic.name, request.filter_expression)
-        client.is_ordered = is_ordered
-        call = responder.call
-        self._header = _pop_header(caller, call, request, subscription, is_ordered=is_ordered)
-        self._settings = settings
-        if settings.is_ordered_by_key or client.kind in _LITE_KINDS:
-            _choose_keys(self._header, client, settings, is_push=request.auto_renew)
-        self._broker_name, self._is_push = queue.broker.name, request.auto_renew
-        wants = subscription.wants if subscription.tags else None
-        self._wanted = Wanted(max_attempts(settings), wants)
-
-    def start(self) -> None:
-        """Send the pop."""
-        client, header = self._client, self._header
-        if self._settings.has_subscribers:
-            self._responder.run(self._pop_names)
-        elif self._is_push or has_one_source(client, header.topic):
-            pop = Pop(client, header, self._broker_name, self._caller.deadline_ms, self._on_popped)
-            self._responder.abandon = pop.cancel
-            pop.start()
-        else:
-            self._responder.run(self._poll)
-
-    async def _poll(self) -> None:
+    async def poll(self) -> None:
         left_ms = self._caller.left_ms
-        self._on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
+        self.on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
 
-    async def _pop_names(self) -> None:
+    async def pop_names(self, *, is_push: bool) -> None:
         caller, client, header = self._caller, self._client, self._header
-        request = pop if self._is_push else poll
+        request = pop if is_push else poll
 
         async def send(own: PopMessageRequest) -> Popped | None:
             return await request(client, own, self._broker_name, caller.left_ms)
 
         await client.shared.upstream.open(caller.left_ms)
         names = client.names_in(header.topic)
-        self._on_popped(await names.pop(self._broker_name, header, send, caller.left_ms))
+        self.on_popped(await names.pop(self._broker_name, header, send, caller.left_ms))
 
     def _encode(self, messages: Sequence[Received]) -> Encoded:
         return encode(
             messages, self._header.invisible_time, is_lite=bool(self._settings.lite_topic)
         )
 
-    def _on_popped(self, popped: Popped | Exception | None) -> None:
+    def on_popped(self, popped: Popped | Exception | None) -> None:
         responder = self._responder
         responder.abandon = None
         try:
@@ -201,28 +196,26 @@ class _Receive:
         messages = encoded.responses
         if messages and self._header.lmq_renewable:
             self._renew_after_arrival(encoded)
-        end = pb.ReceiveMessageResponse()
-        set_ms(end.delivery_timestamp, wall_ms())
-        first, code = (_FOUND, Code.OK) if messages else (_NOT_FOUND, Code.MESSAGE_NOT_FOUND)
-        self._responder.finish([first, *messages, end.SerializeToString()], code, len(messages))
+        first, code = (_FOUND, _OK) if messages else (_NOT_FOUND, Code.MESSAGE_NOT_FOUND)
+        end = wire.delivered_at(wall_ms())
+        self._responder.finish((first, *messages, end), code, len(messages))
 
     def _renew_after_arrival(self, encoded: Encoded) -> None:
         """Start to renew messages when the client confirms their response.
 
         A client cannot settle the messages of a lost response, so renewals would keep them hidden.
         """
-        add = self._client.renewals.add
-        messages = [
-            add(handle, r, r.handle.broker_name, r.handle.invisible_time)
-            for handle, r in zip(encoded.handles, encoded.receipts, strict=True)
-        ]
+        add, messages = self._client.renewals.add, []
+        for text, receipt in zip(encoded.handles, encoded.receipts, strict=True):
+            held = add(text, receipt, receipt.handle.broker_name, receipt.handle.invisible_time)
+            held.has_arrived = False
+            messages.append(held)
+        self._responder.call.confirm(partial(_set_arrived, messages))
 
-        def set_arrived(has_arrived: bool) -> None:
-            for held in messages:
-                held.has_arrived = has_arrived
 
-        set_arrived(False)
-        self._responder.call.confirm(partial(set_arrived, True))
+def _set_arrived(messages: list[Held[Receipt]]) -> None:
+    for held in messages:
+        held.has_arrived = True
 
 
 def _choose_keys(
@@ -244,23 +237,14 @@ def _choose_keys(
         header.lmq_keys, header.lmq_per_key, header.max_msg_nums = header.max_msg_nums, 1, 1
 
 
-def _subscribe(client: Consumer, topic: str, expression: pb.FilterExpression) -> Subscription:
-    """Return a consumer's subscription; register it first if it is new or has changed."""
-    known, kind = client.subscriptions.get(topic), SQL if expression.type == _SQL_FILTER else TAG
-    if known is None or known.kind != kind or known.expression != (expression.expression or ALL):
-        client.subscribe([known := subscription_of(topic, expression)])
-    return known
-
-
-def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription:
+def subscription_of(topic: str, kind: str, expression: str) -> Subscription:
     """Return a subscription from a client's filter expression.
 
     Raises:
         Rejection: the expression names no tag, or is too long.
     """
-    kind = SQL if expression.type == _SQL_FILTER else TAG
     try:
-        return Subscription(topic, checked_field("filter", expression.expression), wall_ms(), kind)
+        return Subscription(topic, checked_field("filter", expression), wall_ms(), kind)
     except InvalidArgument as e:
         raise Rejection(Code.ILLEGAL_FILTER_EXPRESSION, str(e)) from e
 
@@ -268,7 +252,7 @@ def subscription_of(topic: str, expression: pb.FilterExpression) -> Subscription
 def _pop_header(
     caller: Caller,
     call: Call,
-    request: pb.ReceiveMessageRequest,
+    request: ReceiveRequest,
     subscription: Subscription,
     *,
     is_ordered: bool,
@@ -278,19 +262,19 @@ def _pop_header(
     invisible_ms = config.default_invisible_time_mills
     if not request.auto_renew:
         min_ms = config.min_invisible_time_mills_for_recv
-        invisible_ms = checked_invisible_ms(request.invisible_duration, min_ms, config)
+        invisible_ms = checked_invisible_ms(request.invisible_ms, min_ms, config)
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
-    if request.HasField("long_polling_timeout"):
-        wait_ms = min(wait_ms, to_ms(request.long_polling_timeout))
+    if request.wait_ms is not None:
+        wait_ms = min(wait_ms, request.wait_ms)
     if call.is_crowded:
         wait_ms = min(wait_ms, _CROWDED_POLL_MS)
     # A FIFO push consumer polls all its queues at once. A simple consumer names them in turn,
     # and would wait at an empty queue while another one has messages.
     is_one_queue = is_ordered and request.auto_renew
     return PopMessageRequest(
-        consumer_group=request.group.name,
+        consumer_group=request.group,
         topic=subscription.topic,
-        queue_id=request.message_queue.id if is_one_queue else _ANY_QUEUE,
+        queue_id=request.queue_id if is_one_queue else _ANY_QUEUE,
         max_msg_nums=min(
             max(request.batch_size, 1), config.grpc_client_consumer_long_polling_batch_size
         ),
@@ -301,6 +285,6 @@ def _pop_header(
         exp_type=subscription.kind,
         exp=subscription.expression,
         order=is_ordered,
-        attempt_id=checked_field("attempt id", request.attempt_id),
+        attempt_id=request.attempt_id,
         lmq_renewable=(request.auto_renew and config.enable_proxy_auto_renew) or None,
     )

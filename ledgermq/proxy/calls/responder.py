@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
 
+from msgspec import Struct
+
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.http2.call import Call
@@ -14,35 +16,28 @@ from ledgermq.proxy.status import Code, Rejection, Response, rejection_of, set_e
 log = get_logger(__name__)
 
 
-class Responder:
-    """Responds to one request; after the first response or a cancellation it sends nothing.
+class Responder(Struct, eq=False):
+    """Responds to one request; after the first response or `cancel` it sends nothing.
 
-    Args:
-        call: the gRPC call.
+    Attributes:
+        call: the gRPC call; its `on_cancel` must be `cancel`.
         name: the name of its method.
         kind: the class of its responses.
         counts: the metrics.
-
-    Attributes:
+        start_s: when the request has arrived, on the clock of `perf_counter`.
         abandon: set by the handler; stops its request to a broker if the call ends before that.
         on_end: is called when the call has ended or was cancelled.
     """
 
-    __slots__ = (
-        "_counts", "_is_over", "_kind", "_name", "_start_s", "_task", "abandon", "call", "on_end",
-    )  # fmt: skip
-
-    def __init__(self, call: Call, name: str, kind: type[Response], counts: CallCounts) -> None:
-        self.call = call
-        self.abandon: Callable[[], None] | None = None
-        self.on_end: Callable[[], None] | None = None
-        self._name = name
-        self._kind = kind
-        self._counts = counts
-        self._start_s = perf_counter()
-        self._is_over = False
-        self._task: asyncio.Task[None] | None = None
-        call.on_cancel = self._cancel
+    call: Call
+    name: str
+    kind: type[Response]
+    counts: CallCounts
+    start_s: float
+    abandon: Callable[[], None] | None = None
+    on_end: Callable[[], None] | None = None
+    _is_over: bool = False
+    _task: asyncio.Task[None] | None = None
 
     def respond(self, response: Response, messages: int = 0) -> None:
         """Send a response, whose status is OK unless it is set; see `finish`."""
@@ -54,7 +49,7 @@ class Responder:
         """Send encoded responses with this status; the call has sent or received `messages`."""
         if not self._is_over:
             self._end()
-            self._counts.record(self._name, code, messages, perf_counter() - self._start_s)
+            self.counts.record(self.name, code, messages, perf_counter() - self.start_s)
             self.call.finish(responses)
 
     def fail(self, error: Exception) -> None:
@@ -64,10 +59,10 @@ class Responder:
         elif isinstance(error, ClientError | Rejection):
             rejection = rejection_of(error)
         else:
-            log.error("%s of %s failed", self._name, self.call.remote, exc_info=error)
+            log.error("%s of %s failed", self.name, self.call.remote, exc_info=error)
             rejection = Rejection(Code.INTERNAL_SERVER_ERROR, f"an error in mqproxy: {error!r}")
-        log.info("%s of %s rejected: %s", self._name, self.call.remote, rejection)
-        response = self._kind()
+        log.info("%s of %s rejected: %s", self.name, self.call.remote, rejection)
+        response = self.kind()
         set_error(response.status, rejection)
         self.respond(response)
 
@@ -94,7 +89,8 @@ class Responder:
             if self._task is task:
                 self._task = None
 
-    def _cancel(self) -> None:
+    def cancel(self) -> None:
+        """Stop the request to a broker, because the call was cancelled."""
         if self.abandon is not None:
             self.abandon()
         self._end()

@@ -1,12 +1,18 @@
-"""Route calls: the queues of a topic, and the assignment of a push consumer."""
+"""Route calls: the queues of a topic, and the assignment of a push consumer.
 
-from collections.abc import Sequence
+Clients repeat these calls every few seconds, so the requests and the responses are cached.
+"""
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.metadata import ALL_TYPES
-from ledgermq.proxy.names import check_group_name, check_topic_name
+from ledgermq.proxy.names import MAX_CACHED_NAMES, check_group_name, check_topic_name
+from ledgermq.proxy.requests import MAX_CACHED_BYTES, parse
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
@@ -14,58 +20,98 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from .responder import Responder
 
 _Request = pb.QueryRouteRequest | pb.QueryAssignmentRequest
+_Queues = tuple[MessageQueue, ...]
+_OK: Final = int(Code.OK)
 _BOTH = 4
 # A queue's permission, by whether it is readable and writable.
 _PERMISSIONS = {(True, False): 2, (False, True): 3, (True, True): _BOTH}
 _ANY_QUEUE = -1
 # Limits the copies of the request's topic and endpoints in a response, one for each queue.
 _MAX_COPIED_BYTES = 16 << 20
+# The same for a response in the cache.
+_MAX_CACHED_COPIES_BYTES = 2048
 
 
-async def query_route(caller: Caller, request: pb.QueryRouteRequest) -> pb.QueryRouteResponse:
-    """Return the queues of a topic.
+class Query(NamedTuple):
+    """A request with valid names; that of a route has no consumer group."""
+
+    data: bytes
+    topic: str
+    group: str
+
+
+def read_route(data: bytes) -> Query:
+    """Parse a `QueryRouteRequest`; see `parse`."""
+    topic = parse(pb.QueryRouteRequest, data).topic.name
+    check_topic_name(topic)
+    return Query(data, topic, "")
+
+
+def read_assignment(data: bytes) -> Query:
+    """Parse a `QueryAssignmentRequest`; see `parse`."""
+    is_small = len(data) <= MAX_CACHED_BYTES
+    return (_read_assignment if is_small else _read_assignment.__wrapped__)(data)
+
+
+@lru_cache(maxsize=MAX_CACHED_NAMES)
+def _read_assignment(data: bytes) -> Query:
+    request = parse(pb.QueryAssignmentRequest, data)
+    check_topic_name(request.topic.name)
+    check_group_name(request.group.name)
+    return Query(data, request.topic.name, request.group.name)
+
+
+def query_route(caller: Caller, query: Query, responder: Responder) -> None:
+    """Respond with the queues of a topic.
 
     They name the endpoints from the request, which the client can reach even through NAT or a load
     balancer.
     """
-    topic = request.topic.name
-    check_topic_name(topic)
-    metadata = caller.endpoint.metadata
-    route = await metadata.route(topic, caller.left_ms)
-    # Clients cache the types with the route, and a missing topic may be created with any type.
-    types = await metadata.types(topic, caller.left_ms) or ALL_TYPES
-    response = pb.QueryRouteResponse()
-    readable, writable = set(route.read_queues), set(route.write_queues)
-    _check_size(request, len(readable | writable))
-    for queue in sorted(readable | writable):
-        permission = _PERMISSIONS[queue in readable, queue in writable]
-        entry = response.message_queues.add(permission=permission, accept_message_types=types)
-        _describe(entry, request, queue)
-    return response
+    metadata, topic = caller.endpoint.metadata, query.topic
 
-
-def query_assignment(
-    caller: Caller, request: pb.QueryAssignmentRequest, responder: Responder
-) -> None:
-    """Respond with a push consumer's assignments, for which it asks every few seconds."""
-    metadata, topic, group = caller.endpoint.metadata, request.topic.name, request.group.name
-    check_topic_name(topic)
-    check_group_name(group)
-    for client in caller.endpoint.clients.find(caller.identity.client_id, caller.keys):
-        client.touch()
+    def respond(route: TopicRoute, types: tuple[int, ...]) -> None:
+        read, write = route.read_queues, route.write_queues
+        is_small = _is_small(query, max(len(read), len(write)))
+        encode = _encode_route if is_small else _encode_route.__wrapped__
+        responder.finish((encode(query.data, read, write, types),), _OK)
 
     async def look_up() -> None:
-        queues = _read_queues(await metadata.route(topic, caller.left_ms))
-        settings = await metadata.group(group, [topic], caller.left_ms)
-        responder.respond(_assignments(request, queues, settings))
+        route = await metadata.route(topic, caller.left_ms)
+        # Clients cache the types with the route, and a missing topic may be created with any type.
+        respond(route, await metadata.types(topic, caller.left_ms) or ALL_TYPES)
 
-    if (route := metadata.cached_route(topic)) and (known := metadata.cached_group(group, topic)):
-        responder.respond(_assignments(request, _read_queues(route), known))
+    if (route := metadata.cached_route(topic)) and (types := metadata.cached_types(topic)):
+        respond(route, types)
     else:
         responder.run(look_up)
 
 
-def _read_queues(route: TopicRoute) -> Sequence[MessageQueue]:
+def query_assignment(caller: Caller, query: Query, responder: Responder) -> None:
+    """Respond with one assignment per broker group; for a FIFO group, one per queue."""
+    metadata, (_, topic, group) = caller.endpoint.metadata, query
+    for client in caller.endpoint.clients.find(caller.client_id, caller.keys):
+        client.touch()
+
+    def respond(queues: _Queues, settings: SubscriptionGroupConfig) -> None:
+        is_small = _is_small(query, len(queues))
+        encode = _encode_assignments if is_small else _encode_assignments.__wrapped__
+        responder.finish((encode(query.data, queues, settings.consume_message_orderly),), _OK)
+
+    async def look_up() -> None:
+        queues = _read_queues(await metadata.route(topic, caller.left_ms))
+        respond(queues, await metadata.group(group, [topic], caller.left_ms))
+
+    if (route := metadata.cached_route(topic)) and (known := metadata.cached_group(group, topic)):
+        respond(_read_queues(route), known)
+    else:
+        responder.run(look_up)
+
+
+def _is_small(query: Query, queues: int) -> bool:
+    return len(query.data) * max(queues, 1) <= _MAX_CACHED_COPIES_BYTES
+
+
+def _read_queues(route: TopicRoute) -> _Queues:
     if route.provisional:
         raise Rejection(Code.TOPIC_NOT_FOUND, f"topic {route.topic} does not exist")
     if not route.read_queues:
@@ -73,32 +119,39 @@ def _read_queues(route: TopicRoute) -> Sequence[MessageQueue]:
     return route.read_queues
 
 
-def _assignments(
-    request: pb.QueryAssignmentRequest,
-    queues: Sequence[MessageQueue],
-    settings: SubscriptionGroupConfig,
-) -> pb.QueryAssignmentResponse:
-    """Return one assignment per broker group; for a FIFO group, one per queue."""
-    if not settings.consume_message_orderly:
-        names = {queue.broker_name for queue in queues}
-        queues = [MessageQueue(request.topic.name, name, _ANY_QUEUE) for name in names]
-    _check_size(request, len(queues))
-    response = pb.QueryAssignmentResponse()
-    for queue in sorted(set(queues)):
+@lru_cache(maxsize=MAX_CACHED_NAMES)
+def _encode_route(data: bytes, read: _Queues, write: _Queues, types: tuple[int, ...]) -> bytes:
+    request, readable, writable = pb.QueryRouteRequest.FromString(data), set(read), set(write)
+    response = pb.QueryRouteResponse(status=pb.Status(code=_OK))
+    for queue in _checked(request, readable | writable):
+        permission = _PERMISSIONS[queue in readable, queue in writable]
+        entry = response.message_queues.add(permission=permission, accept_message_types=types)
+        _describe(entry, request, queue)
+    return response.SerializeToString()
+
+
+@lru_cache(maxsize=MAX_CACHED_NAMES)
+def _encode_assignments(data: bytes, queues: _Queues, is_ordered: bool) -> bytes:
+    request = pb.QueryAssignmentRequest.FromString(data)
+    response = pb.QueryAssignmentResponse(status=pb.Status(code=_OK))
+    assigned = queues if is_ordered else (q._replace(queue_id=_ANY_QUEUE) for q in queues)
+    for queue in _checked(request, assigned):
         entry = response.assignments.add().message_queue
         entry.permission = _BOTH
         _describe(entry, request, queue)
-    return response
+    return response.SerializeToString()
 
 
-def _check_size(request: _Request, queues: int) -> None:
-    size = request.ByteSize()
-    if size * queues > _MAX_COPIED_BYTES:
+def _checked(request: _Request, queues: Iterable[MessageQueue]) -> list[MessageQueue]:
+    """Return the distinct queues in order; reject a request whose response would be too large."""
+    size, found = request.ByteSize(), sorted(set(queues))
+    if size * len(found) > _MAX_COPIED_BYTES:
         reason = (
-            f"a request of {size} bytes for {queues} queues needs a response of more than"
+            f"a request of {size} bytes for {len(found)} queues needs a response of more than"
             f" {_MAX_COPIED_BYTES} bytes; configure fewer endpoints in the client"
         )
         raise Rejection(Code.BAD_REQUEST, reason)
+    return found
 
 
 def _describe(entry: pb.MessageQueue, request: _Request, queue: MessageQueue) -> None:

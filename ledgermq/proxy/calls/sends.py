@@ -18,11 +18,12 @@ from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.messages import NORMAL, UsualSend, outgoing, read_usual_send, sent_type
+from ledgermq.proxy.names import needs_to_publish
 from ledgermq.proxy.requests import check_entries, parse
 from ledgermq.proxy.schema import pb, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
 from ledgermq.proxy.upstream import Upstream
-from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.message import PropertyName, SysFlag, parse_offset_msg_id
 from ledgermq.remoting.message.recall_handle import handles_at
 
@@ -64,13 +65,8 @@ def read_send(data: bytes, config: ProxyConfig) -> SendRequest:
 def needs_to_send(request: SendRequest) -> Sequence[Need]:
     """The permissions for `send_message`, which rejects messages of different topics."""
     if isinstance(request, UsualSend):
-        return needs_of_topic(request.out.topic)
-    return needs_of_topic(request.messages[0].topic.name) if request.messages else ()
-
-
-def needs_of_topic(topic: str) -> Sequence[Need]:
-    """The permissions for sending to a topic."""
-    return (Need.topic(topic, Perm.PUB),)
+        return needs_to_publish(request.out.topic)
+    return needs_to_publish(request.messages[0].topic.name) if request.messages else ()
 
 
 def send_message(caller: Caller, request: SendRequest, responder: Responder) -> None:
@@ -82,7 +78,7 @@ def send_message(caller: Caller, request: SendRequest, responder: Responder) -> 
         check_entries(request.messages)
         # A slice is faster to iterate over than protobuf's container.
         outs, types, size = _convert(request.messages[:], caller.endpoint.config)
-    upstream = caller.producer(size)
+    upstream = caller.upstream(size)
     if route_if_ready(caller, upstream, outs[0].topic, types):
         _Send(caller, responder, upstream, outs).send_next()
     else:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import lru_cache, partial
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -12,18 +12,17 @@ from ledgermq.client.consumer.renewal import Held
 from ledgermq.client.errors import ClientError
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.names import check_group_name, check_topic_name
+from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.receipts import Receipt
 from ledgermq.proxy.requests import (
     AckRequest,
-    UsualAcks,
     check_entries,
     checked_field,
     checked_invisible_ms,
 )
-from ledgermq.proxy.schema import pb, wire
+from ledgermq.proxy.schema import pb, to_ms, wire
 from ledgermq.proxy.status import Code, Rejection, set_error, summarize
-from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.codes import RequestCode
 
 from .leader_call import LeaderCall, Outcome
@@ -37,19 +36,12 @@ _OK: Final = int(Code.OK)
 
 def needs_to_read(request: SettleRequest) -> Sequence[Need]:
     """The permissions for requests about messages that were received."""
-    return _needs(request.topic.name, request.group.name)
+    return needs_to_consume(request.topic.name, request.group.name)
 
 
-def needs_to_ack(request: AckRequest | UsualAcks) -> Sequence[Need]:
+def needs_to_ack(request: AckRequest) -> Sequence[Need]:
     """The permissions for `ack_message`."""
-    return _needs(request.topic, request.group)
-
-
-@lru_cache(maxsize=4096)
-def _needs(topic: str, group: str) -> Sequence[Need]:
-    check_topic_name(topic)  # so that the cache has only short names
-    check_group_name(group)
-    return Need.topic(topic, Perm.SUB), Need.group(group)
+    return needs_to_consume(request.topic, request.group)
 
 
 def ack_message(caller: Caller, request: AckRequest, responder: Responder) -> None:
@@ -96,7 +88,8 @@ class _Acks(Struct):
         done = partial(self._on_outcome, at, receipt.lateness(wall_ms()))
         header = receipt.handle.ack_request(receipt.group, receipt.topic)
         upstream = self.client.shared.upstream
-        LeaderCall("ack", upstream, receipt.queue, _ACK, header, self.deadline_ms, done).start()
+        place = receipt.topic, receipt.handle.broker_name
+        LeaderCall("ack", upstream, *place, _ACK, header, self.deadline_ms, done).start()
 
     def _on_outcome(self, at: int, lateness: Rejection | None, outcome: Outcome) -> None:
         if isinstance(outcome, ClientError):
@@ -126,7 +119,9 @@ async def change_invisible_duration(
 ) -> pb.ChangeInvisibleDurationResponse:
     """Set a message's invisible time, and return its new receipt handle."""
     client = await caller.connected_consumer(request.group.name)
-    invisible_ms = checked_invisible_ms(request.invisible_duration, 0, caller.endpoint.config)
+    invisible_ms = checked_invisible_ms(
+        to_ms(request.invisible_duration), 0, caller.endpoint.config
+    )
     async with _settling(client, request, request.receipt_handle) as receipt:
         changed = await receipt.change_invisible(
             client.calls, invisible_ms, caller.left_ms, failed=not request.suspend

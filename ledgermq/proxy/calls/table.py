@@ -1,11 +1,13 @@
 """The methods of RocketMQ's gRPC service."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.requests import Request, parse, read_ack
+from ledgermq.proxy.requests import Request, parse, read_ack, read_receive
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Response
 from ledgermq.remoting.acl.needs import Need
@@ -16,7 +18,7 @@ from .batched_sends import send_batch
 from .lite import needs_to_subscribe, sync_lite_subscription
 from .receives import needs_to_receive, receive_message
 from .responder import Responder
-from .routes import query_assignment, query_route
+from .routes import query_assignment, query_route, read_assignment, read_route
 from .sends import needs_to_send, read_send, send_message
 from .settlements import (
     ack_message,
@@ -32,11 +34,11 @@ _PREFIX: Final = "/apache.rocketmq.v2.MessagingService/"
 # The only method whose client streams; it is not in `METHODS`.
 TELEMETRY_PATH: Final = f"{_PREFIX}Telemetry"
 
-# The last argument checks names and permissions, and raises `Rejection`.
+# The last argument checks permissions, and raises `Rejection`.
 StartBatch = Callable[[Caller, BatchResponder, Callable[[Sequence[Need]], None]], int]
 
 
-class Method(NamedTuple):
+class Method(Struct, frozen=True):
     """A method with a single request; `_method` checks that its functions accept that request.
 
     Attributes:
@@ -44,7 +46,7 @@ class Method(NamedTuple):
         read: parses its request.
         response: the class of its responses.
         start: handles a request, and has the responder end the call, now or later.
-        needs: returns the permissions that a request needs; the service validates their names.
+        needs: returns the permissions that a request needs, and rejects invalid names.
         is_long_poll: a shutdown does not wait for such a call.
         start_batch: its batched path. It handles calls until one needs the general path, and
             returns their number. It may raise `Rejection` only before it has handled a call.
@@ -54,7 +56,7 @@ class Method(NamedTuple):
     read: Callable[[bytes, ProxyConfig], Any]
     response: type[Response]
     start: Callable[[Caller, Any, Responder], None]
-    needs: Callable[[Any], Sequence[Need]]
+    needs: Callable[[Any], Sequence[Need]] = lambda _request: ()
     is_long_poll: bool = False
     start_batch: StartBatch | None = None
 
@@ -64,11 +66,9 @@ def _method(
     response: type[Response],
     start: Callable[[Caller, Request, Responder], None],
     needs: Callable[[Request], Sequence[Need]] = lambda _request: (),
-    *,
-    is_long_poll: bool = False,
 ) -> Method:
     name = request.__name__.removesuffix("Request")
-    return Method(name, lambda data, _: parse(request, data), response, start, needs, is_long_poll)
+    return Method(name, lambda data, _: parse(request, data), response, start, needs)
 
 
 def _in_task(
@@ -86,8 +86,13 @@ def _in_task(
 
 
 _ALL: Final = (
-    _method(pb.QueryRouteRequest, pb.QueryRouteResponse, _in_task(query_route)),
-    _method(pb.QueryAssignmentRequest, pb.QueryAssignmentResponse, query_assignment),
+    Method("QueryRoute", lambda data, _: read_route(data), pb.QueryRouteResponse, query_route),
+    Method(
+        "QueryAssignment",
+        lambda data, _: read_assignment(data),
+        pb.QueryAssignmentResponse,
+        query_assignment,
+    ),
     Method(
         "SendMessage",
         read_send,
@@ -105,8 +110,9 @@ _ALL: Final = (
     _method(
         pb.RecallMessageRequest, pb.RecallMessageResponse, _in_task(recall_message), needs_to_write
     ),
-    _method(
-        pb.ReceiveMessageRequest,
+    Method(
+        "ReceiveMessage",
+        lambda data, _: read_receive(data),
         pb.ReceiveMessageResponse,
         receive_message,
         needs_to_receive,

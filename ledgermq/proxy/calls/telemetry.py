@@ -15,7 +15,7 @@ from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.names import check_group_name, check_topic_name
-from ledgermq.proxy.requests import parse
+from ledgermq.proxy.requests import parse, read_filter
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
 from ledgermq.remoting.acl.needs import Need, Perm
@@ -31,6 +31,7 @@ _NODE_PAUSES_S: Final = (0.3, 0.7, 2.0)
 # While the settings of a consumer group are unknown: the time for an attempt, and the next pause.
 _TIMEOUT_MS: Final = 10_000
 _RETRY_S: Final = 1.0
+_ALIVE: Final = (pb.HeartbeatResponse(status=pb.Status(code=Code.OK)).SerializeToString(),)
 
 
 async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
@@ -49,7 +50,7 @@ async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
                     before.remove_stream(call)
                 client.add_stream(call)
                 call.send(settings)
-                if caller.identity.language == NODE:
+                if caller.language == NODE:
                     if resending is not None:
                         resending.cancel()
                     resending = asyncio.create_task(_resend(settings, call))
@@ -77,7 +78,9 @@ def _checked(
     subscriptions = {}
     for entry in requested.subscriptions:
         check_topic_name(entry.topic.name)
-        subscriptions[entry.topic.name] = subscription_of(entry.topic.name, entry.expression)
+        subscriptions[entry.topic.name] = subscription_of(
+            entry.topic.name, *read_filter(entry.expression)
+        )
     needs = [Need.topic(topic, Perm.SUB) for topic in subscriptions]
     accounts.check(caller.keys, remote, [Need.group(requested.group.name), *needs])
     return partial(
@@ -86,7 +89,7 @@ def _checked(
 
 
 def _register_producer(caller: Caller, remote: str, topics: set[str], accounts: Accounts) -> Client:
-    client = caller.endpoint.clients.producer(caller.identity, caller.keys)
+    client = caller.producer()
     client.may_send = lambda t: accounts.allows(caller.keys, remote, Need.topic(t, Perm.PUB))
     client.publish(topics)
     return client
@@ -109,7 +112,7 @@ async def _settings(caller: Caller, requested: pb.Settings) -> pb.TelemetryComma
     config = caller.endpoint.config
     if requested.HasField("subscription"):
         group = await _group(caller, requested.subscription)
-        settings = consumer_settings(requested, config, group, caller.identity.language)
+        settings = consumer_settings(requested, config, group, caller.language)
     else:
         settings = producer_settings(requested, config)
     return pb.TelemetryCommand(status=pb.Status(code=Code.OK), settings=settings)
@@ -134,7 +137,7 @@ async def _group(caller: Caller, subscription: pb.Subscription) -> SubscriptionG
             return await caller.endpoint.metadata.group(name, topics, _TIMEOUT_MS, is_fresh=True)
         except (ClientError, Rejection) as e:
             if not has_warned:
-                log.warning("%s waits for its settings: %s", caller.identity.client_id, e)
+                log.warning("%s waits for its settings: %s", caller.client_id, e)
             has_warned = True
         await asyncio.sleep(_RETRY_S)
 
@@ -150,16 +153,16 @@ def _pass_stack_trace(client: Consumer, command: pb.TelemetryCommand) -> None:
 
 def heartbeat(caller: Caller, _request: pb.HeartbeatRequest, responder: Responder) -> None:
     """Record that the client is alive; mqproxy sends its own heartbeats to the brokers."""
-    for client in caller.endpoint.clients.find(caller.identity.client_id, caller.keys):
+    for client in caller.endpoint.clients.find(caller.client_id, caller.keys):
         client.touch()
         client.update_registration()  # its rights may have changed
-    responder.respond(pb.HeartbeatResponse())
+    responder.finish(_ALIVE, Code.OK)
 
 
 def notify_client_termination(
     caller: Caller, _request: pb.NotifyClientTerminationRequest, responder: Responder
 ) -> None:
     """Unregister a client that is shutting down, and release its messages."""
-    for client in caller.endpoint.clients.find(caller.identity.client_id, caller.keys):
+    for client in caller.endpoint.clients.find(caller.client_id, caller.keys):
         caller.endpoint.clients.drop(client, End.SHUTDOWN)
     responder.respond(pb.NotifyClientTerminationResponse())

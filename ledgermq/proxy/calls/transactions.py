@@ -6,9 +6,10 @@ from typing import NamedTuple, Self
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.proxy.context import Caller
+from ledgermq.proxy.names import needs_to_publish
 from ledgermq.proxy.schema import pb
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.remoting.acl.needs import Need, Perm
+from ledgermq.remoting.acl.needs import Need
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.headers.send import RecallMessageRequest
 from ledgermq.remoting.headers.transaction import EndTransactionRequest
@@ -58,7 +59,7 @@ class TransactionId(NamedTuple):
 
 def needs_to_write(request: _Request) -> Sequence[Need]:
     """The permissions for requests about one topic."""
-    return (Need.topic(request.topic.name, Perm.PUB),)
+    return needs_to_publish(request.topic.name)
 
 
 async def end_transaction(
@@ -107,6 +108,6 @@ async def recall_message(
 
 
 async def _leader_calls(caller: Caller, request: _Request) -> LeaderCalls:
-    upstream = caller.producer(request.ByteSize())
+    upstream = caller.upstream(request.ByteSize())
     await upstream.open(caller.left_ms)
     return upstream.calls

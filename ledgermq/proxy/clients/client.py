@@ -8,7 +8,8 @@ from ledgermq.base.clock import mono_ms
 from ledgermq.client.routing.instance import Identity
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.remoting.acl.credentials import Credentials
+
+from .shared import Shared
 
 # Clients send a heartbeat every 10 to 30 s, and have a Telemetry stream unless they reconnect.
 _SILENT_MS: Final = 90_000
@@ -32,15 +33,17 @@ class Client(ABC):
         id: the id that the client reports.
         language: its programming language.
         group: its consumer group; "" for a producer.
-        keys: the keys of its account.
+        shared: the connections of its account; after their failure, new clients get others.
+        keys: the keys of that account.
         streams: its Telemetry streams; the last one gets the requests of brokers.
         has_failed: a background job of its own connections has failed, so it must be replaced.
     """
 
-    def __init__(self, identity: Identity, group: str, keys: Credentials | None) -> None:
+    def __init__(self, identity: Identity, group: str, shared: Shared) -> None:
         self.id, self.language = identity
         self.group = group
-        self.keys = keys
+        self.shared = shared
+        self.keys = shared.keys
         self.streams: list[Call] = []
         self.has_failed = False
         self._last_call_ms = mono_ms()

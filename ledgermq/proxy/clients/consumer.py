@@ -37,8 +37,7 @@ class Consumer(Client):
     """A member of a consumer group; it has no connection of its own, and no timer while it waits.
 
     Attributes:
-        shared: the connections of its account.
-        calls: sends requests to leaders on these connections.
+        calls: sends requests to leaders on the shared connections.
         subscriptions: by topic.
         is_ordered: its consumer group is a FIFO group.
         kind: its client type; 0 while this mqproxy has not seen its settings.
@@ -59,8 +58,7 @@ class Consumer(Client):
         renewal_queue: RenewalQueue,
         handlers: ConsumerHandlers,
     ) -> None:
-        super().__init__(identity, group, shared.keys)
-        self.shared = shared
+        super().__init__(identity, group, shared)
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = self.is_bulky = False

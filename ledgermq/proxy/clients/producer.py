@@ -16,12 +16,12 @@ from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.upstream import Upstream
-from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .client import Client, End, check_topic_count
+from .shared import Shared
 
 log = get_logger(__name__)
 
@@ -50,10 +50,10 @@ class Producer(Client):
         identity: Identity,
         config: ProxyConfig,
         tls: ClientTls | None,
-        keys: Credentials | None,
+        shared: Shared,
         handlers: ProducerHandlers,
     ) -> None:
-        super().__init__(identity, "", keys)
+        super().__init__(identity, "", shared)
         self.topics: set[str] = set()
         self._published: set[str] = set()
         # Runs while a transaction check is not confirmed.
@@ -69,7 +69,7 @@ class Producer(Client):
             f"gRPC client {self.id}",
             config.name_servers,
             tls=tls or False,
-            keys=keys,
+            keys=self.keys,
             producer_groups=lambda: self.topics,
             registry=registry,
             on_failure=self._fail,

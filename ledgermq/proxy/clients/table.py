@@ -13,13 +13,12 @@ from ledgermq.client.routing.instance import Identity
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.status import Code, Rejection
-from ledgermq.proxy.upstream import Upstream
 from ledgermq.remoting.acl.credentials import Credentials
 
 from .client import Client, End
 from .consumer import Consumer, ConsumerHandlers
 from .producer import Producer, ProducerHandlers
-from .shared import MAX_SHARED_REQUEST_BYTES, Shared
+from .shared import Shared
 
 log = get_logger(__name__)
 
@@ -45,8 +44,7 @@ class Clients:
         self._renewal_queue = RenewalQueue()
         # By client id and account, then by consumer group.
         self._by_id: dict[tuple[str, Credentials | None], dict[str, Client]] = {}
-        # The connections of each client; after a failure they are not those in `_shared`.
-        self._shared_of: dict[Client, Shared] = {}
+        self._all: dict[Client, None] = {}
         self._producers: set[Producer] = set()
         self._shared: dict[Credentials | None, Shared] = {}
         self._open: set[Shared] = set()
@@ -55,66 +53,41 @@ class Clients:
 
     def all(self) -> list[Client]:
         """Return all clients."""
-        return list(self._shared_of)
+        return list(self._all)
 
     def find(self, client_id: str, keys: Credentials | None) -> list[Client]:
         """Return the clients of an account that have an id: usually one, or none."""
         return list(self._by_id.get((client_id, keys), {}).values())
 
-    def producer(self, identity: Identity, keys: Credentials | None) -> Producer:
-        """Get or create a producer.
-
-        Raises:
-            Rejection: there are too many clients.
-        """
-        if isinstance(known := self._get(identity, "", keys), Producer):
-            return known
-        shared = self._admit(keys)
-        new = Producer(identity, self._config, self._tls, keys, self._producer_handlers)
-        self._producers.add(new)
-        return self._add(new, shared)
-
-    def consumer(self, identity: Identity, group: str, keys: Credentials | None) -> Consumer:
-        """Get or create a member of a consumer group.
-
-        Raises:
-            Rejection: there are too many clients.
-        """
-        if isinstance(known := self._get(identity, group, keys), Consumer):
-            return known
-        shared = self._admit(keys)
-        new = Consumer(
-            identity, group, self._config, shared, self._renewal_queue, self._consumer_handlers
-        )
-        return self._add(new, shared)
-
-    def upstream_of_producer(
-        self, identity: Identity, keys: Credentials | None, request_bytes: int
-    ) -> Upstream:
-        """Get or create a producer, and return the connections for a request of this size.
-
-        Raises:
-            Rejection: there are too many clients.
-        """
-        producer = self.producer(identity, keys)
-        if request_bytes > MAX_SHARED_REQUEST_BYTES:
-            return producer.upstream
-        return self._shared_of[producer].upstream
-
-    def _get(self, identity: Identity, group: str, keys: Credentials | None) -> Client | None:
-        roles = self._by_id.get((identity.client_id, keys))
+    def get(self, client_id: str, group: str, keys: Credentials | None) -> Client | None:
+        """Return a working member of a consumer group, or for "" a producer, and `touch` it."""
+        roles = self._by_id.get((client_id, keys))
         client = roles.get(group) if roles else None
         if client is None:
             return None
-        if client.has_failed or self._shared_of[client].has_failed:
+        if client.has_failed or client.shared.has_failed:
             self.drop(client)
             return None
         client.touch()
         return client
 
+    def add_producer(self, identity: Identity, keys: Credentials | None) -> Producer:
+        """Create a producer that `get` has not found; raise `Rejection` if there are too many."""
+        shared = self._admit(keys)
+        new = Producer(identity, self._config, self._tls, shared, self._producer_handlers)
+        self._producers.add(new)
+        return self._add(new)
+
+    def add_consumer(self, identity: Identity, group: str, keys: Credentials | None) -> Consumer:
+        """Like `add_producer`, for a member of a consumer group."""
+        shared, queue = self._admit(keys), self._renewal_queue
+        return self._add(
+            Consumer(identity, group, self._config, shared, queue, self._consumer_handlers)
+        )
+
     def _admit(self, keys: Credentials | None) -> Shared:
         """Count a new client, and return the connections of its account."""
-        if (count := len(self._shared_of)) >= self._config.max_clients:
+        if (count := len(self._all)) >= self._config.max_clients:
             reason = (
                 f"this mqproxy serves {count} clients already; raise maxClients, or start another"
                 " mqproxy"
@@ -129,9 +102,9 @@ class Clients:
         shared.users += 1
         return shared
 
-    def _add(self, client: C, shared: Shared) -> C:
+    def _add(self, client: C) -> C:
         self._by_id.setdefault((client.id, client.keys), {})[client.group] = client
-        self._shared_of[client] = shared
+        self._all[client] = None
         role = f"consumes as {client.group}" if client.group else "sends"
         log.info("gRPC client %s (%s) %s", client.id, client.language, role)
         return client
@@ -147,13 +120,14 @@ class Clients:
         if not roles:
             del self._by_id[client.id, client.keys]
         self._producers -= {client}
-        self._closing.start(self._close(client, self._shared_of.pop(client), end))
+        del self._all[client]
+        self._closing.start(self._close(client, end))
 
-    async def _close(self, client: Client, shared: Shared, end: End) -> None:
+    async def _close(self, client: Client, end: End) -> None:
         try:
             await client.close(end)
         finally:
-            shared.users -= 1
+            client.shared.users -= 1
 
     def _close_unused(self) -> None:
         for shared in [shared for shared in self._open if not shared.users]:
@@ -169,7 +143,7 @@ class Clients:
         self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self.watch)
 
     def _drop_if_silent(self, client: Client) -> None:
-        if client.is_silent(mono_ms()) and client in self._shared_of:
+        if client.is_silent(mono_ms()) and client in self._all:
             log.info("gRPC client %s has expired", client.id)
             self.drop(client, End.SILENT)
 

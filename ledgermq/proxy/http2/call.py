@@ -2,7 +2,10 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
-from typing import Protocol
+from typing import Final, Protocol
+
+# The request headers that handlers get; at most 8.
+KEPT_HEADERS: Final = ":path", "authorization", "x-mq-date-time", "x-mq-client-id", "x-mq-language"
 
 
 class GrpcStatus(IntEnum):
@@ -33,7 +36,7 @@ class Call(Protocol):
 
     Attributes:
         path: "/package.Service/Method".
-        headers: the request headers, with names in lower case.
+        headers: those of the `KEPT_HEADERS` that the request has.
         remote: "host:port" of the client.
         deadline_ms: on the clock of `mono_ms`; None: the client waits without a limit.
         is_long_lived: set by the handler; a shutdown cancels the call instead of waiting for it.
@@ -93,7 +96,7 @@ class Batch(Protocol):
     deadline_ms: int | None
     requests: Sequence[bytes]
 
-    def finish(self, responses: Mapping[int, bytes]) -> None:
+    def finish(self, responses: dict[int, bytes]) -> None:
         """End calls with one message each, and the status OK."""
 
     def start(self, at: int, serve: Serve | None = None) -> None:

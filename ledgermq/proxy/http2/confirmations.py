@@ -8,6 +8,7 @@ from .stream import Stream
 
 # With more streams that wait for the next PING, the oldest is never confirmed.
 _MAX_WAITING: Final = 10_000
+_PING_HEAD: Final = frames.frame(frames.PING, 0, 0, bytes(8))[: frames.HEAD_BYTES]
 
 
 class Confirmations:
@@ -15,10 +16,11 @@ class Confirmations:
 
     Attributes:
         is_implied: the peer may not acknowledge the PING, so a sent response counts as received.
+        needs_ping: `ping` may return a frame.
     """
 
     def __init__(self) -> None:
-        self.is_implied = False
+        self.is_implied = self.needs_ping = False
         # By stream id: those that no PING follows yet, and those before the PING in flight.
         self._waiting: dict[int, tuple[Stream, Callable[[], None]]] = {}
         self._pinged: dict[int, Callable[[], None]] = {}
@@ -29,14 +31,10 @@ class Confirmations:
     def __bool__(self) -> bool:
         return bool(self._waiting or self._pinged)
 
-    @property
-    def needs_ping(self) -> bool:
-        """Whether `ping` may return a frame."""
-        return bool(self._waiting) and not self._payload
-
     def add(self, stream: Stream, on_received: Callable[[], None]) -> None:
         """Await the confirmation of a stream's output; replaces an earlier wait without a PING."""
         self._waiting[stream.id] = stream, on_received
+        self.needs_ping = not self._payload
         if len(self._waiting) > _MAX_WAITING:
             del self._waiting[next(iter(self._waiting))]
 
@@ -46,19 +44,17 @@ class Confirmations:
         self._pinged.pop(stream_id, None)
 
     def ping(self) -> bytes:
-        """Return the PING frame that must follow the output so far; b"" if none is needed."""
-        if not self.needs_ping:
-            return b""
-        sent = [number for number, (stream, _) in self._waiting.items() if not stream.pending]
-        if not sent:
-            return b""
-        self._pinged = {number: self._waiting.pop(number)[1] for number in sent}
-        if self.is_implied:
+        """Return the PING frame that must follow the output so far, or b"", if `needs_ping`."""
+        for number, (stream, on_received) in list(self._waiting.items()):
+            if not stream.pending:
+                self._pinged[number] = on_received
+                del self._waiting[number]
+        if self.is_implied or not self._pinged:
             self._confirm()
             return b""
         self._count += 1
-        self._payload = self._count.to_bytes(8, "big")
-        return frames.frame(frames.PING, 0, 0, self._payload)
+        self._payload, self.needs_ping = self._count.to_bytes(8, "big"), False
+        return _PING_HEAD + self._payload
 
     def acknowledged(self, payload: bytes) -> bool:
         """Process the acknowledgement of a PING; return whether it was the awaited one."""
@@ -69,5 +65,6 @@ class Confirmations:
 
     def _confirm(self) -> None:
         pinged, self._pinged, self._payload = self._pinged, {}, b""
+        self.needs_ping = bool(self._waiting)
         for on_received in pinged.values():
             on_received()

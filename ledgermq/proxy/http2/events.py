@@ -12,9 +12,19 @@ class Opened(Struct):
 
 
 class OpenedWhole(Struct):
-    """Calls with the same headers have started, and the `request` of each has arrived."""
+    """Calls with the same headers have started, and the only request of each has arrived.
+
+    Attributes:
+        streams: theirs.
+        requests: the `request` of each stream.
+        data_bytes: the total payload size of their DATA frames.
+        end: the position after their last frame in the received bytes.
+    """
 
     streams: list[Stream]
+    requests: list[bytes]
+    data_bytes: int
+    end: int
 
 
 class Received(Struct):

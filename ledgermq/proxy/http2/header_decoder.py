@@ -9,28 +9,12 @@ from functools import lru_cache
 from typing import Final
 
 from hpack.exceptions import HPACKDecodingError
-from hpack.table import HeaderTable
 
-from ledgermq.compiled import twin_in
-
-from . import huffman, whole_calls
+from . import huffman
 from .frames import ConnectionFault, ErrorCode, StreamFault
-from .whole_calls import NewStreams, WholeCalls
+from .header_table import FIELD_BYTES, TABLE_BYTES, Field, HeaderTable
 
-Field = tuple[str, str]
-Decoded = tuple[list[Field], int]
-
-TABLE_BYTES: Final = 4096
-# Each field counts with this many bytes more than its text (RFC 7541 §4.1).
-_FIELD_BYTES: Final = 32
 _MAX_INTEGER_BYTES: Final = 4
-
-# The first index is 1.
-_STATIC: Final = [
-    ("", ""),
-    *((name.decode(), value.decode()) for name, value in HeaderTable.STATIC_TABLE),
-]
-_FIRST_DYNAMIC: Final = len(_STATIC)
 _NAME: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 _BAD_VALUE: Final = re.compile(r"[\0\r\n]|^[ \t]|[ \t]$")
 PSEUDO: Final = frozenset((":method", ":scheme", ":path", ":authority"))
@@ -40,15 +24,17 @@ _OF_HTTP_1: Final = frozenset(
 
 
 class HeaderDecoder:
-    """Decodes the blocks of one connection in their order."""
+    """Decodes the blocks of one connection in their order.
+
+    Attributes:
+        table: its header table.
+        malformed: recent fields that are invalid in a request; the table has evicted older ones.
+            The twins expect a table without such fields.
+    """
 
     def __init__(self) -> None:
-        # The static fields, then those of the connection, the newest first.
-        self._table = _STATIC.copy()
-        self._table_bytes = 0
-        self._max_table_bytes = TABLE_BYTES
-        # Recent fields that are invalid in a request. The table has evicted any older ones.
-        self._malformed: deque[Field] = deque(maxlen=TABLE_BYTES // _FIELD_BYTES)
+        self.table = HeaderTable()
+        self.malformed: deque[Field] = deque(maxlen=TABLE_BYTES // FIELD_BYTES)
 
     def decode(self, block: bytes) -> list[Field]:
         """Return the fields.
@@ -57,12 +43,10 @@ class HeaderDecoder:
             ConnectionFault: the block is damaged; later ones cannot be decoded either.
             StreamFault: a field is not allowed in a request.
         """
-        free_bytes = self._max_table_bytes - self._table_bytes
-        if not self._malformed and (usual := decode_usual(block, self._table, free_bytes)):
-            self._table_bytes = self._max_table_bytes - usual[1]
-            return usual[0]
+        if not self.malformed and (usual := self.table.decode_usual(block)):
+            return usual
         fields: list[Field] = []
-        table, at, end = self._table, 0, len(block)
+        at, end = 0, len(block)
         try:
             while at < end:
                 first = block[at]
@@ -71,7 +55,7 @@ class HeaderDecoder:
                     index = first & 0x7F
                     if index == 0x7F:
                         index, at = _integer(block, at, index)
-                    fields.append(table[index])
+                    fields.append(self.table.get(index))
                 elif 0x20 <= first < 0x40 and not fields:
                     at = self._resize(block, at)
                 else:
@@ -79,18 +63,9 @@ class HeaderDecoder:
                     fields.append(field)
         except (IndexError, HPACKDecodingError) as e:
             raise _damage("sends a damaged header block") from e
-        if self._malformed and any(field in fields for field in self._malformed):
+        if self.malformed and any(field in fields for field in self.malformed):
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "sends a header that no request may have")
         return fields
-
-    def read_calls(self, data: bytes, at: int, new: NewStreams) -> WholeCalls | None:
-        """Decode the header blocks of whole calls; see `whole_calls.read_calls`."""
-        if self._malformed:
-            return None
-        free_bytes = self._max_table_bytes - self._table_bytes
-        if calls := whole_calls.read_calls(data, at, self._table, free_bytes, new):
-            self._table_bytes = self._max_table_bytes - calls.free_bytes
-        return calls
 
     def _literal(self, block: bytes, at: int) -> tuple[Field, int]:
         """Decode a literal field; return it and the position after it."""
@@ -102,18 +77,15 @@ class HeaderDecoder:
         if index == mask:
             index, at = _integer(block, at, index)
         if index:
-            name = self._table[index][0]
+            name = self.table.get(index)[0]
         else:
             name, at = _text(block, at)
         value, at = _text(block, at)
         field = name, value
         if not _is_allowed(name) or not _is_value(name, value):
-            self._malformed.append(field)
+            self.malformed.append(field)
         if first >= 0x40:
-            self._table.insert(_FIRST_DYNAMIC, field)
-            self._table_bytes += len(name) + len(value) + _FIELD_BYTES
-            if self._table_bytes > self._max_table_bytes:
-                self._evict()
+            self.table.add(name, value)
         return field, at
 
     def _resize(self, block: bytes, at: int) -> int:
@@ -122,14 +94,8 @@ class HeaderDecoder:
             size, at = _integer(block, at, size)
         if size > TABLE_BYTES:
             raise _damage("wants a larger header table than this server has")
-        self._max_table_bytes = size
-        self._evict()
+        self.table.resize(size)
         return at
-
-    def _evict(self) -> None:
-        while self._table_bytes > self._max_table_bytes:
-            name, value = self._table.pop()
-            self._table_bytes -= len(name) + len(value) + _FIELD_BYTES
 
 
 def _damage(text: str) -> ConnectionFault:
@@ -170,13 +136,3 @@ def _is_value(name: str, value: str) -> bool:
         return value == "trailers"
     is_usual = value.isprintable() and value[:1] != " " != value[-1:]
     return is_usual or not _BAD_VALUE.search(value)
-
-
-@twin_in("_hpack", is_allowed=_is_allowed, huffman_steps=huffman.packed_steps())
-def decode_usual(block: bytes, table: list[Field], free_bytes: int) -> Decoded | None:  # noqa: ARG001
-    """Decode a valid block of printable fields, and update the table; None changes nothing.
-
-    Returns:
-        The fields and the table's new `free_bytes`; in pure Python always None.
-    """
-    return None

@@ -33,28 +33,25 @@ class Limits:
     silent_ms: int = 120_000
 
 
+@dataclass(slots=True)
 class CallMemory:
     """Limits the memory for the requests of all running calls.
 
     Attributes:
-        used_bytes: the memory in use.
+        free_bytes: what is left; negative if the limit is exceeded.
     """
 
-    def __init__(self, limit_bytes: int) -> None:
-        self.used_bytes = 0
-        self._limit_bytes = limit_bytes
-
-    def use(self, size: int) -> bool:
-        """Add bytes to the usage; return whether it is within the limit."""
-        self.used_bytes += size
-        return self.used_bytes <= self._limit_bytes
+    free_bytes: int
 
 
 class Allowance:
     """A token bucket for frames that cause work but carry no request, such as pings and resets.
 
-    Each such frame takes a token. Time refills the bucket, and so do responses, because clients
+    Each such frame takes a token. Time refills an empty bucket, and so do responses: clients
     send pings to measure their bandwidth.
+
+    Attributes:
+        responses: the number of responses since the last refill.
     """
 
     _CAPACITY: Final = 2000
@@ -62,6 +59,7 @@ class Allowance:
     _PER_RESPONSE: Final = 10
 
     def __init__(self, now_ms: int) -> None:
+        self.responses = 0
         self._left: float = self._CAPACITY
         self._since_ms = now_ms
 
@@ -72,12 +70,8 @@ class Allowance:
             ConnectionFault: there were too many.
         """
         if self._left < 1:
-            self._left = min((now_ms - self._since_ms) * self._PER_MS, self._CAPACITY)
-            self._since_ms = now_ms
+            earned = (now_ms - self._since_ms) * self._PER_MS + self.responses * self._PER_RESPONSE
+            self._left, self._since_ms, self.responses = min(earned, self._CAPACITY), now_ms, 0
             if self._left < 1:
                 raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"sends too many {what}")
         self._left -= 1
-
-    def restore(self, responses: int = 1) -> None:
-        """Add the tokens for responses."""
-        self._left = min(self._left + responses * self._PER_RESPONSE, self._CAPACITY)

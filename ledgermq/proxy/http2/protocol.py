@@ -25,14 +25,12 @@ from .limits import CallMemory, Limits
 from .running_calls import GrpcCall, RunningCalls
 from .session import Session
 from .stream import Stream
+from .writes import Writes
 
 log = get_logger(__name__)
 
 # With more unsent bytes, calls wait in `drain`, and no further requests are read.
 _HIGH_WATER_BYTES = 64 << 10
-# Clients send a PING after most responses. Its acknowledgement waits up to this long for another
-# response, which saves a write and the next PING.
-_PING_ACK_S = 0.1
 
 
 class GrpcProtocol(asyncio.Protocol):
@@ -49,6 +47,7 @@ class GrpcProtocol(asyncio.Protocol):
         limits: Limits,
         shared: SharedLimits,
         memory: CallMemory,
+        writes: Writes,
         *,
         remote: str = "",
         on_open: Callable[["GrpcProtocol", asyncio.BaseTransport], None],
@@ -63,6 +62,7 @@ class GrpcProtocol(asyncio.Protocol):
             limits: the limits of this connection.
             shared: the limits of all connections together.
             memory: counts the requests of all running calls.
+            writes: schedules the writes of all connections.
             remote: the client's address, if it is not the peer of the socket.
             on_open: called when the connection is open.
             on_close: called when it is lost.
@@ -73,7 +73,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._on_open = on_open
         self._on_close = on_close
         self._on_fault = on_fault
-        self._loop = asyncio.get_running_loop()
+        self._writes = writes
         self._transport: asyncio.Transport | None = None
         self._session = Session(limits, mono_ms())
         self._will_write = self._will_ack = False
@@ -112,7 +112,7 @@ class GrpcProtocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Asyncio: bytes were received."""
         self._handle(self._session.receive(data, mono_ms()))
-        if self._session.held_bytes or self._holds_requests:
+        if self._session.receiver.held_bytes or self._holds_requests:
             self._count_requests()
 
     def pause_writing(self) -> None:
@@ -145,20 +145,20 @@ class GrpcProtocol(asyncio.Protocol):
     def _handle(self, events: list[Event]) -> None:
         for event in events:
             if isinstance(event, OpenedWhole):
-                self._calls.start_whole(event.streams)
+                self._calls.start_whole(event)
             elif isinstance(event, Opened):
                 self._calls.start(event.stream)
             elif isinstance(event, Faulty):
                 self._on_fault(self.host, event.text)
             elif call := self._calls.by_stream.get(event.stream.id):
                 self._pass(event, call)
-        if self._session.has_output or self._holds_responses or self._finished:
+        session = self._session
+        has_output = session.output or session.confirmations.needs_ping
+        if has_output or self._holds_responses or self._finished:
             self._write_soon()
-        elif self._session.ping_acks and not self._will_ack:
+        elif session.ping_acks and not self._will_ack:
             self._will_ack = True
-            # The same times for all connections, so that the process wakes up once for them.
-            due_s = (self._loop.time() // _PING_ACK_S + 1) * _PING_ACK_S
-            self._loop.call_at(due_s, self._write_ping_acks)
+            self._writes.later(self._write_ping_acks)
 
     def _pass(self, event: Event, call: GrpcCall) -> None:
         if isinstance(event, Received):
@@ -223,10 +223,9 @@ class GrpcProtocol(asyncio.Protocol):
     # --- output and memory --------------------------------------------------------------------
 
     def _write_soon(self) -> None:
-        """Write at the end of this loop iteration, so that all its frames are one write."""
         if not self._will_write:
             self._will_write = True
-            self._loop.call_soon(self._write)
+            self._writes.soon(self._write)
 
     def _write_ping_acks(self) -> None:
         self._will_ack = False
@@ -240,7 +239,7 @@ class GrpcProtocol(asyncio.Protocol):
             return
         if data := self._session.take_output():
             transport.write(data)
-        if self._session.unsent_bytes or self._holds_responses:
+        if self._session.sender.pending_bytes or self._holds_responses:
             self._count_responses()
         if self._finished and not (self._session.streams or self._session.confirmations):
             self._finished.set()
@@ -250,19 +249,19 @@ class GrpcProtocol(asyncio.Protocol):
     @property
     def missing_bytes(self) -> int:
         """The bytes that are missing of unfinished messages."""
-        return self._session.missing_bytes
+        return self._session.receiver.missing_bytes
 
     @property
     def backlog_bytes(self) -> int:
         """The bytes of responses that the client has not read."""
         written = self._transport.get_write_buffer_size() if self._transport else 0
-        return written + self._session.unsent_bytes
+        return written + self._session.sender.pending_bytes
 
     def _count_requests(self) -> None:
         if self._transport:
-            held = self._session.held_bytes
-            self._holds_requests = held > 0
-            self._shared.requests.set_usage(self, held, waits=self._session.needs_memory)
+            receiver = self._session.receiver
+            self._holds_requests = receiver.held_bytes > 0
+            self._shared.requests.set_usage(self, receiver.held_bytes, waits=receiver.waiting > 0)
 
     def _count_responses(self) -> None:
         if self._transport:

@@ -6,7 +6,8 @@ from itertools import islice
 from typing import Final
 
 from .frames import ErrorCode, StreamFault
-from .header_decoder import PSEUDO, Field
+from .header_decoder import PSEUDO
+from .header_table import Field
 
 _REQUIRED: Final = PSEUDO - {":authority"}
 _NS: Final = {"H": 3600 * 10**9, "M": 60 * 10**9, "S": 10**9, "m": 10**6, "u": 1000, "n": 1}

@@ -1,14 +1,18 @@
+# ruff: noqa: D102 (call.py documents the methods of `Call` and `Batch`)
 """The running calls of one connection: starts them, feeds them events, ends or cancels them."""
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Final
 
-from ledgermq.base.logger import get_logger
-from ledgermq.base.override import override
+from msgspec import Struct
 
-from .call import Batch, BatchHandlers, Call, GrpcError, GrpcStatus, Serve
+from ledgermq.base.logger import get_logger
+
+from .call import BatchHandlers, GrpcError, GrpcStatus, Serve
+from .events import OpenedWhole
 from .limits import CallMemory
 from .session import Session
 from .stream import Stream
@@ -18,6 +22,8 @@ log = get_logger(__name__)
 # Memory that a call needs besides its messages, and a message besides its bytes.
 _CALL_BYTES: Final = 4 << 10
 _MESSAGE_BYTES: Final = 64
+_WHOLE_BYTES: Final = _CALL_BYTES + _MESSAGE_BYTES
+_ID: Final = attrgetter("id")
 _STOPPING: Final = GrpcError(GrpcStatus.UNAVAILABLE, "the server is stopping")
 _NO_MEMORY: Final = GrpcError(
     GrpcStatus.RESOURCE_EXHAUSTED,
@@ -25,51 +31,46 @@ _NO_MEMORY: Final = GrpcError(
 )
 
 
-class GrpcCall(Call):
-    """A call on a stream of a connection.
+class GrpcCall(Struct, eq=False):
+    """A `Call` on a stream of a connection.
 
     Attributes:
         stream: its HTTP/2 stream.
+        held_bytes: the memory that is counted for it.
         task: the task of `run`; most calls have none.
-        held_bytes: the memory that is counted for its request.
     """
 
-    __slots__ = (
-        "_arrived", "_calls", "_drained", "_inbox", "_is_request_over", "_on_request",
-        "_taken_bytes", "deadline_ms", "headers", "held_bytes", "is_long_lived", "on_cancel",
-        "path", "remote", "stream", "task",
-    )  # fmt: skip
-
-    def __init__(self, stream: Stream, calls: "RunningCalls") -> None:
-        self.path = stream.headers[":path"]
-        self.headers = stream.headers
-        self.remote = calls.remote
-        self.deadline_ms = stream.deadline_ms
-        self.is_long_lived = False
-        self.on_cancel: Callable[[], None] | None = None
-        self.stream = stream
-        self.task: asyncio.Task[None] | None = None
-        self.held_bytes = 0
-        self._calls = calls
-        self._on_request: Callable[[bytes], None] | None = None
-        # The last received message counts as held until the handler asks for the next one.
-        self._taken_bytes = 0
-        self._is_request_over = False
-        # Created on demand: only a streaming call needs them.
-        self._inbox: deque[bytes] | None = None
-        self._arrived: asyncio.Event | None = None
-        self._drained: asyncio.Event | None = None
+    _calls: "RunningCalls"
+    stream: Stream
+    path: str
+    headers: Mapping[str, str]
+    remote: str
+    deadline_ms: int | None
+    held_bytes: int
+    # The request of a call that has arrived whole, until the handler takes it.
+    _whole: bytes | None
+    _is_request_over: bool
+    is_long_lived: bool = False
+    on_cancel: Callable[[], None] | None = None
+    task: asyncio.Task[None] | None = None
+    _on_request: Callable[[bytes], None] | None = None
+    # The last received message counts as held until the handler asks for the next one.
+    _taken_bytes: int = 0
+    # Created on demand: only a streaming call needs them.
+    _inbox: deque[bytes] | None = None
+    _arrived: asyncio.Event | None = None
+    _drained: asyncio.Event | None = None
 
     @property
-    @override
     def is_crowded(self) -> bool:
         return self._calls.session.is_crowded
 
-    @override
     def on_request(self, handler: Callable[[bytes], None]) -> None:
-        self._on_request = handler
+        if self._whole is None:
+            self._on_request = handler
+        else:
+            handler(self._whole)
 
-    @override
     def run(self, work: Callable[[], Awaitable[None]]) -> None:
         self.task = asyncio.get_running_loop().create_task(self._run(work))
 
@@ -83,8 +84,10 @@ class GrpcCall(Call):
         except Exception as e:  # noqa: BLE001 (`fail` logs it)
             self._calls.fail(self, e)
 
-    @override
     async def receive(self) -> bytes | None:
+        if (whole := self._whole) is not None:
+            self._whole = None
+            return whole
         self.hold(-self._taken_bytes)
         self._taken_bytes = 0
         while not self._inbox:
@@ -100,18 +103,15 @@ class GrpcCall(Call):
             self._calls.write_soon()
         return message
 
-    @override
     def send(self, message: bytes) -> None:
         self._calls.session.send(self.stream, message)
         self._calls.write_soon()
 
-    @override
     def confirm(self, on_received: Callable[[], None]) -> None:
         if self.stream.id in self._calls.by_stream:
             self._calls.session.confirmations.add(self.stream, on_received)
             self._calls.write_soon()
 
-    @override
     async def drain(self) -> None:
         await asyncio.sleep(0)  # messages of this loop iteration are written at its end
         await self._calls.writable.wait()
@@ -120,7 +120,6 @@ class GrpcCall(Call):
             self._drained.clear()
             await self._drained.wait()
 
-    @override
     def finish(self, messages: Sequence[bytes] = ()) -> None:
         self._calls.finish(self, messages)
 
@@ -129,7 +128,8 @@ class GrpcCall(Call):
     def hold(self, size: int) -> bool:
         """Count memory for the call; return whether the server is within its limit."""
         self.held_bytes += size
-        return self._calls.memory.use(size)
+        self._calls.memory.free_bytes -= size
+        return self._calls.memory.free_bytes >= 0
 
     def put(self, message: bytes) -> None:
         """Pass a message of the client to the handler, or queue it for `receive`."""
@@ -165,38 +165,27 @@ class GrpcCall(Call):
         self.on_cancel = self._on_request = None
 
 
-class GrpcBatch(Batch):
-    """Calls of one connection. The batch counts a call's memory until `finish` or `start`."""
+class GrpcBatch(Struct, eq=False):
+    """A `Batch` of one connection. It counts a call's memory until `finish` or `start`."""
 
-    __slots__ = ("_calls", "_streams", "deadline_ms", "headers", "remote", "requests")
+    _calls: "RunningCalls"
+    _streams: list[Stream]
+    headers: Mapping[str, str]
+    remote: str
+    deadline_ms: int | None
+    requests: Sequence[bytes]
 
-    def __init__(self, streams: list[Stream], calls: "RunningCalls") -> None:
-        self.headers, self.deadline_ms = streams[0].headers, streams[0].deadline_ms
-        self.remote = calls.remote
-        self.requests = [stream.request or b"" for stream in streams]
-        self._calls = calls
-        # Those that are neither finished nor started, by position.
-        self._streams = dict(enumerate(streams))
-
-    def hold(self) -> bool:
-        """Count memory for the calls; return whether the server is within its limit."""
-        return self._calls.memory.use(_memory_of(self.requests))
-
-    @override
-    def finish(self, responses: Mapping[int, bytes]) -> None:
-        calls, streams = self._calls, list(map(self._streams.pop, responses))
-        calls.memory.use(-_memory_of(list(map(self.requests.__getitem__, responses))))
-        calls.session.finish_all(streams, list(responses.values()))
+    def finish(self, responses: dict[int, bytes]) -> None:
+        calls, streams = self._calls, []
+        for at in responses:
+            streams.append(self._streams[at])
+            calls.memory.free_bytes += _WHOLE_BYTES + len(self.requests[at])
+        calls.session.finish(streams, list(responses.values()))
         calls.write_soon()
 
-    @override
     def start(self, at: int, serve: Serve | None = None) -> None:
-        self._calls.memory.use(-_memory_of((self.requests[at],)))
-        self._calls.start(self._streams.pop(at), serve)
-
-
-def _memory_of(requests: Sequence[bytes]) -> int:
-    return len(requests) * (_CALL_BYTES + _MESSAGE_BYTES) + sum(map(len, requests))
+        self._calls.memory.free_bytes += _WHOLE_BYTES + len(self.requests[at])
+        self._calls.start(self._streams[at], serve)
 
 
 class RunningCalls:
@@ -239,37 +228,41 @@ class RunningCalls:
         self._cancelled: dict[asyncio.Task[None], GrpcCall] = {}
         self._is_stopping = False
 
-    def start_whole(self, streams: list[Stream]) -> None:
+    def start_whole(self, calls: OpenedWhole) -> None:
         """Pass calls with the same headers to their handler, as a batch if it takes batches."""
-        serve = self.batch_handlers.get(streams[0].headers[":path"])
-        streams = [stream for stream in streams if stream.id in self.session.streams]
-        if serve is None or not streams:
+        streams, requests, first = calls.streams, calls.requests, calls.streams[0]
+        serve = self.batch_handlers.get(first.headers[":path"])
+        size = len(requests) * _WHOLE_BYTES + sum(map(len, requests))
+        # The frames that have arrived with them may have cancelled some.
+        are_open = all(map(self.session.streams.__contains__, map(_ID, streams)))
+        if serve is not None and are_open and size <= self.memory.free_bytes:
+            self.memory.free_bytes -= size
+            serve(GrpcBatch(self, streams, first.headers, self.remote, first.deadline_ms, requests))
+        else:
             for stream in streams:
                 self.start(stream)
-        elif (batch := GrpcBatch(streams, self)).hold():
-            serve(batch)
-        else:
-            for at in range(len(streams)):
-                batch.start(at)
 
     def start(self, stream: Stream, serve: Serve | None = None) -> None:
-        """Pass the call of a stream to a handler, with its only message if that is known."""
+        """Pass the call of a stream to a handler."""
         if stream.id not in self.session.streams or stream.trailers:  # it was cancelled meanwhile
             return
-        call = self.by_stream[stream.id] = GrpcCall(stream, self)
+        headers, whole = stream.headers, stream.request
+        size = _CALL_BYTES if whole is None else _WHOLE_BYTES + len(whole)
+        call = self.by_stream[stream.id] = GrpcCall(
+            self, stream, headers[":path"], headers, self.remote, stream.deadline_ms, size, whole,
+            whole is not None,
+        )  # fmt: skip
+        self.memory.free_bytes -= size
         if len(self._cancelled) >= self._max_cancelled:
             text = "too many calls that the client has cancelled are still being ended"
             self.abort(call, GrpcError(GrpcStatus.RESOURCE_EXHAUSTED, text))
-        elif not call.hold(_CALL_BYTES):
+        elif self.memory.free_bytes < 0:
             self.abort(call, _NO_MEMORY)
         else:
             try:
                 (serve or self.serve)(call)
             except Exception as e:  # noqa: BLE001 (`fail` logs it)
                 self.fail(call, e)
-        if stream.request is not None and stream.id in self.by_stream:
-            call.put(stream.request)
-            call.end_request()
 
     def finish(self, call: GrpcCall, messages: Sequence[bytes]) -> None:
         """End a call with its last messages, unless it has ended or was cancelled."""
@@ -278,7 +271,7 @@ class RunningCalls:
                 call.send(message)
             self.end(call, _STOPPING.status, str(_STOPPING))
         elif self._forget(call):
-            self.session.finish(call.stream, messages)
+            self.session.finish([call.stream], [messages])
 
     def end(self, call: GrpcCall, status: GrpcStatus, text: str) -> None:
         """End a call with an error after its messages, unless it has ended or was cancelled."""
@@ -291,7 +284,7 @@ class RunningCalls:
         if self.by_stream.pop(call.stream.id, None) is None:
             return False
         call.drop_callbacks()
-        self.memory.use(-call.held_bytes)
+        self.memory.free_bytes += call.held_bytes
         self.write_soon()
         return True
 
@@ -318,10 +311,10 @@ class RunningCalls:
             self._cancelled[call.task] = call
             call.task.add_done_callback(self._release)
         else:
-            self.memory.use(-call.held_bytes)
+            self.memory.free_bytes += call.held_bytes
 
     def _release(self, task: asyncio.Task[None]) -> None:
-        self.memory.use(-self._cancelled.pop(task).held_bytes)
+        self.memory.free_bytes += self._cancelled.pop(task).held_bytes
 
     def stop(self) -> None:
         """Start a shutdown: end the calls that only wait, and let the others finish."""

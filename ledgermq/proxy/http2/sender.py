@@ -5,25 +5,16 @@ from struct import Struct
 from typing import Final
 
 from . import frames
-from .call import GrpcStatus
 from .frames import ConnectionFault, ErrorCode, Fault, StreamFault
-from .response_headers import HEADERS, trailers
+from .response_headers import HEADERS
 from .stream import Stream
-from .whole_calls import frame_responses
+from .whole_calls import Messages, frame_responses
 
 # Whether a message is compressed, and its length.
 _PREFIX: Final = Struct(">BI")
 # A dynamic table size update to 0 (RFC 7541 §6.3).
 _NO_TABLE: Final = b"\x20"
 _TOO_WIDE: Final = "opens a window to more than 2 GiB"
-_OK: Final = trailers(GrpcStatus.OK)
-# The frames of a whole response around its data. The two heads lack their stream id.
-_HEADERS_HEAD: Final = frames.frame(frames.HEADERS, frames.END_HEADERS, 0, HEADERS)[:5]
-_TRAILERS_HEAD: Final = frames.frame(
-    frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0, _OK
-)[:5]
-_WHOLE_HEAD: Final = Struct(f">5sI{len(HEADERS)}sIBI")
-_WHOLE_TAIL: Final = Struct(f">5sI{len(_OK)}s")
 
 
 class Sender:
@@ -75,26 +66,14 @@ class Sender:
         stream.send_window -= size
         self._output += frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id), data
 
-    def send_whole(self, stream: Stream, messages: Sequence[bytes]) -> bool:
-        """Send a whole successful response, if none of it is sent yet and it fits one frame."""
-        data = _with_prefixes(messages)
-        size, number = len(data), stream.id
-        fits = 0 < size <= min(self._window, stream.send_window, self.max_payload)
-        if stream.has_headers or self._table_update or not fits:
-            return False
-        self._window -= size
-        head = _WHOLE_HEAD.pack(_HEADERS_HEAD, number, HEADERS, size << 8, 0, number)
-        self._output += head, data, _WHOLE_TAIL.pack(_TRAILERS_HEAD, number, _OK)
-        return True
-
     def send_responses(
-        self, streams: list[Stream], messages: list[bytes], open_streams: dict[int, Stream]
+        self, streams: list[Stream], responses: Sequence[Messages], open_streams: dict[int, Stream]
     ) -> int:
         """Send and close the first streams as `frame_responses` does; return their number."""
         if self._table_update:
             return 0
         data, count, self._window = frame_responses(
-            streams, messages, open_streams, self._window, self.max_payload
+            streams, responses, open_streams, self._window, self.max_payload
         )
         if count:
             self._output.append(data)

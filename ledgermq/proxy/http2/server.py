@@ -18,10 +18,13 @@ from ledgermq.remoting.shared_limits import SharedLimits
 from .call import BatchHandlers, Serve
 from .limits import CallMemory, Limits
 from .protocol import GrpcProtocol
+from .writes import Writes
 
 log = get_logger(__name__)
 
-_CHECK_S = 1.0
+# Connections are checked this often; less often if there are more than so many for each second.
+_CHECK_S, _CHECKS_PER_S = 1.0, 200
+_MAX_CHECK_S = 5.0
 # How long clients have to read the end of their connections.
 _END_S = 1.0
 # Limit on the requests of running calls, over all connections.
@@ -65,6 +68,7 @@ class GrpcServer:
         self._limits = limits or Limits()
         self._shared = shared or SharedLimits.of(_MEMORY_BYTES, _MEMORY_BYTES)
         self._memory = CallMemory(_MEMORY_BYTES)
+        self._writes = Writes()
         self._tls = tls
         self._gate = ClientGate(tls, balancers or WhiteAddresses(), self._make_protocol)
         self._connection_limit = ConnectionLimit()
@@ -114,6 +118,7 @@ class GrpcServer:
             self._limits,
             self._shared,
             self._memory,
+            self._writes,
             remote=remote,
             on_open=self._opened,
             on_close=self._closed,
@@ -137,7 +142,8 @@ class GrpcServer:
     def _check(self) -> None:
         """Enforce the deadlines and timeouts of all connections."""
         sweep(list(self.connections), self._check_one)
-        self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._check)
+        pause_s = min(max(_CHECK_S, len(self.connections) / _CHECKS_PER_S), _MAX_CHECK_S)
+        self._timer = asyncio.get_running_loop().call_later(pause_s, self._check)
 
     def _check_one(self, connection: GrpcProtocol) -> None:
         if connection in self.connections:

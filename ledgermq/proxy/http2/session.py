@@ -9,7 +9,7 @@ from struct import pack
 from typing import Final
 
 from . import frames
-from .call import GrpcError, GrpcStatus
+from .call import KEPT_HEADERS, GrpcError, GrpcStatus
 from .confirmations import Confirmations
 from .events import (
     Drained,
@@ -18,13 +18,13 @@ from .events import (
     Faulty,
     MemoryNeeded,
     Opened,
-    OpenedWhole,
     Received,
     RequestOver,
 )
 from .frames import ConnectionFault, ErrorCode, StreamFault, wrong, wrong_size
 from .header_block import HeaderBlock, check_priority
-from .header_decoder import Field, HeaderDecoder
+from .header_decoder import HeaderDecoder
+from .header_table import Field
 from .limits import Allowance, Limits
 from .messages import MessageReader
 from .pairing import pair_frames
@@ -35,7 +35,7 @@ from .sender import Sender
 from .settings import own_settings, read_settings
 from .shapes import check_shape
 from .stream import Stream
-from .whole_calls import NewStreams
+from .whole_calls import Messages, NewStreams, read_calls
 
 # Streams that a client resets sooner are rate-limited: the limit on open streams misses them.
 _QUICK_MS: Final = 100
@@ -46,6 +46,9 @@ _RESPONSE_BYTES: Final = 1024
 _GREETING_MS: Final = 30_000
 # Number of reset streams to remember: their frames may still be in flight, and are ignored.
 _KNOWN_RESETS: Final = 128
+_PING_ACK_HEAD: Final = frames.frame(frames.PING, frames.ACK, 0, bytes(8))[: frames.HEAD_BYTES]
+# Type, stream and length of the most frequent control frame.
+_PING_SHAPE: Final = frames.PING, 0, 8
 
 
 class Session:
@@ -55,7 +58,9 @@ class Session:
         streams: the open ones.
         confirmations: the responses whose arrival a handler waits for.
         is_over: the connection must be closed once `take_output` is written.
-        ping_acks: the number of frames in the output that only acknowledge a PING.
+        output: the frames that must be written now.
+        ping_acks: the frames that acknowledge a PING; they may wait for other output.
+        receiver, sender: the two directions of the streams.
     """
 
     def __init__(self, limits: Limits, now_ms: int) -> None:
@@ -63,16 +68,16 @@ class Session:
         self.streams: dict[int, Stream] = {}
         self.confirmations = Confirmations()
         self.is_over = False
-        self.ping_acks = 0
+        self.ping_acks: list[bytes] = []
         self._limits = limits
         self._now_ms = now_ms
         self._allowance = Allowance(now_ms)
         self._decoder = HeaderDecoder()
-        self._output: list[bytes | memoryview] = [own_settings(limits)]
+        self.output: list[bytes | memoryview] = [own_settings(limits)]
         self._events: list[Event] = []
-        self._receiver = Receiver(self._output)
-        self._sender = Sender(
-            self._output,
+        self.receiver = Receiver(self.output)
+        self.sender = Sender(
+            self.output,
             on_end=self._responded,
             on_drain=lambda stream: self._events.append(Drained(stream)),
         )
@@ -101,92 +106,67 @@ class Session:
         }
 
     @property
-    def held_bytes(self) -> int:
-        """The memory that is reserved for unfinished messages."""
-        return self._receiver.held_bytes
-
-    @property
-    def missing_bytes(self) -> int:
-        """The bytes that are missing of unfinished messages."""
-        return self._receiver.missing_bytes
-
-    @property
-    def needs_memory(self) -> bool:
-        """Whether a long message waits for `grant`."""
-        return self._receiver.waiting > 0
-
-    @property
     def is_crowded(self) -> bool:
         """Whether more than half of the allowed streams are open."""
         return 2 * len(self.streams) > self._limits.streams
 
-    @property
-    def unsent_bytes(self) -> int:
-        """The size of the response data that waits for a window."""
-        return self._sender.pending_bytes
-
     # --- responses ----------------------------------------------------------------------------
-
-    @property
-    def has_output(self) -> bool:
-        """Whether there are bytes to write, apart from `ping_acks`."""
-        return len(self._output) > self.ping_acks or self.confirmations.needs_ping
 
     def take_output(self) -> bytes:
         """Return the bytes to write to the socket, and clear them."""
-        if not self.is_over and (ping := self.confirmations.ping()):
-            self._output.append(ping)
-        data = b"".join(self._output)
-        self._output.clear()
-        self.ping_acks = 0
-        if len(data) >= _RESPONSE_BYTES:
-            self._allowance.restore()
+        output = self.output
+        if not self.is_over:
+            if self.confirmations.needs_ping:
+                output.append(self.confirmations.ping())
+            # Last: a client that has its acknowledgement sends a new PING for the next response.
+            output += self.ping_acks
+        data = b"".join(output)
+        output.clear()
+        self.ping_acks.clear()
+        self._allowance.responses += len(data) >= _RESPONSE_BYTES
         return data
 
     def send(self, stream: Stream, message: bytes) -> None:
         """Send a message; without effect once the stream is closed, or its response has ended."""
         if stream.id in self.streams and not stream.trailers:
-            self._sender.send(stream, (message,))
+            self.sender.send(stream, (message,))
 
     def end(self, stream: Stream, status: GrpcStatus = GrpcStatus.OK, text: str = "") -> None:
         """End a call after its messages."""
         if stream.id in self.streams:
-            self._sender.end(stream, trailers(status, text))
+            self.sender.end(stream, trailers(status, text))
 
-    def finish(self, stream: Stream, messages: Sequence[bytes]) -> None:
-        """Send the last messages of a call, and end it with the status OK."""
-        if stream.id not in self.streams or stream.trailers:
-            return
-        if stream.is_request_over and self._sender.send_whole(stream, messages):
-            self._allowance.restore()
-            del self.streams[stream.id]
-            return
-        if messages:
-            self._sender.send(stream, messages)
-        self._sender.end(stream, trailers(GrpcStatus.OK))
+    def finish(self, streams: list[Stream], responses: Sequence[Messages]) -> None:
+        """Send the last messages of calls, and end them with the status OK.
 
-    def finish_all(self, streams: list[Stream], messages: list[bytes]) -> None:
-        """`finish` whole calls that have sent nothing yet, with one message each."""
-        count = self._sender.send_responses(streams, messages, self.streams)
-        self._allowance.restore(count)
-        for stream, message in zip(streams[count:], messages[count:], strict=True):
-            self.finish(stream, (message,))
+        If there are several calls, they must have arrived whole, and have sent nothing yet.
+        """
+        count = 0
+        if streams and streams[0].is_request_over and not streams[0].has_headers:
+            count = self.sender.send_responses(streams, responses, self.streams)
+            self._allowance.responses += count
+        for at in range(count, len(streams)):
+            stream, messages = streams[at], responses[at]
+            if stream.id in self.streams and not stream.trailers:
+                if messages := (messages,) if isinstance(messages, bytes) else messages:
+                    self.sender.send(stream, messages)
+                self.sender.end(stream, trailers(GrpcStatus.OK))
 
     def abort(self, stream: Stream, error: GrpcError) -> None:
         """End a call and discard its pending messages."""
-        self._sender.drop(stream)
+        self.sender.drop(stream)
         self.confirmations.forget(stream.id)
         self.end(stream, error.status, str(error))
 
     def release(self, stream: Stream, message: bytes) -> None:
         """Let the client send more, because the call has taken a message."""
         if not stream.is_request_over and stream.id in self.streams:
-            self._receiver.release(stream, message)
+            self.receiver.release(stream, message)
 
     def grant(self, stream: Stream) -> None:
         """Let the client send the rest of a long message."""
         if stream.id in self.streams:
-            self._receiver.grant(stream)
+            self.receiver.grant(stream)
 
     def stop(self) -> None:
         """Send GOAWAY and refuse new streams; open streams continue."""
@@ -196,10 +176,10 @@ class Session:
 
     def _go_away(self, code: ErrorCode, text: str = "") -> None:
         payload = pack(">II", self._last_id, code) + text.encode()
-        self._output.append(frames.frame(frames.GOAWAY, 0, 0, payload))
+        self.output.append(frames.frame(frames.GOAWAY, 0, 0, payload))
 
     def _responded(self, stream: Stream) -> None:
-        self._allowance.restore()
+        self._allowance.responses += 1
         if not stream.is_request_over:
             self._write_reset(stream.id, ErrorCode.NO_ERROR)
         self._close(stream)
@@ -207,12 +187,12 @@ class Session:
     def _write_reset(self, stream_id: int, code: ErrorCode) -> None:
         self._resets.append(stream_id)
         payload = frames.number(code)
-        self._output.append(frames.frame(frames.RST_STREAM, 0, stream_id, payload))
+        self.output.append(frames.frame(frames.RST_STREAM, 0, stream_id, payload))
 
     def _close(self, stream: Stream) -> None:
         del self.streams[stream.id]
-        self._sender.drop(stream)
-        self._receiver.forget(stream)
+        self.sender.drop(stream)
+        self.receiver.forget(stream)
 
     # --- time ---------------------------------------------------------------------------------
 
@@ -238,7 +218,7 @@ class Session:
             self.is_over = True
         elif silent_ms >= self._limits.silent_ms // 2 and self._pinged_ms <= self._now_ms:
             self._pinged_ms = now_ms
-            self._output.append(frames.frame(frames.PING, 0, 0, bytes(8)))
+            self.output.append(frames.frame(frames.PING, 0, 0, bytes(8)))
         return self._take_events()
 
     # --- from the client ----------------------------------------------------------------------
@@ -258,8 +238,7 @@ class Session:
         return self._take_events()
 
     def _take_events(self) -> list[Event]:
-        events = self._events.copy()
-        self._events.clear()
+        events, self._events = self._events, []
         return events
 
     def _fail(self, fault: ConnectionFault) -> None:
@@ -296,12 +275,13 @@ class Session:
                 break
             at = begin + size
             stream_id &= frames.MAX_ID
-            self._check_expected(kind)
+            if self._block.is_open or not self._has_settings:
+                self._check_expected(kind)
             take = self._frame_handlers.get(kind)
             if not take:
                 self._allowance.take(self._now_ms, "unknown frames")
                 continue
-            if kind > frames.HEADERS:
+            if kind > frames.HEADERS and (kind, stream_id, size) != _PING_SHAPE:
                 check_shape(kind, flags, stream_id, size)
             try:
                 take(flags, stream_id, data[begin:at])
@@ -317,19 +297,16 @@ class Session:
 
     def _take_calls(self, data: bytes, at: int) -> int:
         """Process whole calls in one step; return the position after them, 0 for other frames."""
-        if not self._has_settings or self._is_stopping or self._block.is_open:
+        decoder = self._decoder
+        if not self._has_settings or self._is_stopping or self._block.is_open or decoder.malformed:
             return 0
-        limits, window = self._limits, self._sender.stream_window
-        count = limits.streams - len(self.streams)
-        new = NewStreams(limits, self._last_id, count, self._now_ms, window)
-        calls = self._decoder.read_calls(data, at, new)
+        new = NewStreams(self._limits, self._last_id, self._now_ms, self.sender.stream_window)
+        calls = read_calls(data, at, decoder.table, new, self.streams)
         if calls is None:
             return 0
-        streams = list(calls.streams.values())
-        self._last_id = streams[-1].id
-        self._receiver.count(calls.data_bytes)
-        self.streams |= calls.streams
-        self._events.append(OpenedWhole(streams))
+        self._last_id = calls.streams[-1].id
+        self.receiver.count(calls.data_bytes)
+        self._events.append(calls)
         return calls.end
 
     def _reset(self, stream_id: int, fault: StreamFault) -> None:
@@ -364,7 +341,7 @@ class Session:
 
     def _take_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         size = len(payload)
-        self._receiver.count(size)
+        self.receiver.count(size)
         if flags & frames.PADDED:
             payload = frames.without_padding(payload)
         if not (payload or flags & frames.END_STREAM):
@@ -373,11 +350,11 @@ class Session:
         if stream is None:
             return
         try:
-            for message in self._receiver.receive(stream, payload, size):
+            for message in self.receiver.receive(stream, payload, size):
                 self._events.append(Received(stream, message))
             if flags & frames.END_STREAM:
                 self._end_request(stream)
-            elif self._receiver.expect(stream, self._now_ms):
+            elif self.receiver.expect(stream, self._now_ms):
                 self._events.append(MemoryNeeded(stream))
         except GrpcError as e:
             stream.is_request_over = bool(flags & frames.END_STREAM)
@@ -394,15 +371,15 @@ class Session:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, text)
         stream.is_request_over = True
         if stream.reader is None:
-            self._sender.begin(stream, NOT_GRPC)
-            self._sender.send_data(stream, NOT_GRPC_TEXT)
+            self.sender.begin(stream, NOT_GRPC)
+            self.sender.send_data(stream, NOT_GRPC_TEXT)
             self.end(stream, GrpcStatus.UNIMPLEMENTED, "this is not a gRPC request")
             return
         if not stream.reader.is_empty:
             error = GrpcError(GrpcStatus.INVALID_ARGUMENT, "the last message is cut off")
             self._cancel(stream, error)
             return
-        self._receiver.forget(stream)
+        self.receiver.forget(stream)
         self._events.append(RequestOver(stream))
 
     # Headers.
@@ -443,11 +420,11 @@ class Session:
         now_ms = self._now_ms
         stream = self.streams[stream_id] = Stream(
             stream_id,
-            headers,
+            {name: headers[name] for name in KEPT_HEADERS if name in headers},
             MessageReader(self._limits.message_bytes) if is_grpc else None,
             now_ms,
             STREAM_WINDOW,
-            self._sender.stream_window,
+            self.sender.stream_window,
             deadline_ms=deadline_ms(headers, now_ms),
             length=content_length(headers),
             unfinished_ms=now_ms,
@@ -482,13 +459,13 @@ class Session:
         settings = read_settings(payload)
         self._has_settings = True
         self.confirmations.is_implied |= settings.is_nginx
-        self._output.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
+        self.output.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
         if settings.table_bytes is not None:
-            self._sender.resize_table()
+            self.sender.resize_table()
         if settings.max_payload is not None:
-            self._sender.max_payload = settings.max_payload
+            self.sender.max_payload = settings.max_payload
         if settings.stream_window is not None:
-            self._sender.resize(settings.stream_window, self.streams.values())
+            self.sender.resize(settings.stream_window, self.streams.values())
 
     def _take_push(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
         raise wrong("pushes, which only servers may do")
@@ -498,8 +475,7 @@ class Session:
             return
         self._allowance.take(self._now_ms, "pings")
         if not flags & frames.ACK:
-            self._output.append(frames.frame(frames.PING, frames.ACK, 0, payload))
-            self.ping_acks += 1
+            self.ping_acks.append(_PING_ACK_HEAD + payload)
 
     def _take_goaway(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
         """Ignore GOAWAY: the client closes the connection itself after its last stream."""
@@ -513,7 +489,7 @@ class Session:
         if stream_id and stream is None:
             self._check_opened(stream_id)
         else:
-            self._sender.open(stream, increment)
+            self.sender.open(stream, increment)
 
 
 def _late(text: str) -> GrpcError:

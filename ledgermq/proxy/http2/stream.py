@@ -7,12 +7,12 @@ from msgspec import Struct
 from .messages import MessageReader
 
 
-class Stream(Struct, eq=False):
+class Stream(Struct, eq=False, gc=False):
     """State of one stream.
 
     Attributes:
         id: the stream id.
-        headers: the request headers.
+        headers: see `Call`.
         reader: collects the client's messages; None: this is not a gRPC request, or it has
             arrived whole.
         opened_ms: when the stream was opened.
@@ -64,7 +64,7 @@ class Stream(Struct, eq=False):
         since_ms = None if self.is_request_over else self.unfinished_ms
         if since_ms is not None and now_ms - since_ms >= limit_ms:
             return "does not finish a request"
-        pending_bytes = self.pending_bytes
+        pending_bytes = self.pending_bytes if self.pending else 0
         if pending_bytes != self.stuck[0]:
             self.stuck = pending_bytes, now_ms
         is_stuck = pending_bytes > 0 and now_ms - self.stuck[1] >= limit_ms

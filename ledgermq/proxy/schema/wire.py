@@ -1,10 +1,10 @@
-"""Encodes the two most frequent responses by hand; `protobuf` would take three times as long."""
+"""Encodes the most frequent responses by hand; `protobuf` would take three times as long."""
 
 from typing import Final
 
 from ledgermq.compiled import twin_in
 
-from . import pb
+from . import pb, set_ms
 
 _OK: Final = 20000
 _SMALL: Final = [bytes((n,)) for n in range(0x80)]
@@ -41,3 +41,11 @@ def sent(message_id: str, offset: int) -> bytes:
     id_ = message_id.encode()
     entry = b"%b\x12%b%b\x20%b" % (_SENT, _varint(len(id_)), id_, _varint(offset))
     return b"%b\x12%b%b" % (_SENT, _varint(len(entry)), entry)
+
+
+@twin_in("_grpc_responses")
+def delivered_at(ms: int) -> bytes:
+    """Return the `ReceiveMessageResponse` that ends a call, with a time in ms since 1970."""
+    response = pb.ReceiveMessageResponse()
+    set_ms(response.delivery_timestamp, ms)
+    return response.SerializeToString()

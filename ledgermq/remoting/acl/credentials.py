@@ -12,6 +12,7 @@ import msgspec
 
 from ledgermq.base.confidential import Confidential
 from ledgermq.base.errors import CallerError
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.frame import json_frame
 
@@ -52,6 +53,8 @@ class Credentials(Confidential):
 
     def sign_frame(self, data: bytes) -> bytes:
         """Return a frame of `frame.encode` with a signature; its request has header fields."""
+        if usual := sign_usual(self.access_key, self.secret_key, data):
+            return usual
         body_at = _HEAD_AT + int.from_bytes(data[5:_HEAD_AT])
         head, body = data[_HEAD_AT:body_at], data[body_at:]
         fields = decode_head(head).extFields
@@ -59,6 +62,12 @@ class Credentials(Confidential):
         signed = signature(self.secret_key, fields, body).encode()
         names = msgspec.json.encode(self.access_key), signed
         return json_frame(head.replace(_FIELDS, _SIGNED % names, 1), body)
+
+
+@twin_in("_fast_check", encode_json=msgspec.json.encode)
+def sign_usual(access_key: str, secret_key: str, data: bytes) -> bytes | None:  # noqa: ARG001
+    """Return the result of `sign_frame` for a small, plain frame; pure Python returns None."""
+    return None
 
 
 class Head(msgspec.Struct):

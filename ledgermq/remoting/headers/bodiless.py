@@ -28,6 +28,11 @@ def decoder_of(fields: type[H]) -> Callable[[bytes], Bodiless[H]]:
     return msgspec.json.Decoder(Bodiless[fields], strict=False).decode  # type: ignore[valid-type]
 
 
+def has_body(frame: bytes) -> bool:
+    """Whether a frame has more than a JSON header."""
+    return int.from_bytes(frame[:4]) != len(frame) - 4
+
+
 def read_bodiless(
     decode: Callable[[bytes], Bodiless[H]], frame: bytes, flag: int = 0
 ) -> Bodiless[H] | None:

@@ -38,14 +38,14 @@ class Client:
         alone: the number of calls that have got a handler of their own.
     """
 
-    def __init__(self, wire):
-        self.wire, self.alone, self._streams = wire, 0, count(1, 2)
+    def __init__(self, wire, client_id="c1"):
+        self.wire, self.alone, self._streams, self._id = wire, 0, count(1, 2), client_id
         self._encoder = hpack.Encoder()
 
     def start(self, name, requests, signed=None):
         fields = dict(h2.FIELDS) | {
             ":path": PREFIX + name,
-            "x-mq-client-id": "c1",
+            "x-mq-client-id": self._id,
             **(signed or {}),
         }
         streams = [next(self._streams) for _ in requests]
@@ -101,13 +101,14 @@ async def connected(endpoint):
         client.alone += 1
         start(*args)
 
+    memory = endpoint.app._listener._memory
+    free_bytes = memory.free_bytes
     try:
         with patch.object(RunningCalls, "start", counted):
             yield client
     finally:
         await client.wire.close()
-    memory = endpoint.app._listener._memory
-    await until(lambda: not memory.used_bytes and not batched_sends._waiting)
+    await until(lambda: memory.free_bytes == free_bytes and not batched_sends._waiting)
 
 
 async def test_sends_and_acks(tmp_path):
@@ -127,7 +128,7 @@ async def test_sends_and_acks(tmp_path):
         leader = await endpoint.group.leader()
         with patch.object(leader.requests.acks, "add", wraps=leader.requests.acks.add) as add:
             acks = await client.ack(received[2:]) + await client.ack(received[:2])
-        assert [call.args[1].code for call in add.mock_calls] == [RequestCode.BATCH_ACK_MESSAGE]
+        assert [call.args[1].code for call in add.mock_calls] == [RequestCode.BATCH_ACK_MESSAGE] * 2
         entries = [entry_of(m) | {"status": {"code": OK}} for m in received[2:] + received[:2]]
         assert acks == [pb.AckMessageResponse(status={"code": OK}, entries=[e]) for e in entries]
         assert not leader.requests.popped.invisible()
@@ -144,6 +145,34 @@ async def test_sends_and_acks(tmp_path):
         again = await endpoint.receive("T", auto_renew=True)
         again[1].system_properties.receipt_handle = "forged"
         assert codes(await client.ack(again[:3])) == [OK, 40013, OK]
+
+
+async def test_sends_with_message_groups_stay_in_order(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("F", "FIFO", queues=2)
+        await endpoint.create("T")
+        sent = [message("F", b"%d" % n, message_group="g", message_type=2) for n in range(4)]
+        await client.send(sent[:1])
+        other = message("T", message_group="g", message_type=2)
+        responses = await client.send([*sent[1:], other, message("T")])
+        assert codes(responses) == [OK, OK, OK, 40014, OK]
+        assert [r.entries[0].offset for r in responses[:3]] == [1, 2, 3]
+
+
+async def test_the_acks_of_several_clients_are_one_request(tmp_path):
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as first:
+        await endpoint.create("T")
+        await endpoint.ask("SendMessage", messages=numbered(2))
+        second = Client(await h2.Wire.dial(endpoint.app.port), "c2")
+        received = await endpoint.receive("T", auto_renew=True)
+        await endpoint.ask("SendMessage", messages=numbered(3))
+        others = await endpoint.receive("T", auto_renew=True, headers={"x-mq-client-id": "c2"})
+        requests = (await endpoint.group.leader()).requests
+        with patch.object(requests.acks, "add", wraps=requests.acks.add) as add:
+            acks = await asyncio.gather(first.ack(received), second.ack(others))
+        await second.wire.close()
+        assert [codes(some) for some in acks] == [[OK] * 2, [OK] * 3]
+        assert (add.call_count, first.alone, requests.popped.invisible()) == (1, 0, [])
 
 
 async def test_the_acks_of_a_refused_batch_are_repeated_alone(tmp_path):
@@ -173,6 +202,8 @@ async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
             responses = await client.send([message("T"), message("Bills")], shop)
             assert codes(responses) == [OK, 40300]
             assert responses[1].status.message == "shop has no permission for topic Bills"
+            keyed = [message("Bills", message_group="g", message_type=2)]
+            assert codes(await client.send(keyed, shop)) == [40300]
             # One write, in which only the signature changes.
             streams = [
                 *client.start("SendMessage", sends(numbered(1)), shop),

@@ -1,5 +1,7 @@
 """The twins of mqproxy agree with its handlers, on valid and on damaged input."""
 
+from contextlib import suppress
+from itertools import count
 from unittest.mock import patch
 
 import hpack
@@ -10,16 +12,19 @@ from msgspec.structs import astuple
 
 from ledgermq.proxy import messages, popped, requests
 from ledgermq.proxy.config import ProxyConfig
-from ledgermq.proxy.http2 import header_decoder, whole_calls
+from ledgermq.proxy.http2 import header_decoder, sender, session, whole_calls
 from ledgermq.proxy.http2.frames import Fault
+from ledgermq.proxy.http2.header_table import HeaderTable
 from ledgermq.proxy.schema import pb, wire
-from ledgermq.remoting.command import RemotingCommand
+from ledgermq.remoting import frame
+from ledgermq.remoting.acl import credentials
+from ledgermq.remoting.command import RemotingCommand, request
 from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.message import encode_record
 from tests.support.fuzz import scaled
 from tests.unit.proxy.http2 import client as h2
 
-from .test_twins import I32, I64, same
+from .test_twins import I32, I64, pair_of, same
 
 pytestmark = pytest.mark.compiled
 
@@ -133,6 +138,37 @@ def test_acks(acks):
 def test_responses(message_id, handle, offset):
     same(wire.sent, message_id, offset)
     same(wire.acknowledged, message_id, handle)
+    same(wire.delivered_at, offset >> 16)
+
+
+def check_signed(keys, data):
+    """Return whether the twin signs a frame; if so, the Python code must make the same request."""
+    usual = credentials.sign_usual(keys.access_key, keys.secret_key, data)
+    if usual is not None:
+        with patch.object(credentials, "sign_usual", lambda *_: None):
+            expected = keys.sign_frame(data)
+        assert usual[:4] == (len(usual) - 4).to_bytes(4)
+        assert usual[4:] == expected[4:]
+    return usual is not None
+
+
+@scaled(300)
+@given(
+    TEXT,
+    st.dictionaries(mostly(TEXT, st.just("Signature")), TEXT, min_size=1, max_size=20),
+    st.binary(max_size=200),
+    DAMAGE,
+)
+def test_signatures(name, fields, body, changes):
+    keys = credentials.Credentials("shop" + name.encode().hex()[:40], "secret-" + name)
+    data = frame.encode(request(310, fields, body))
+    check_signed(keys, data)
+    check_signed(keys, data[:8] + damaged(data[8:], changes))
+
+
+def test_a_send_of_mqproxy_is_signed_by_the_twin():
+    data = frame.encode(request(310, {"b": "主题", "i": "TAGS\1a\2"}, b"body"))
+    assert check_signed(credentials.Credentials("shop", "secret-1"), data)
 
 
 NAMES = "__SHARDINGKEY", "__BORNHOST", "TRACE_CONTEXT", "TAGS", "KEYS"
@@ -215,12 +251,23 @@ FIELDS = st.lists(
 )
 
 
+def fields_in(table):
+    fields = []
+    with suppress(IndexError):
+        fields += map(table.get, count(1))
+    return fields
+
+
+def pure_table():
+    return patch.object(header_decoder, "HeaderTable", pair_of(HeaderTable).pure)
+
+
 def decoded(decoder, block):
     try:
         fields = decoder.decode(block)
     except Fault as e:
         fields = type(e), str(e)
-    return fields, decoder._table, decoder._table_bytes
+    return fields, fields_in(decoder.table)
 
 
 @scaled(300)
@@ -229,22 +276,24 @@ def decoded(decoder, block):
     st.lists(st.tuples(FIELDS, st.booleans(), mostly(st.just([]), DAMAGE)), max_size=8),
 )
 def test_header_blocks(table_bytes, blocks):
-    encoder, twin, pure = hpack.Encoder(), *(header_decoder.HeaderDecoder() for _ in range(2))
+    encoder, twin = hpack.Encoder(), header_decoder.HeaderDecoder()
+    with pure_table():
+        pure = header_decoder.HeaderDecoder()
     encoder.header_table_size = table_bytes
     for fields, is_coded, changes in [([], False, []), *blocks]:
         block = damaged(encoder.encode(fields * 2, huffman=is_coded), changes)
-        with patch.object(header_decoder, "decode_usual", lambda *_: None):
-            expected = decoded(pure, block)
-        assert decoded(twin, block) == expected
+        assert decoded(twin, block) == decoded(pure, block)
 
 
 def test_the_blocks_of_many_calls_are_usual_while_the_table_evicts():
-    encoder, table, free_bytes = hpack.Encoder(), header_decoder._STATIC.copy(), 4096
-    for n in range(200):
-        fields = [(":method", "POST"), ("te", "trailers"), ("x-mq-request-id", f"{n:036}")]
-        found, free_bytes = header_decoder.decode_usual(encoder.encode(fields), table, free_bytes)
-        assert found == fields
-    assert len(table) < 130
+    encoder, table = hpack.Encoder(), HeaderTable()
+    for n in range(400):
+        fields = [(":method", "POST"), ("te", "trailers"), ("x-mq-request-id", f"{n:0{n % 99}}")]
+        assert table.decode_usual(encoder.encode(fields)) == fields
+        known = [
+            (name.decode(), value.decode()) for name, value in encoder.header_table.dynamic_entries
+        ]
+        assert fields_in(table)[61:] == known
 
 
 TIMEOUTS = (
@@ -290,70 +339,66 @@ def served(data):
     """Return all that a session and its calls know after these bytes."""
     peer = h2.Peer(streams=4, message_bytes=60, header_fields=len(START) + 1)
     peer.say(data)
-    varying = {"x-mq-request-id": "", "grpc-timeout": ""}
-    calls = {n: (stream.headers | varying, stream.deadline_ms) for n, stream in peer.calls.items()}
-    decoder = peer.session._decoder
-    return peer.came, peer.faults, peer.events, calls, decoder._table, decoder._table_bytes
+    calls = {n: (stream.headers, stream.deadline_ms) for n, stream in peer.calls.items()}
+    return peer.came, peer.faults, peer.events, calls, fields_in(peer.session._decoder.table)
 
 
 @scaled(600)
 @given(CALLS, st.just([]) | DAMAGE)
 def test_whole_calls(calls, changes):
     data = damaged(b"".join(frames_of(calls)), changes)
-    with patch.object(whole_calls, "read_calls", lambda *_: None):
+    with patch.object(session, "read_calls", lambda *_: None), pure_table():
         expected = served(data)
     assert served(data) == expected
 
 
 def whole(data):
-    new = whole_calls.NewStreams(h2.Limits(), last_id=0, count=9, now_ms=1, send_window=99)
-    return header_decoder.HeaderDecoder().read_calls(data, 0, new)
+    new = whole_calls.NewStreams(h2.Limits(), last_id=0, now_ms=1, send_window=99)
+    return whole_calls.read_calls(data, 0, HeaderTable(), new, {})
 
 
-def call_with(*, request="r", client="c", timeout="2999999u"):
-    ids = [("x-mq-request-id", request), ("x-mq-client-id", client)]
+def call_with(*, call="r", client="c", timeout="2999999u"):
+    ids = [("x-mq-request-id", call), ("x-mq-client-id", client)]
     return START, ids, [("grpc-timeout", timeout)], 2, True, b"x"
 
 
 def test_a_call_of_an_official_client_is_whole_and_no_part_of_it_is():
     data = b"".join(frames_of([call_with()]))
     assert not any(whole(data[:size]) for size in range(len(data)))
-    (stream,) = whole(data).streams.values()
+    (stream,) = whole(data).streams
     assert (stream.id, stream.deadline_ms, stream.request) == (3, 3000, b"x")
     assert whole(data).end == len(data)
 
 
 @pytest.mark.parametrize(
     ("second", "count"),
-    [({"request": "s", "timeout": "3S"}, 2), ({"client": "d"}, 1), ({"timeout": "2900m"}, 1)],
+    [({"call": "s", "timeout": "3S"}, 2), ({"client": "d"}, 1), ({"timeout": "2900m"}, 1)],
 )
 def test_calls_are_read_together_only_if_their_headers_are_alike(second, count):
     data = b"".join(frames_of([call_with(), call_with(**second)]))
     assert len(whole(data).streams) == count
 
 
+SIZE = st.sampled_from([0, 9, 90, 16_379, 20_000, 50_000])
+RESPONSE = SIZE.map(bytes) | st.lists(SIZE.map(bytes), max_size=3)
+
+
 @scaled(200)
 @given(
-    st.lists(
-        st.tuples(st.sampled_from([0, 9, 90, 20_000, 50_000]), st.booleans()),
-        min_size=1,
-        max_size=6,
-    ),
+    st.lists(st.tuples(RESPONSE, st.booleans()), min_size=1, max_size=6),
     st.sampled_from(
         [b"", h2.settings(window=50), h2.settings(table=0), h2.settings(payload=70_000)]
     ),
 )
 def test_responses_of_a_batch(calls, settings):
-    def output(finish):
+    def output():
         peer = h2.Peer(hello=h2.HELLO + settings)
         (opened,) = peer.session.receive(b"".join(frames_of([call_with()] * len(calls))), 0)
         streams = opened.streams
         peer.say(*(h2.reset(s.id) for s, (_, resets) in zip(streams, calls, strict=True) if resets))
-        finish(peer.session, streams, [bytes(size) for size, _ in calls])
-        return peer.session.take_output(), list(peer.session.streams), peer.session._sender._window
+        peer.session.finish(streams, [response for response, _ in calls])
+        return peer.session.take_output(), list(peer.session.streams), peer.session.sender._window
 
-    def one_by_one(session, streams, responses):
-        for stream, response in zip(streams, responses, strict=True):
-            session.finish(stream, [response])
-
-    assert output(h2.Session.finish_all) == output(one_by_one)
+    with patch.object(sender, "frame_responses", pair_of(whole_calls.frame_responses).pure):
+        expected = output()
+    assert output() == expected

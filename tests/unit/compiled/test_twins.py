@@ -83,8 +83,8 @@ def test_every_twin_is_built() -> None:
         "start_leading", "unpack_units", "encode_found", "read_batch", "select_units",
         "split_records",
         "decode_properties", "join_properties", "unpack_messages",
-        "_decode_v4", "decode_usual", "read_calls", "frame_responses", "read_usual_send",
-        "read_usual_acks", "encode_usual", "sent", "acknowledged",
+        "_decode_v4", "HeaderTable", "read_calls", "frame_responses", "read_usual_send",
+        "read_usual_acks", "encode_usual", "sent", "acknowledged", "delivered_at", "sign_usual",
     }  # fmt: skip
 
 

@@ -254,7 +254,7 @@ async def test_requests_of_running_calls_share_the_memory_of_the_server(
     wires[3].say(to("Echo", 5, bytes(15_000)))
     assert (await wires[3].answer(5))[1] == "0"
     await wires[2].close()
-    await until(lambda: server._memory.used_bytes == 0)
+    await until(lambda: server._memory.free_bytes == server_module._MEMORY_BYTES)
 
 
 async def test_a_stream_holds_only_the_messages_that_are_not_processed(serve, dial, monkeypatch):
@@ -267,7 +267,7 @@ async def test_a_stream_holds_only_the_messages_that_are_not_processed(serve, di
         await wire.hear("DATA 1")
     assert await wire.call(3) == ([b"hello"], "0", "")
     await wire.close()
-    await until(lambda: server._memory.used_bytes == 0)
+    await until(lambda: server._memory.free_bytes == server_module._MEMORY_BYTES)
 
 
 async def test_a_taken_port_is_an_error_that_names_it(serve, service):
@@ -282,9 +282,9 @@ async def test_the_acknowledgement_of_a_ping_waits_briefly_for_a_response(serve,
     await wire.call()
     wire.say(frame(PING, 0, 0, bytes(8)))
     assert await wire.hear("PING") == ["PING ACK"]
-    monkeypatch.setattr("ledgermq.proxy.http2.protocol._PING_ACK_S", 1e9)
+    monkeypatch.setattr("ledgermq.proxy.http2.writes._PING_ACK_S", 1e9)
     wire.say(frame(PING, 0, 0, bytes(8)))
     (connection,) = server.connections
     await until(lambda: connection._will_ack)
     wire.say(to("Echo", 3))
-    assert (await wire.hear("HEADERS 3 END"))[0] == "PING ACK"
+    assert (await wire.hear("PING"))[-2:] == ["HEADERS 3 END", "PING ACK"]

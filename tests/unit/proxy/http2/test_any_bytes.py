@@ -94,7 +94,11 @@ def test_calls_are_answered_in_any_chunking(made, data):
     session = peer.session
     assert not peer.faults
     assert not session.streams
-    assert (session.held_bytes, session.missing_bytes, session.unsent_bytes) == (0, 0, 0)
+    assert (
+        session.receiver.held_bytes,
+        session.receiver.missing_bytes,
+        session.sender.pending_bytes,
+    ) == (0, 0, 0)
 
 
 @fuzzing(200)
@@ -103,9 +107,9 @@ def test_changed_bytes_leave_the_counts_of_a_connection_right(sent):
     peer = Peer(hello=b"")
     peer.say(*sent)
     session, streams = peer.session, peer.session.streams.values()
-    assert session.held_bytes == sum(s.held_bytes for s in streams)
-    assert session.missing_bytes == sum(s.missing_bytes for s in streams)
-    assert session.unsent_bytes == sum(s.pending_bytes for s in streams)
+    assert session.receiver.held_bytes == sum(s.held_bytes for s in streams)
+    assert session.receiver.missing_bytes == sum(s.missing_bytes for s in streams)
+    assert session.sender.pending_bytes == sum(s.pending_bytes for s in streams)
     assert session.is_over or peer.wait(10_000_000)
     if not session.is_over:
         assert not session.streams

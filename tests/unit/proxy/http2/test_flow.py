@@ -32,10 +32,10 @@ def test_an_answer_waits_for_the_windows_of_stream_and_connection():
     assert peer.say(window(0, 100)) == []
     assert peer.say(window(1, 1)) == ["DATA 1 1"]
     assert peer.say(settings(window=6)) == ["SETTINGS ACK", "DATA 1 2"]
-    assert peer.session.unsent_bytes == 3
+    assert peer.session.sender.pending_bytes == 3
     assert peer.say(window(1, 3)) == ["DATA 1 3", "HEADERS 1 END"]
     assert peer.events == ["Drained 1"]
-    assert peer.session.unsent_bytes == 0
+    assert peer.session.sender.pending_bytes == 0
     assert not peer.session.streams
 
 
@@ -65,16 +65,16 @@ def test_a_long_message_is_sent_once_there_is_memory():
     assert peer.say(first) == []
     assert peer.events == ["MemoryNeeded 1"]
     session = peer.session
-    assert (session.held_bytes, session.needs_memory) == (16 * KB - 5, True)
+    assert (session.receiver.held_bytes, session.receiver.waiting) == (16 * KB - 5, 1)
     session.grant(peer.calls[1])
     rest = 200 * KB + 5 - WINDOW
     assert peer.read() == [f"WINDOW_UPDATE 1 {rest}"]
-    assert (session.held_bytes, session.missing_bytes) == (200 * KB, 184 * KB + 5)
-    assert not session.needs_memory
+    assert (session.receiver.held_bytes, session.receiver.missing_bytes) == (200 * KB, 184 * KB + 5)
+    assert not session.receiver.waiting
     peer.say(settings(window=1 << 20), window(0, 1 << 20), *others)
     assert peer.events == ["MemoryNeeded 1"]
     assert not session.streams
-    assert (session.held_bytes, session.missing_bytes) == (0, 0)
+    assert (session.receiver.held_bytes, session.receiver.missing_bytes) == (0, 0)
 
 
 def test_a_stream_is_limited_until_its_messages_are_taken():

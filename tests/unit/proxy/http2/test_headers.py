@@ -107,8 +107,9 @@ def test_size_of_headers_is_limited(sent, answer):
 
 def test_headers_of_one_name_are_joined():
     peer = Peer()
-    peer.say(request(1, b"", ("a", "1"), ("b", "2"), ("a", "3")))
-    assert peer.calls[1].headers["a"] == "1,3"
+    peer.say(request(1, b"", ("authorization", "1"), ("b", "2"), ("authorization", "3")))
+    assert peer.calls[1].headers["authorization"] == "1,3"
+    assert "b" not in peer.calls[1].headers
 
 
 @pytest.mark.parametrize(
