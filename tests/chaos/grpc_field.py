@@ -14,7 +14,7 @@ from toxiproxy.proxy import Proxy
 
 from ledgermq.local.chaos.toxiproxy import ToxiproxyServer, poisoned
 from tests.support.certificates import Authority
-from tests.support.cluster import CLUSTER_NAME, HOST, Cluster, Node
+from tests.support.cluster import CLUSTER_NAME, HOST, Cluster, Node, PythonLauncher
 from tests.support.ports import reserve_port
 from tests.support.users import USER_KEYS
 
@@ -61,6 +61,7 @@ class GrpcField:
         links: ToxiproxyServer,
         name_servers: str,
         broker_links: Sequence[Proxy],
+        launcher: PythonLauncher | None = None,
     ) -> None:
         self.folder, self.setup = folder, setup
         self.name_servers, self.broker_links = name_servers, broker_links
@@ -68,14 +69,14 @@ class GrpcField:
         self.endpoint = f"{HOST}:{reserve_port()}"
         self.authority = Authority(folder)
         self._links = links
-        self._cluster = Cluster(folder, brokers=0, name_servers=0)
+        self._cluster = Cluster(folder, brokers=0, name_servers=0, launcher=launcher)
 
     def __enter__(self) -> Self:
         keys = self.authority.keys("enforcing", "proxy") if self.setup.has_tls else {}
         keys |= _KEYS | {"namesrvAddr": self.name_servers} | dict(self.setup.keys)
         keys |= _USER_KEYS if self.setup.has_users else {}
         self.serving, _ = (self._cluster.add_proxy(f"proxy{n}", **keys) for n in range(2))
-        self.client_link = self._links.proxy("grpc", self.endpoint, self.serving.address)
+        self.client_link = self._links.proxy(self.folder.name, self.endpoint, self.serving.address)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -85,7 +86,7 @@ class GrpcField:
         """Lead the clients to the other proxy, which ends their connections; return the first."""
         first = self.serving
         self.serving = next(proxy for proxy in self._cluster.proxies if proxy is not first)
-        APIConsumer.post("/proxies/grpc", json={"upstream": self.serving.address})
+        APIConsumer.post(f"/proxies/{self.folder.name}", json={"upstream": self.serving.address})
         return first
 
     # --- faults: each lasts while its block runs ------------------------------------------------

@@ -54,6 +54,7 @@ class GrpcLoad:
     Attributes:
         kind: of the next messages; "fifo" ones have keys, "normal" ones none.
         key_count: the number of messages in a batch; each has another key.
+        numbers: those of the next messages.
     """
 
     client: Session
@@ -63,7 +64,7 @@ class GrpcLoad:
         self.kind, self.key_count = "fifo", 6
         self._batches_left = 0
         history.hidden_ns, history.ordered = HIDDEN_S * 10**9, {"fifo"}
-        self._numbers = count()
+        self.numbers = count()
         # The messages of the running `send` step.
         self._batch: list[Keyed] = []
         self._lock = threading.Lock()
@@ -121,7 +122,7 @@ class GrpcLoad:
                     continue
                 self._batches_left -= 1
                 keys = [f"key{n}" if self.kind == "fifo" else "" for n in range(self.key_count)]
-                self._batch = [Keyed(key, next(self._numbers)) for key in keys]
+                self._batch = [Keyed(key, next(self.numbers)) for key in keys]
             bodies = " ".join(f"{key}_{number}" for key, number in self._batch)
             options = f"kind={self.kind},groups={self.key_count},pause=0.1,bodies={bodies}"
             self.client.begin(f"send,as=send,topic={TOPIC},{options}")

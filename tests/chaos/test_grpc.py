@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from ledgermq import sync
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
@@ -18,9 +19,10 @@ from tests.interop.conftest import unavailable
 from tests.interop.jvm import JavaMissingError
 from tests.interop.old_clients import ClientMissingError
 from tests.support import go, wait_until
-from tests.support.cluster import Node
+from tests.support.cluster import Node, PythonLauncher
 from tests.support.releases import RELEASE_0_3_0, ReleaseLauncher, ReleaseMissingError
 from tests.support.requests import pull_request
+from tests.support.steady_load import consuming, sending
 from tests.support.users import ROOT
 
 from .combined.site import Site
@@ -268,9 +270,13 @@ def downgrade(site: Site, node: Node) -> None:
     group.launcher = launcher
 
 
+# A leader of 0.3.0 counts the end of a lease as a failure.
+GROUPS_WITH_RETRIES = [line.removesuffix(" -r 0") for line in CREATE_GROUPS]
+
+
 def with_old_member(site: Site) -> tuple[GrpcLoad, Node, Node]:
-    """Return a load, the leader, and a member of 0.3.0, which counts the end of a lease."""
-    load = set_up(site, 3, lines=[line.removesuffix(" -r 0") for line in CREATE_GROUPS])
+    """Return a load, the leader, and a member of 0.3.0."""
+    load = set_up(site, 3, lines=GROUPS_WITH_RETRIES)
     new = site.leader("G0")
     old = next(node for node in site.groups["G0"].nodes if node is not new)
     downgrade(site, old)
@@ -310,3 +316,39 @@ def test_old_and_new_leaders_alternate_under_load(site: Site) -> None:
                 hand_over(site, new)
         load.wait_for_sends()
         load.check()
+
+
+@pytest.mark.timeout(400)
+def test_a_group_of_0_3_0_upgrades_behind_old_and_new_proxies(site: Site) -> None:
+    """The clients of both proxies share the consumer groups, and send in turn."""
+    site.launcher = ReleaseLauncher(RELEASE_0_3_0)
+    new = set_up(site, 3, lines=[*GROUPS_WITH_RETRIES, f"updateTopic {AT} -t Orders"])
+    old = site.add_client("old", Setup(), new.history, site.launcher)
+    old.numbers = new.numbers
+    old.consume()
+    new.start()
+    new.pause()
+    group, names = site.groups["G0"], site.servers.name_server
+    group.launcher = PythonLauncher()
+    keys = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+    acknowledged: list[bytes] = []
+    popped: set[bytes] = set()
+    with (
+        sync.Producer("shop", names, **keys) as producer,
+        sync.SimpleConsumer("mail", "Orders", names, start="earliest", **keys) as mail,
+        consuming(mail, popped),
+    ):
+        with sending(producer, acknowledged):
+            for node, sender in zip(group.nodes, (old, new, old), strict=True):
+                sender.resume()
+                with sender.outage(HIDDEN_S):
+                    group.terminate(node)
+                    asyncio.run(site.start("G0"))
+                    if site.leader("G0") is not node:
+                        hand_over(site, node)
+                sender.wait_for_sends()
+                sender.pause()
+                sender.check()
+        wait_until(lambda: popped >= set(acknowledged), 60, "the messages of classic clients")
+    for load in (old, new):
+        assert any(event["event"] == "handled" for event in load.client.report.events)

@@ -2,17 +2,14 @@
 
 import json
 import subprocess
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from threading import Event
 
 import pytest
 
 from ledgermq import sync
-from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.archive import format as fmt
 from ledgermq.broker.archive.names import Kind, parse_name
 from ledgermq.broker.archive.pieces import join_piece
@@ -28,6 +25,7 @@ from tests.support.brokers import GROUP
 from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.releases import RELEASES, ReleaseLauncher, ReleaseMissingError
 from tests.support.requests import group_request, topic_request
+from tests.support.steady_load import consuming, sending
 from tests.support.users import SHOP, create_user
 
 pytestmark = pytest.mark.interop
@@ -85,48 +83,6 @@ def test_features_wait_for_the_last_node(tmp_path: Path, launcher: ReleaseLaunch
                     wait_until(partial(check, asked, title), 30, f"{title} at {asked.name}")
             assert all(n.alive for n in cluster.nodes)
         assert producer.send("Orders", "after").queue_offset == len(cluster.nodes)
-
-
-@contextmanager
-def repeating(step: Callable[[], None]) -> Iterator[None]:
-    """Repeat a step in a thread while the block runs; raise its error afterwards."""
-    stop = Event()
-
-    def repeat() -> None:
-        while not stop.wait(0.002):
-            step()
-
-    with ThreadPoolExecutor(1) as threads:
-        thread = threads.submit(repeat)
-        try:
-            yield
-        finally:
-            stop.set()
-        thread.result()
-
-
-def sending(producer: sync.Producer, acknowledged: list[bytes]) -> AbstractContextManager[None]:
-    """Send to Orders while the block runs; no send may fail."""
-
-    def send() -> None:
-        body = b"%08d" % len(acknowledged) * 128
-        producer.send("Orders", body)
-        acknowledged.append(body)
-
-    return repeating(send)
-
-
-def consuming(consumer: sync.SimpleConsumer, received: set[bytes]) -> AbstractContextManager[None]:
-    """Pop and acknowledge messages while the block runs."""
-
-    def pop() -> None:
-        # The failover may lose a response; those messages come again.
-        with suppress(LedgerMQError):
-            if messages := consumer.receive(timeout=0.5, invisible=5):
-                received.update(message.body for message in messages)
-                consumer.ack(*messages)
-
-    return repeating(pop)
 
 
 @pytest.mark.parametrize("launcher", RELEASES[RELEASES.index(WITHOUT_FEATURES) :], indirect=True)

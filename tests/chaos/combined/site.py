@@ -19,7 +19,7 @@ from tests.chaos.grpc_load import CREATE_TOPIC, CREATE_USER, GrpcLoad
 from tests.chaos.history import KeyedHistory
 from tests.chaos.shop import toxiproxy
 from tests.support.cluster import ROOT as CHECKOUT
-from tests.support.cluster import Cluster, Node, ask
+from tests.support.cluster import Cluster, Node, PythonLauncher, ask
 from tests.support.users import ROOT, USER_KEYS
 
 # Nothing in a correct run takes half as long, even on a busy machine.
@@ -54,12 +54,14 @@ class Site:
 
     Attributes:
         groups: the broker groups that are not retired, by name.
+        launcher: starts the nodes of new groups; None: from today's sources.
     """
 
     def __init__(self, folder: Path, *, has_links: bool = False) -> None:
         self.folder = folder
         self.servers = Cluster(folder / "names", brokers=0, name_servers=2)
         self.groups: dict[str, Cluster] = {}
+        self.launcher: PythonLauncher | None = None
         self._added = 0
         (folder / "archive").mkdir()
         self._stack = ExitStack()
@@ -76,14 +78,18 @@ class Site:
 
     async def add_grpc(self, setup: Setup) -> GrpcLoad:
         """Create the user and the topic of gRPC clients, and start the proxies and the client."""
-        assert self._links
         for line in (*CREATE_USER, CREATE_TOPIC):
             await self.mqadmin(line)
-        names = self.servers.name_server
-        field = GrpcField(self.folder / "grpc", setup, self._links, names, self._broker_links)
-        await asyncio.to_thread(self._stack.enter_context, field)
-        load = GrpcLoad(field, KeyedHistory())
-        return await asyncio.to_thread(self._stack.enter_context, load)
+        return await asyncio.to_thread(self.add_client, "grpc", setup, KeyedHistory())
+
+    def add_client(
+        self, name: str, setup: Setup, history: KeyedHistory, launcher: PythonLauncher | None = None
+    ) -> GrpcLoad:
+        """Start a gRPC client, and proxies of its own with `launcher`."""
+        assert self._links
+        folder, names = self.folder / name, self.servers.name_server
+        field = GrpcField(folder, setup, self._links, names, self._broker_links, launcher)
+        return self._stack.enter_context(GrpcLoad(self._stack.enter_context(field), history))
 
     def link(self, node: Node) -> None:
         """Give a new node its link, if the site has links."""
@@ -108,7 +114,11 @@ class Site:
             **(keys or {}),
         }
         self.groups[name] = Cluster(
-            self.folder / name, brokers=nodes, name_servers=0, extra_conf=conf
+            self.folder / name,
+            brokers=nodes,
+            name_servers=0,
+            extra_conf=conf,
+            launcher=self.launcher,
         )
         for node in self.groups[name].nodes:
             self.link(node)
