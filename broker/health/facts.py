@@ -147,11 +147,13 @@ class Obstacle(NamedTuple):
         denial: the setting that forbids reading it.
         cut: the sentence about the cut at which the group waits.
         lock: the client that has locked it.
+        full_disk: the use of the disk, if the broker rejects messages because of it.
     """
 
     denial: str = ""
     cut: str = ""
     lock: str = ""
+    full_disk: str = ""
 
 
 class GroupFacts(NamedTuple):

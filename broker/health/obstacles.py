@@ -1,4 +1,4 @@
-"""Finds the settings, locks, cuts and retention times that work against a consumer group."""
+"""Finds the settings, locks, cuts, full disks and retention times that hinder a consumer group."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -8,7 +8,7 @@ from ledgermq.base import budget
 from ledgermq.base.errors import LedgerMQError
 from ledgermq.broker.config.fields import BrokerConfig
 from ledgermq.broker.layout.service import Layouts
-from ledgermq.broker.state.metadata import Metadata
+from ledgermq.broker.log.engine import Engine
 from ledgermq.broker.state.order_locks import OrderLocks
 from ledgermq.remoting.acl.access import Access
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR
@@ -26,13 +26,14 @@ class Obstacles:
     def __init__(
         self,
         config: BrokerConfig,
-        metadata: Metadata,
+        engine: Engine,
         access: Access,
         locks: OrderLocks,
         layouts: Layouts,
     ) -> None:
         self._config = config
-        self._metadata = metadata
+        self._metadata = engine.metadata
+        self._gauge = engine.gauge
         self._locks = locks
         self._layouts = layouts
         self._guard = access.guard
@@ -50,6 +51,7 @@ class Obstacles:
     async def of(self, group: str, queues: Iterable[QueueFacts]) -> dict[tuple[str, int], Obstacle]:
         """Return the obstacles of stalled queues, by their places."""
         found, cuts = {}, {}
+        disk = f"{self._gauge.used_ratio:.0%} of the disk is used" if self._gauge.is_full else ""
         for queue in queues:
             await budget.pause()
             topic, queue_id = queue.place
@@ -60,7 +62,7 @@ class Obstacles:
             key = MessageQueue(broker_name=self._config.broker_name, topic=topic, queue_id=queue_id)
             cut = cuts[topic] if is_at_cut else ""
             found[queue.place] = Obstacle(
-                self._denial(group, topic), cut, self._locks.holder(group, key)
+                self._denial(group, topic), cut, self._locks.holder(group, key), disk
             )
         return found
 

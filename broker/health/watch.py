@@ -190,11 +190,12 @@ class ConsumerWatch(LeaderTask, BrokerService):
             track = Track(restarts=last.restarts, outcomes=last.outcomes) if last else Track()
         before = track.queues if track is last else None
         lag, queues = await self._queues.survey(group, readings, before, track.outcomes, now)
-        track.measured(queues, max_wait_ms(settings), now)
-        progress = await self._progress(group, track, ids, lag, max_wait_ms(settings), now)
-        is_muted = settings.attributes.get(MUTED) == "true"
+        limit_ms, is_muted = max_wait_ms(settings), settings.attributes.get(MUTED) == "true"
+        track.measured(queues, limit_ms, now)
+        progress = await self._progress(group, track, ids, lag, limit_ms, now)
         report = await self._report(group, track, progress, is_muted=is_muted)
         report.topics = [t for t in self.backlogs.subscribed(group) if not topics.is_retry(t)]
+        report.absent_topics = [t for t in report.topics if t not in self._engine.metadata.topics]
         tracks[group], track.report = track, report
         known = self._clients.consumer_group(group)
         is_shared = known is not None and len(known.members) > 1

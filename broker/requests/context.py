@@ -110,7 +110,7 @@ class RequestContext(BrokerService):
         self.acks = AckBatcher(delivery.popped, engine.node.pending.flush_soon)
         self.locks = OrderLocks()
         self.layouts = Layouts(engine.node, config, clients, self.locks, other_groups)
-        obstacles = Obstacles(config, engine.metadata, access, self.locks, self.layouts)
+        obstacles = Obstacles(config, engine, access, self.locks, self.layouts)
         self.backlogs = Backlogs(engine.node, engine.reader, clients, delivery.popped)
         queues = Queues(engine, clients, self.backlogs, self.waiting_pops.count)
         self.consumer_watch = ConsumerWatch(

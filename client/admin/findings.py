@@ -20,6 +20,12 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Correct the keys, the rule or the setting that the evidence names: mqadmin help updateAcl,"
         " updateSubGroup or updateTopicPerm",
     ),
+    Kind.FULL_DISK: (
+        "does not advance in {topic}, and the broker's disk is full",
+        "The broker stores no retries, and without any room no acks or offsets. So it is not known"
+        " whether the consumers work",
+        "Remove other files from the disk, or enlarge it",
+    ),
     Kind.DIFFERENT_SUBSCRIPTIONS: (
         "subscribe differently",
         "All members share the queues, so each loses the messages that another one gets",
@@ -193,7 +199,9 @@ class GroupHealth:
     Attributes:
         state: "keeping_up", "catching_up", "falling_behind", "failing", "stuck", "without_members"
             or "muted". It is "unknown" for a broadcasting group, at Java brokers and those of
-            0.2.0, and for a group with a backlog during the first seconds of a new leader.
+            0.2.0, and for a group with a backlog during the first seconds of a new leader. A group
+            without findings is also "unknown" while a broker group has no leader, or no leader has
+            one of its topics.
         members: the number of connected consumers.
         topics: those that they subscribe, without retry topics.
         lag: the number of unfinished messages.

@@ -65,7 +65,20 @@ async def leader_reports(
     for response in filter(None, responses):
         for name, report in response.groups.items():
             parts[name].append(report)
-    return {name: combined(of_group) for name, of_group in parts.items()}, all(responses)
+    reports = {name: combined(of_group) for name, of_group in parts.items()}
+    is_complete = all(responses)
+    if is_complete and group != EVERY_GROUP:
+        reports.setdefault(group, GroupReport(state=State.WITHOUT_MEMBERS))
+    brokers = (await session.cluster_info()).broker_addr_table.values()
+    lacks_leader = not all(broker.leader for broker in brokers)
+    return {n: _as_far_as_known(r, lacks_leader) for n, r in reports.items()}, is_complete
+
+
+def _as_far_as_known(report: GroupReport, lacks_leader: bool) -> GroupReport:
+    """Return a harmless report as unknown if the group may have queues that no leader has seen."""
+    is_harmless = report.state in (State.KEEPING_UP, State.WITHOUT_MEMBERS) and not report.causes
+    is_partial = lacks_leader or report.absent_topics
+    return replace(report, state=State.UNKNOWN) if is_harmless and is_partial else report
 
 
 def combined(parts: Sequence[GroupReport]) -> GroupReport:
@@ -81,6 +94,7 @@ def combined(parts: Sequence[GroupReport]) -> GroupReport:
         state=state,
         members=max(part.members for part in parts),
         topics=sorted(topics),
+        absent_topics=sorted(topics.intersection(*(part.absent_topics for part in parts))),
         lag=sum(part.lag for part in parts),
         lag_ms=max(part.lag_ms for part in parts),
         left_ms=max(part.left_ms for part in parts) if state == State.CATCHING_UP else 0,
@@ -110,8 +124,6 @@ async def _with_details(session: Session, group: str) -> dict[str, GroupHealth]:
         missing = [name for name in names if name not in reports]
         found = await asyncio.gather(*map(partial(_from_members, session), missing))
         reports |= dict(zip(missing, found, strict=True))
-    if group != EVERY_GROUP:
-        reports.setdefault(group, GroupReport(state=State.WITHOUT_MEMBERS))
     stacks = await _stacks(session, reports)
     return {name: health_of(name, reports[name], stacks.get(name, {})) for name in sorted(reports)}
 

@@ -61,6 +61,7 @@ class Facts:
         routes: the routes of the topics to check; None for a topic that is not there.
         cuts: the layouts and cuts of all topics.
         consumers: by consumer group.
+        consumers_error: why the leaders did not report them.
         users: by cluster, broker address and name; of each broker that stores its own.
         now_ms: this machine's time, ms since 1970, when the brokers answered.
     """
@@ -75,6 +76,7 @@ class Facts:
     routes: dict[str, TopicRouteData | None] = field(default_factory=dict)
     cuts: Mapping[str, TopicCuts] = field(default_factory=dict)
     consumers: Mapping[str, GroupHealth] = field(default_factory=dict)
+    consumers_error: AdminError | None = None
     users: dict[str, dict[str, dict[str, StoredUser]]] = field(default_factory=dict)
     now_ms: int = 0
 
@@ -431,7 +433,8 @@ def topics(facts: Facts) -> Iterator[Finding]:
             yield Finding(
                 f"the topic {topic} does not exist",
                 "Nobody created it, and autoCreateTopicEnable is false or its first message is not"
-                " sent yet. Java clients report 'No route info of this topic'",
+                " sent yet; or all its brokers are down. Java clients report 'No route info of this"
+                " topic'",
                 "the name server has no route",
                 facts.command(f"updateTopic -c {cluster} -t {topic}"),
             )
@@ -515,6 +518,8 @@ async def doctor(common: CommonOptions, topic: str | None, group: str | None) ->
     async with common.session() as session:
         facts = await _examine(session, topic, group)
     found = [finding for check in CHECKS for finding in check(facts)]
+    if not found and facts.consumers_error:  # other findings, such as no leader, would explain it
+        found = [doctor_consumers.unchecked(facts.consumers_error)]
     if common.as_json:
         output.show_json([finding._asdict() for finding in found])
     elif not found:
@@ -559,7 +564,8 @@ async def _examine(session: Session, topic: str | None, group: str) -> Facts:
         facts.consumers = (
             {group: await group_health(session, group)} if group else await health_of_all(session)
         )
-    except AdminError as e:  # of a cluster without a leader, which is a finding of its own
+    except AdminError as e:
+        facts.consumers_error = e
         output.warn(f"the consumer groups were not checked: {e}")
     if (health := facts.consumers.get(group)) and not (health.members or health.lag):
         output.warn(f"the group {group} has no members and no lag; is its name right?")

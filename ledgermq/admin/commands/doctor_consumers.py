@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 
 from ledgermq.client.admin.findings import GroupHealth, is_problem
+from ledgermq.client.errors import AdminError
 from ledgermq.remoting.bodies.health import State
 
 from .doctor_finding import Finding
@@ -19,6 +20,16 @@ def findings(groups: Mapping[str, GroupHealth], command: Callable[[str], str]) -
             if is_problem(health.state, found.kind):
                 repair = _COMMAND.sub(lambda words: command(words[1]), found.repair)
                 yield Finding(found.problem, found.cause, found.evidence, repair, found.stack)
+
+
+def unchecked(error: AdminError) -> Finding:
+    """Return the finding that the leaders have not reported their consumer groups."""
+    return Finding(
+        "the consumer groups were not checked",
+        "A leader is new or overloaded, or this program's user has too few rights",
+        str(error),
+        "Try again. A user needs Get on Group:*, or on the one group that -g names",
+    )
 
 
 def notes(groups: Mapping[str, GroupHealth]) -> Iterator[str]:

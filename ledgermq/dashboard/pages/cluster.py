@@ -1,6 +1,7 @@
 """The brokers of the cluster with their load, and everything about one of them."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -118,10 +119,11 @@ async def _consumer_groups(ask: Ask) -> tuple[Figure, list[Notice]]:
         return Figure(t("consumer_groups"), t("state_unknown")), []
     else:
         notices = []
-    # Such a group may have no cause yet, as after a failover.
-    behind = {group for group, report in reports.items() if report.state == State.FALLING_BEHIND}
-    share = f"{len(reports) - len(behind.union(troubled))} / {len(reports)}"
-    tone: Tone = "bad" if troubled else "warn" if behind else "good"
+    others = Counter(reports[group].state for group in reports.keys() - troubled)
+    # A group that falls behind may have no cause yet, as after a failover.
+    behind, unknown = others[State.FALLING_BEHIND], others[State.UNKNOWN]
+    share = f"{others.total() - behind - unknown} / {len(reports)}"
+    tone: Tone = "bad" if troubled else "warn" if behind else "plain" if unknown else "good"
     return Figure(t("consumer_groups"), share, t("without_problem"), tone), notices
 
 
@@ -134,6 +136,8 @@ def _notices(ask: Ask, running: list[Broker]) -> list[Notice]:
             found.append(Notice(ask.t("waiting_for", group=broker.group, nodes=missing)))
         elif missing := broker.info.missing_copies:
             found.append(Notice(missing))
+        if (broker.info.disk_used or 0) > _FULL:
+            found.append(Notice(ask.t("full_disk", group=broker.group, node=broker.node), "bad"))
         if problem := broker.info.archive.problem:
             found.append(Notice(ask.t("archive_problem", group=broker.group, problem=problem)))
         if gap_bytes := broker.info.archive.gap_bytes:

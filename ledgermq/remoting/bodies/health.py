@@ -30,6 +30,7 @@ class Kind(StrEnum):
     """The kinds of causes; one that explains others comes before them."""
 
     MISSING_RIGHTS = "missing_rights"
+    FULL_DISK = "full_disk"
     DIFFERENT_SUBSCRIPTIONS = "different_subscriptions"
     UNREADABLE_QUEUE = "unreadable_queue"
     FAILING_HANDLER = "failing_handler"
@@ -87,6 +88,7 @@ class GroupReport(Body):
 
     Attributes:
         topics: those that its members subscribe, without retry topics.
+        absent_topics: those of them that this broker does not have.
         lag: the number of unfinished messages.
         lag_ms: the age of the oldest one; 0 if it has arrived since the last survey.
         left_ms: the time until a group that catches up has no lag; else 0.
@@ -101,6 +103,7 @@ class GroupReport(Body):
     left_ms: int = 0
     max_wait_ms: int = 0
     causes: list[Cause] = []
+    absent_topics: list[str] = []
 
 
 class GroupReports(Body):

@@ -163,15 +163,15 @@ async def test_pages_do_not_call_a_slow_leader_missing(
             await group_settings(dashboard._reading, "any")
 
 
-async def test_a_group_that_falls_behind_without_a_cause_is_not_green(
+async def test_a_group_that_is_behind_or_unknown_is_not_green(
     where: str, browser: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def reports(_session) -> tuple[dict[str, GroupReport], bool]:
-        return {s: GroupReport(state=s) for s in ("keeping_up", "falling_behind")}, True
+        return {s: GroupReport(state=s) for s in ("keeping_up", "falling_behind", "unknown")}, True
 
     monkeypatch.setattr("ledgermq.dashboard.pages.cluster.leader_reports", reports)
     async with Dashboard(Settings(where, port=0)) as dashboard:
-        assert "1 / 2" in await page_with(browser, dashboard.url, "without a problem")
+        assert "1 / 3" in await page_with(browser, dashboard.url, "without a problem")
 
 
 async def test_pages_show_some_of_many_groups_and_topics(

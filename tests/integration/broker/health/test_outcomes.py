@@ -3,11 +3,13 @@
 import asyncio
 import logging
 import shlex
+from unittest.mock import AsyncMock
 
 import pytest
 
-from ledgermq import PullConsumer, Reject, Retry, SimpleConsumer
+from ledgermq import Consumer, PullConsumer, Reject, Retry, SimpleConsumer
 from ledgermq.broker.delivery.keys import leases
+from ledgermq.remoting.bodies.route import BrokerData
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
 from tests.integration.broker.health.test_watch import finding, wait_for_database
@@ -233,3 +235,28 @@ async def test_names_without_a_subscriber_are_not_stuck_until_they_fill_the_rows
     assert (health.lag, health.findings) == (1, ())
     await site.producer.send("Orders", "x", key="b")
     await finding(site.admin, "web", "key_limit")
+
+
+@pytest.mark.thorough
+async def test_consumers_are_not_judged_at_a_full_disk(site: Site, monkeypatch) -> None:
+    await site.producer.send("Orders", "x")
+    gauge = (await site.brokers.leader()).requests.consumer_watch._engine.gauge
+    consumer = await site.popping("stock")
+    await until(lambda: consumer.receive(invisible=3600))
+    monkeypatch.setattr(gauge, "_look", lambda: 0.95)
+    gauge.measure()
+    assert (await finding(site.admin, "stock", "full_disk")).detail == "95% of the disk is used"
+
+
+@pytest.mark.thorough
+async def test_a_group_does_not_keep_up_where_no_leader_sees_it(site: Site, monkeypatch) -> None:
+    await site.run("stock", lambda _: None)
+    await has_state(site, "stock", "keeping_up")
+    async with Consumer("mail", {"Orders": "*", "Elsewhere": "*"}, site.where):
+        await surveys(site, 2)
+        assert (await site.admin.health("mail")).state == "unknown"
+    session = site.admin._opened
+    info = await session.cluster_info()
+    info.broker_addr_table["electing"] = BrokerData(broker_name="electing")
+    monkeypatch.setattr(session, "cluster_info", AsyncMock(return_value=info))
+    assert [(await site.admin.health(g)).state for g in ("stock", "other")] == ["unknown"] * 2

@@ -194,6 +194,9 @@ async def test_rejected_consumers_are_named_and_users_see_only_what_they_may(
         monkeypatch.setenv("LEDGERMQ_ACCESS_KEY", SHOP.access_key)
         monkeypatch.setenv("LEDGERMQ_SECRET_KEY", SHOP.secret_key)
         assert "too few rights" in (await mqadmin("doctor", "-n", where, "-g", "mail")).out
+        await root.set_rules("shop", [Rule("Cluster:*", ["Get"])])
+        done = await mqadmin("doctor", "-n", where)
+        assert (done.code, "1. the consumer groups were not checked" in done.out) == (1, True)
         for forbidden in (shop.health_of_all, partial(shop.health, "other")):
             with pytest.raises(ClientError, match="no permission"):
                 await forbidden()

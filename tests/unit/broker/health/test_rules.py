@@ -71,6 +71,10 @@ def track_of(group: GroupFacts, max_wait_ms: int = 0) -> Track:
     return track
 
 
+def popping_at_a_full_disk(*others: QueueFacts) -> GroupFacts:
+    return facts([queue(is_popped=True), *others], [POPPER], Obstacle(full_disk="95%"))
+
+
 MOVING = queue(1, head_since_ms=38_000, moved_ms=38_000)
 SILENT = MemberFacts("z", is_silent=True)
 HANGS = {"running_ms": 40_000}
@@ -161,6 +165,8 @@ CASES = {
     "left with a lock": (facts([queue()], [member(1)], Obstacle(lock="z")), Kind.VANISHED_LOCK),
     "a cut": (facts([queue()], [member(0)], Obstacle(cut="waits")), Kind.CUT),
     "a cut that it nears": (facts([queue(), MOVING], [member(0, 1)], Obstacle(cut="waits")), None),
+    "a full disk": (popping_at_a_full_disk(), Kind.FULL_DISK),
+    "acks work at a full disk": (popping_at_a_full_disk(MOVING), None),
     "closed": (facts([queue()], [member(0)], Obstacle(denial="no")), Kind.MISSING_RIGHTS),
     "rejected": (facts([queue()], [], rejection="no"), Kind.MISSING_RIGHTS),
     "a stranger is rejected": (facts([], [member(0)], rejection="no"), None),
