@@ -142,14 +142,17 @@ def _coverage(bug: Bug, audit: Audit, found: list[Occurrence], injected: set[str
         if audit.incomplete:
             return Coverage(bug, UNKNOWN, found, f"the audit {audit.incomplete[0]}")
         return Coverage(bug, ABSENT, found)
+    sure = subjects & {each.subject for each in found if not each.doubt}
+    but = f". It is tested for {_some(sure)}" if sure else ""
     if lacking := subjects - {each.subject for each in found}:
         faults = " or ".join(f"'{kind}'" for kind in bug.faults)
         why = f"the run had no {faults}" if injected.isdisjoint(bug.faults) else bug.advice
-        return Coverage(bug, NOT_TESTED, found, f"it never occurred for {_some(lacking)}: {why}")
-    if unsure := subjects - {each.subject for each in found if not each.doubt}:
+        reason = f"it never occurred for {_some(lacking)}: {why}{but}"
+        return Coverage(bug, NOT_TESTED, found, reason)
+    if unsure := subjects - sure:
         doubt = next(each.doubt for each in found if each.subject in unsure)
         alike = {each.subject for each in found if each.doubt == doubt} & unsure
-        return Coverage(bug, UNKNOWN, found, f"for {_some(alike)}, {doubt}")
+        return Coverage(bug, UNKNOWN, found, f"for {_some(alike)}, {doubt}{but}")
     return Coverage(bug, TESTED, found)
 
 
@@ -164,7 +167,7 @@ def _with_doubts(audit: Audit) -> Iterator[Occurrence]:
     in_order = {reading(g.name, t) for g in audit.groups if g.is_ordered for t in g.topics & keyed}
     doubt = (
         "no repeated key and ordered consumer show which messages must stay in order, so the"
-        " backlog may have reordered none of them"
+        " backlog may have reordered none of them. Ignore this if their order does not matter"
     )
     for each in audit.occurrences:
         is_unsure = each.situation == BACKLOG and each.subject not in in_order

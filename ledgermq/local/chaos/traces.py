@@ -143,7 +143,10 @@ class Transactions:
 
     def occurrences(self) -> Iterator[Occurrence]:
         """Yield the transactions that ended after a check. Only a rollback proves a lookup."""
-        doubt = "each check committed, which is right only if the local transaction had committed"
+        doubt = (
+            "each check committed, as one that always commits would. Let --check fail for a message"
+            " whose local transaction has not committed"
+        )
         for half in self._checked:
             at_ns = half.stored_ms * MS + self._shift_ns
             is_proof = half.msg_id in self._rolled_back

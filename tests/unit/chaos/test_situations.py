@@ -85,6 +85,7 @@ def test_each_consumer_group_needs_the_situation() -> None:
     assert states(record) == dict.fromkeys((REPEATED, IN_HAND, BACKLOG), "not tested")
     record.program.audit.groups[1].broadcasts = True
     assert states(record) == dict.fromkeys((REPEATED, IN_HAND, BACKLOG), "cannot know")
+    assert coverage(record)[0].text.endswith(f". It is tested for {BOOKS}")
 
 
 @pytest.mark.parametrize(("is_keyed", "is_ordered"), [(False, True), (True, False), (True, None)])
