@@ -74,12 +74,8 @@ class Queues:
         measured = {r: await self.backlogs.of_topic(group, r) for r in readings}
         filtered = self.backlogs.filtered(group)
         totals = await self._totals(group, measured, filtered, outcomes.totals)
-        if outcomes.totals is None and (dead := min(totals.dead, totals.delivered)):
-            # A new group may have given up its whole backlog before this survey.
-            first = totals.dead - dead
-            stored_ms = await read_store_time(self._reader, topics.dlq_topic(group), 0, first)
-            if stored_ms > now.wall_ms - STALL * now.round_ms:
-                outcomes.add(Totals(0, dead=first), now)
+        if outcomes.totals is None and (start := await self._start_of(group, totals, now)):
+            outcomes.add(start, now)
         outcomes.add(totals, now)
         members = self._clients.consumer_group(group)
         polls = members is not None and members.consume_type == "CONSUME_ACTIVELY"
@@ -98,12 +94,22 @@ class Queues:
                 held = (self._held_pops(group, reading.origin, q) for q in (-1, queue.queue_id))
                 queue.is_awaited = any(held)
             if queue.head < queue.end:
-                await self._add_times(
-                    queue, queue if before is None else before.get(queue.place), now
-                )
+                earlier = queue if before is None else before.get(queue.place)
+                await self._add_times(queue, earlier, now)
                 queues.append(queue)
             await budget.pause()
         return Survey(lag, queues)
+
+    async def _start_of(self, group: str, totals: Totals, now: Now) -> Totals | None:
+        """Return the totals before a group's recent dead letters; None if it has none.
+
+        A new group may have given up its whole backlog before its first survey.
+        """
+        first = max(totals.dead - totals.delivered, 0)
+        if first == totals.dead:
+            return None
+        stored_ms = await read_store_time(self._reader, topics.dlq_topic(group), 0, first)
+        return Totals(0, dead=first) if stored_ms > now.wall_ms - STALL * now.round_ms else None
 
     async def _totals(
         self,
@@ -134,11 +140,12 @@ class Queues:
 
     async def _has_failure(self, measured: Mapping[Reading, list[Backlog]]) -> bool:
         """Whether the newest retries are failures; consumers also give back unhandled messages."""
-        for reading, queues in measured.items():
-            for queue in queues if topics.is_retry(reading.topic) else ():
-                newest = queue.end and await read_message(self._reader, *queue.place, queue.end - 1)
-                if queue.delayed or (newest and newest.failures):
-                    return True
+        retries = [q for r, queues in measured.items() if topics.is_retry(r.topic) for q in queues]
+        if any(queue.delayed for queue in retries):
+            return True
+        for queue in (q for q in retries if q.end):
+            if (await read_message(self._reader, *queue.place, queue.end - 1)).failures:
+                return True
         return False
 
     async def _add_times(self, queue: QueueFacts, before: QueueFacts | None, now: Now) -> None:

@@ -97,7 +97,7 @@ class Place(NamedTuple):
 
 
 class Span(NamedTuple):
-    """A time in which nothing moved; by default there was none."""
+    """The time between two moments; by default it is empty."""
 
     begun_ns: int = 0
     ended_ns: int = 0
