@@ -8,7 +8,7 @@
 - `broker`: the whole broker around a replica, in the runs with clients
 - `traffic`, `producer`, `consumer`, `client`, `subscriptions`: those clients and their requests
 - `deliveries`: what their consumers must receive, and must not
-- `nemesis`, `faults*`: the injected faults
+- `nemesis`, `faults*`: the injected faults; `lone_faults`: two more, after the recovery
 - `watch`: wrappers that show every step of a replica to the rules
 - `rules`, `promises`, `truth`: what must hold; `knowledge`: what each store must contain
 - `marks`, `observe`: rare situations that runs must contain

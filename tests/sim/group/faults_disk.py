@@ -82,7 +82,7 @@ def write_error(t: Trouble) -> bool:
 
 def full_disk(t: Trouble) -> bool:
     """A disk is nearly full for some time."""
-    free = _fill(t, t.victim(), t.rng.choice((0, 4096, 20_000)))
+    free = fill(t, t.victim(), t.rng.choice((0, 4096, 20_000)))
     if free is None:
         return False
     t.for_a_while(free)
@@ -92,14 +92,14 @@ def full_disk(t: Trouble) -> bool:
 def full_disk_of_leader(t: Trouble) -> bool:
     """The leader's disk is full for several seconds."""
     leader = t.group.leader()
-    free = _fill(t, leader, t.rng.choice((0, 1 << 20))) if leader is not None else None
+    free = fill(t, leader, t.rng.choice((0, 1 << 20))) if leader is not None else None
     if free is None:
         return False
     t.later((8 * S, 14 * S), free)
     return True
 
 
-def _fill(t: Trouble, member: "Member", room_bytes: int) -> Callable[[], None] | None:
+def fill(t: Trouble, member: "Member", room_bytes: int) -> Callable[[], None] | None:
     """Limit the free space of a disk; return the function that frees it, None if it is full."""
     disk = member.machine.disk
     if disk.room is not None:
@@ -134,7 +134,7 @@ def rot(t: Trouble) -> bool:
     if not t.may_damage:
         return False
     if t.rng.random() < 0.5:
-        where = _rot_entry(t, member)
+        where = rot_entry(t, member)
     else:
         what = t.rng.choice(("/consumequeue/", "/snapshot/"))
         found = member.machine.disk.rot(lambda path: what in path, t.rng)
@@ -149,7 +149,7 @@ def rot(t: Trouble) -> bool:
     return True
 
 
-def _rot_entry(t: Trouble, member: "Member") -> str:
+def rot_entry(t: Trouble, member: "Member") -> str:
     """Damage an entry below the durable mark; return "" if there is none.
 
     Above the mark, a damaged last entry looks the same as an incomplete write.

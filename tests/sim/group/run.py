@@ -14,6 +14,7 @@ from tests.sim.world import MS, S
 
 from .full_disk_rule import FullDiskRule
 from .group import Group, Logs
+from .lone_faults import LoneFaults
 from .member import Member
 from .nemesis import Nemesis
 from .operator import Operator
@@ -167,6 +168,7 @@ class Run:
         self.user_admin = UserAdmin(group)
         self.restorer = Restorer(group, group.archive) if group.archive else None
         self.full_disk_rule = FullDiskRule(group)
+        self.lone_faults = LoneFaults(group) if group.settings.lone_faults else None
         self.traffic = Traffic(group) if group.settings.clients else None
 
     def whole(self, trouble_us: int, enough_faults: int) -> None:
@@ -202,12 +204,18 @@ class Run:
         self.group.expiry.stop()
         self.work.leave_out("transfer", "terminate")
         self.recover()
+        if self.lone_faults:
+            self.lone_faults.fill_disk_of_leader()
+            self.recover()
         self.work.stop()
         if self.traffic is not None:
             self.traffic.finish()
         self.group.keep_files()
         self.deliver()
         self.converge()
+        if self.lone_faults:
+            self.lone_faults.damage_entry()
+            self.converge()
         self.new_work()
         self.converge()
         self.user_admin.check_end()

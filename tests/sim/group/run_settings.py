@@ -47,6 +47,7 @@ class RunSettings:
         replaces: an operator replaces machines, and at the end restores a backup.
         moves: stores are moved, so nodes start from copies.
         signed: the brokers check users, and the clients sign their requests.
+        lone_faults: after the recovery, the leader's disk fills up and an entry is damaged.
     """
 
     nodes: int
@@ -75,6 +76,7 @@ class RunSettings:
     signed: bool = False
     replaces: bool = False
     moves: bool = False
+    lone_faults: bool = False
 
 
 def has_clients(seed: int) -> bool:
@@ -112,6 +114,7 @@ def settings_of(seed: int) -> RunSettings:
         grows = seed % 16 in (0x4, 0x8) and seed not in _EARLY
         replaces = seed % 8 == 2 and seed not in _EARLY
         settings = replace(settings, replaces=replaces and not settings.may_void)
+        settings = replace(settings, lone_faults=seed % 4 == 3 and seed not in _BEFORE_KEYS)
         return replace(settings, grows=grows, early=settings.early and not grows)
     return replace(
         settings,
