@@ -5,9 +5,9 @@ messages, retries, and queues that nobody can read. It is computed from the stat
 has anyway, and reads no messages.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ledgermq.base import budget
 from ledgermq.base.errors import PeerError
@@ -22,6 +22,9 @@ from ledgermq.remoting.connection import Connection
 
 from .delayed_retries import DelayedRetries
 from .facts import Backlog
+
+# So many queues without a backlog are measured between two pauses.
+_QUEUES_AT_ONCE: Final = 32
 
 
 class Reading(NamedTuple):
@@ -135,12 +138,30 @@ class Backlogs:
         queues = max(topic.read_queue_nums, topic.write_queue_nums)
         return Reading(name, origin or name, topic.read_queue_nums, queues, is_popped)
 
+    async def fingerprint(self, group: str, readings: Iterable[Reading]) -> int:
+        """Return a hash that stays the same while a group without a backlog gets no message.
+
+        It also covers the group's offsets and members, and all that decides its `readings`.
+        """
+        node, retry, metadata = self._node, topics.retry_topic(group), self._metadata
+        parts: list[object] = [metadata.topic_version, self._topic_version, self.delayed.earlier]
+        parts += self._clients.fingerprint(group), self.delayed.count(retry)
+        for name in node.topics_with_offsets(group):
+            parts += name, *node.query_offsets(group, name).values()
+            await budget.pause()
+        for name in {retry, *(reading.topic for reading in readings)}:
+            parts += name, self._reader.message_count(name)
+            await budget.pause()
+        return hash(tuple(parts))
+
     async def of_topic(self, group: str, reading: Reading) -> list[Backlog]:
         """Return the backlog of each queue of a topic, including the empty ones."""
         found = []
         for queue_id in range(reading.queues):
-            found.append(self._of_queue(GroupQueue(group, reading.topic, queue_id), reading))
-            await budget.pause()
+            queue = self._of_queue(GroupQueue(group, reading.topic, queue_id), reading)
+            found.append(queue)
+            if queue.head < queue.end or queue_id % _QUEUES_AT_ONCE == 0:
+                await budget.pause()
         if found and reading.topic == topics.retry_topic(group):
             found[0].delayed = self.delayed.count(reading.topic)
         return found

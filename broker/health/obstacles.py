@@ -42,6 +42,10 @@ class Obstacles:
         """Return the groups that `rejection` may know; they need not exist."""
         return list(self._guard.rejections) if self._guard else []
 
+    def has_rejected(self, group: str) -> bool:
+        """Return whether a group is among the `rejected_groups`."""
+        return self._guard is not None and group in self._guard.rejections
+
     def rejection(self, group: str, now: Now) -> str:
         """Return why the access guard keeps rejecting a group's clients; "" if it does not."""
         found = self._guard.rejections.current(group, now.ms) if self._guard else None

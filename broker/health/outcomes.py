@@ -58,6 +58,7 @@ class Outcomes:
     """
 
     totals: Totals | None = None
+    _has_changed: bool = False
     _recent: list[_Growth] = field(default_factory=list)
     _failed_ms: int | None = None
     # When the group got its first message after its last commit.
@@ -66,6 +67,7 @@ class Outcomes:
     def add(self, totals: Totals, now: Now) -> None:
         """Add a survey."""
         before, self.totals = self.totals, totals
+        self._has_changed = before not in (None, totals)
         if before is None or totals.committed != before.committed:
             has_never_committed = totals.delivered and not totals.committed
             self._uncommitted_ms = now.ms if has_never_committed else None
@@ -100,6 +102,11 @@ class Outcomes:
             now.has_passed(STALL, recent[0].ms) and messages - recent[0].first >= MIN_MESSAGES
         ):
             messages -= recent.pop(0).first
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the last survey has changed no total, and all failures are forgotten."""
+        return not self._has_changed and self._failed_ms is None
 
     def is_uncommitted(self, now: Now) -> bool:
         """Whether the group has got messages some rounds ago, and has not committed since."""

@@ -1,6 +1,6 @@
 """Turns the backlog of a consumer group into the facts of a survey: ages, history and counts."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -57,6 +57,12 @@ class Queues:
         self._clients = clients
         self.backlogs = backlogs
         self._held_pops = held_pops
+
+    async def fingerprint(self, group: str, readings: Sequence[Reading]) -> int:
+        """Return a hash of all that `survey` reads of a group without a backlog; it costs less."""
+        dead = self._reader.message_count(topics.dlq_topic(group))
+        delivered = [self._delivered.total(f"{reading.topic}@{group}") for reading in readings]
+        return hash((await self.backlogs.fingerprint(group, readings), dead, *delivered))
 
     async def survey(
         self,

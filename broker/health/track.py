@@ -1,11 +1,12 @@
 """The history of one consumer group: when to inspect it, and which causes have lasted. No I/O."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from ledgermq.remoting.bodies.health import Cause, GroupReport
 
+from .backlog import Reading
 from .facts import CONFIRM, Now, QueueFacts
 from .outcomes import Outcomes
 from .progress import Sample
@@ -52,6 +53,8 @@ class Track:
         report: the result of the last survey.
         surveyed, inspected: the suspicions of the last survey, and of the last inspection.
         lacks_reports: a member sent no report to the last inspection, and may send one to the next.
+        readings: the topics of the last survey.
+        fingerprint: a hash of its inputs, if the group was idle before it; else None.
         restarts, outcomes: the only fields that are kept when all members have left.
     """
 
@@ -62,6 +65,8 @@ class Track:
     surveyed: Suspicions = field(default_factory=Suspicions)
     inspected: Suspicions = field(default_factory=Suspicions)
     lacks_reports: bool = False
+    readings: Sequence[Reading] = ()
+    fingerprint: int | None = None
     restarts: Restarts = field(default_factory=Restarts)
     outcomes: Outcomes = field(default_factory=Outcomes)
     # A hash of the members and the stalled queues, when the last inspection was requested.
@@ -72,6 +77,12 @@ class Track:
     def is_quiet(self) -> bool:
         """Whether nothing is suspicious, and no message has waited from one survey to the next."""
         return not (self.report.lag_ms or self.surveyed or self.inspected)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the group has no backlog and no traffic, so that time alone changes nothing."""
+        is_open = self.report.lag or self.report.causes or self.lacks_reports
+        return self.outcomes.is_idle and not is_open and self.is_quiet
 
     def measured(self, queues: Iterable[QueueFacts], max_wait_ms: int, now: Now) -> None:
         """Replace the queues by those of a survey."""

@@ -173,7 +173,16 @@ class ConsumerWatch(LeaderTask, BrokerService):
         self._has_surveyed = tracks is self._tracks
 
     async def _visit(self, group: str) -> None:
-        """Measure a group's queues, and replace its report."""
+        """Replace a group's report, unless the group is idle and nothing has changed."""
+        track, fingerprint = self._tracks.get(group), None
+        if track and track.is_idle and not self._obstacles.has_rejected(group):
+            version = self._engine.metadata.group_version
+            fingerprint = hash((version, await self._queues.fingerprint(group, track.readings)))
+            if fingerprint == track.fingerprint:
+                return
+        await self._measure(group, fingerprint)
+
+    async def _measure(self, group: str, fingerprint: int | None) -> None:
         ids, now, tracks = self._clients.consumer_ids(group), self.now(), self._tracks
         rejection = self._obstacles.rejection(group, now)
         readings = list(self.backlogs.readings(group))
@@ -182,7 +191,8 @@ class ConsumerWatch(LeaderTask, BrokerService):
             return
         settings = self._engine.metadata.groups.get(group) or SubscriptionGroupConfig()
         if self._clients.message_model(group) == "BROADCASTING":
-            tracks[group] = Track(report=GroupReport(state=State.UNKNOWN, members=len(ids)))
+            report = GroupReport(state=State.UNKNOWN, members=len(ids))
+            tracks[group] = Track(report=report, fingerprint=fingerprint)
             return
         last = track = tracks.get(group)
         if track is None or bool(track.report.members) != bool(ids):
@@ -197,6 +207,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         report.topics = [t for t in self.backlogs.subscribed(group) if not topics.is_retry(t)]
         report.absent_topics = [t for t in report.topics if t not in self._engine.metadata.topics]
         tracks[group], track.report = track, report
+        track.readings, track.fingerprint = readings, fingerprint
         known = self._clients.consumer_group(group)
         is_shared = known is not None and len(known.members) > 1
         shape = _shape(known, readings) if known and (is_shared or queues) else 0
@@ -285,7 +296,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
         track.inspected.replace(filter(None, found), now)
         track.lacks_reports = any(member.may_report_later for member in members)
         if [one.cause.kind for one in track.inspected.confirmed] != before:
-            await self._visit(group)
+            await self._measure(group, None)
 
     def _shared_queues(self, group: str, readings: list[Reading]) -> list[tuple[str, int]]:
         """Return the queues that push consumers divide; other consumers choose theirs."""

@@ -162,6 +162,10 @@ class MessageReader:
         """Queue offset of the next message; 0 for an unknown queue."""
         return self.queue(topic, queue_id).max_offset
 
+    def message_count(self, topic: str) -> int:
+        """The sum of `max_offset` over all queues of a topic."""
+        return self._dispatched.queues.message_count(topic)
+
     def first_in_memory(self, topic: str, queue_id: int) -> bool:
         """Whether the queue's message 0 is in the newest part of the log.
 

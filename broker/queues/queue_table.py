@@ -101,6 +101,11 @@ class ConsumeQueues:
         """Return the queues of a topic, each with its id, in the order of the ids."""
         return sorted(self._by_topic.get(topic, {}).items())
 
+    def message_count(self, topic: str) -> int:
+        """Return how many messages a topic has had, including the removed ones."""
+        queues = self._by_topic.get(topic)
+        return sum(queue.max_offset for queue in queues.values()) if queues else 0
+
     def _each(self) -> Iterator[tuple[str, int, ConsumeQueue]]:
         """Yield the queues of the topics that exist at this call; they may change meanwhile."""
         topics = self._by_topic.copy()

@@ -141,6 +141,15 @@ class ClientTable(Generic[C]):
         """CLUSTERING or BROADCASTING; None when the group has no member."""
         return next((part.message_model for part in self._parts(group)), None)
 
+    def fingerprint(self, group: str) -> int:
+        """A hash of a consumer group's members, and of what and how they consume."""
+        found: list[object] = []
+        for part in self._parts(group):
+            found += part.consume_type, part.message_model, *part.members
+            found += [(member.client_id, member.topics) for member in part.members.values()]
+            found += [(topic, one.sub_string) for topic, one in part.subscriptions.items()]
+        return hash(tuple(found))
+
     def known_groups(self) -> Iterator[tuple[str, ConsumerGroup[str]]]:
         """Yield each consumer group with its connected and inherited members, by client id.
 
