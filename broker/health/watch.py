@@ -159,12 +159,15 @@ class ConsumerWatch(LeaderTask, BrokerService):
     async def _survey(self) -> None:
         tracks = self._tracks
         await self._prepare()
-        deleted = tracks.copy()
+        deleted, interruptions = tracks.copy(), self._popped.interruptions
         groups = self._groups()
         self._surveys += 1
         stride = min(1 + len(groups) // _QUIET_GROUPS, _MAX_STRIDE)
         for number, group in enumerate(groups, self._surveys):
             await budget.current().give_way()
+            if self._popped.interruptions != interruptions:  # a write has failed since `_prepare`
+                await self._popped.ready()
+                interruptions = self._popped.interruptions
             track = deleted.pop(group, None)
             if not (number % stride and track and track.is_quiet):
                 await self._visit(group)

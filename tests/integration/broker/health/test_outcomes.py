@@ -9,6 +9,7 @@ import pytest
 
 from ledgermq import Consumer, PullConsumer, Reject, Retry, SimpleConsumer
 from ledgermq.broker.delivery.keys import leases
+from ledgermq.broker.interfaces import not_leader
 from ledgermq.remoting.bodies.route import BrokerData
 from tests.integration.admin.conftest import mqadmin
 from tests.integration.broker.health.test_backlog import Site, site  # noqa: F401
@@ -260,3 +261,27 @@ async def test_a_group_does_not_keep_up_where_no_leader_sees_it(site: Site, monk
     info.broker_addr_table["electing"] = BrokerData(broker_name="electing")
     monkeypatch.setattr(session, "cluster_info", AsyncMock(return_value=info))
     assert [(await site.admin.health(g)).state for g in ("stock", "other")] == ["unknown"] * 2
+
+
+@pytest.mark.thorough
+async def test_a_survey_waits_for_popped_messages_after_a_failed_write(
+    site: Site, monkeypatch
+) -> None:
+    await site.producer.send("Orders", "hangs", key="a")
+    await site.producer.send("Orders", "passes", key="b")
+
+    async def handle(message) -> None:
+        await asyncio.sleep(3600 if message.body == b"hangs" else 0)
+
+    await site.run("stock", handle, SimpleConsumer, ordered=True)
+    await site.all_show("stock", 1)
+    watch = (await site.brokers.leader()).requests.consumer_watch
+
+    def fail_a_write() -> list[str]:
+        watch._popped._interrupt(not_leader())
+        return ["stock"]
+
+    async with watch._surveying:
+        monkeypatch.setattr(watch, "_groups", fail_a_write)
+        await watch._survey()
+        assert (await watch.reports())["stock"].lag == 1
