@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from ledgermq.broker.delivery.keys import leases as key_leases
 from ledgermq.remoting.message import PropertyName, decode_record
 from tests.sim.invariants import require
 
@@ -39,14 +40,9 @@ class Lease:
 
 
 class KeyRules:
-    """Compares what the consumers get with the committed log.
-
-    Attributes:
-        may_reset: an operator has asked for a reset, which ends leases and repeats messages.
-    """
+    """Compares what the consumers get with the committed log."""
 
     def __init__(self, group: "Group") -> None:
-        self.may_reset = False
         self._group = group
         self._truth = group.truth
         self._keys: dict[Spot, str] = {}
@@ -54,7 +50,11 @@ class KeyRules:
         self._processed: dict[Spot, int] = {}
         self._confirmed: dict[Spot, int] = {}
         self._leases: dict[tuple[int, str], Lease] = {}
-        self._reset_us = self._wrong_clock_us = 0
+        # When the last confirmed reset was asked for, and when it was confirmed.
+        self._reset_us = self._after_reset_us = 0
+        # A reset without a confirmation may end leases and repeat messages at any time.
+        self._open_resets = 0
+        self._wrong_clock_us = 0
 
     def watch_clocks(self) -> None:
         """Note whether a clock is wrong; call it more often than clocks step."""
@@ -67,18 +67,20 @@ class KeyRules:
         queue_id, key, offsets = lease.queue_id, lease.key, lease.offsets
         what = f"{key} gets {offsets} of queue {queue_id}"
         own = [p.queue_offset for p in self._kept(queue_id) if self._key(p) == key]
-        skipped = [o for o in own if o < offsets[0] and (queue_id, o) not in self._processed]
+        since_us = self._reset_us if lease.asked_us > self._after_reset_us else 0
+        undone = (o for o in own if self._processed.get((queue_id, o), -1) < since_us)
+        skipped = [offset for offset in undone if offset < offsets[0]]
         require(not skipped, "keys_keep_order", f"{what} before {skipped}")
         gaps = [o for o in own if offsets[0] < o < offsets[-1] and o not in offsets]
         require(not gaps, "keys_keep_order", f"{what} without {gaps}")
         before, self._leases[queue_id, key] = self._leases.get((queue_id, key)), lease
-        if self.may_reset:
+        self.check_offsets()
+        if self._open_resets:
             return
         if before is not None and before.open and self._is_running(before, lease):
             require(False, "keys_have_one_holder", f"{what} while {before.open} are leased")
         again = [o for o in offsets if self._confirmed.get((queue_id, o), 1 << 62) < lease.asked_us]
         require(not again, "acks_of_keys_stay", f"{what}; {again} were acknowledged")
-        self.check_offsets()
 
     def processed(self, lease: Lease, offset: int) -> None:
         """Record that a consumer is about to acknowledge a message."""
@@ -90,9 +92,22 @@ class KeyRules:
         if self._is_running(lease):
             self._confirmed[lease.queue_id, offset] = self._group.world.now_us
 
+    def resetting(self) -> None:
+        """Record that an operator asks for a reset to the beginning."""
+        self._open_resets += 1
+
     def reset(self, asked_us: int) -> None:
-        """Record a confirmed reset to the beginning: all messages must be processed again."""
-        self._reset_us = asked_us
+        """Record the confirmation of a reset: all messages must be processed again, in order."""
+        self._open_resets -= 1
+        self._reset_us, self._after_reset_us = asked_us, self._group.world.now_us
+        self._confirmed.clear()
+
+    def rows(self) -> int:
+        """Return the most rows that a node has, and check their limit."""
+        brokers = (member.broker for member in self._group.all if member.alive and member.broker)
+        most = max((broker.delivery.popped.keys.size for broker in brokers), default=0)
+        require(most <= key_leases.MAX_ROWS, "rows_are_bounded", f"a node has {most} rows")
+        return most
 
     def check_offsets(self) -> None:
         """Check that the committed offsets of the group have passed only processed messages."""
@@ -113,8 +128,8 @@ class KeyRules:
 
     def _is_running(self, *leases: Lease) -> bool:
         self.watch_clocks()
-        now_us = self._group.world.now_us
-        return all(self._wrong_clock_us < one.asked_us and now_us < one.until_us for one in leases)
+        now_us, since_us = self._group.world.now_us, max(self._wrong_clock_us, self._after_reset_us)
+        return all(since_us < one.asked_us and now_us < one.until_us for one in leases)
 
     def _kept(self, queue_id: int) -> Iterator[Place]:
         metadata = self._truth.metadata

@@ -57,6 +57,8 @@ class KeyTraffic:
         self._rules = KeyRules(group)
         self._is_calm = False
         self._stuck = _STUCK
+        # By queue id and key: its latest lease, the time of the pop, and when it arrived.
+        self._latest: dict[tuple[int, str], tuple[Lease, int, int]] = {}
 
     async def set_up(self) -> None:
         """Create the topic and the consumer group."""
@@ -67,7 +69,7 @@ class KeyTraffic:
     def tasks(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work of the clients."""
         consumers = [self._consume() for _ in range(3)]
-        return [self._produce(), self._watch_clocks(), self._reset(), *consumers]
+        return [self._produce(), self._watch(), self._reset(), *consumers]
 
     def finish(self) -> None:
         """Check that all keys but the stuck one are finished, and then that one too."""
@@ -77,6 +79,10 @@ class KeyTraffic:
             while (left := self._missing()) and world.now_us < end_us:
                 world.run(_LOOK_US)
             require(not left, "keys_do_not_stall", f"{left[:5]} wait beside {self._stuck!r}")
+        end_us = world.now_us + _DRAIN_US
+        while (rows := self._rules.rows()) and world.now_us < end_us:
+            world.run(_LOOK_US)
+        require(not rows, "finished_keys_have_no_rows", f"{rows} rows are left")
         self._rules.check_offsets()
 
     def _missing(self) -> list[object]:
@@ -85,9 +91,10 @@ class KeyTraffic:
     async def _ask(self, command: RemotingCommand) -> RemotingCommand:
         return await self._client.call(command.code, command.ext, command.body)
 
-    async def _watch_clocks(self) -> None:
+    async def _watch(self) -> None:
         while True:
             self._rules.watch_clocks()
+            self._rules.rows()
             await asyncio.sleep(0.05)
 
     async def _produce(self) -> None:
@@ -103,12 +110,13 @@ class KeyTraffic:
             await asyncio.sleep(self._rng.expovariate(2))
 
     async def _reset(self) -> None:
-        fields = {"group": GROUP, "topic": TOPIC, "timestamp": "0", "isForce": "true"}
-        while True:
+        fields = {"group": GROUP, "topic": TOPIC, "isForce": "true"}
+        for time_ms in count():  # a leader takes an equal request for a repetition
             await asyncio.sleep(self._rng.expovariate(1 / 30))
             if self._is_calm:
                 return
-            self._rules.may_reset, asked_us = True, self._group.world.now_us
+            self._rules.resetting()
+            fields["timestamp"], asked_us = str(time_ms), self._group.world.now_us
             reply = await self._ask(request(RequestCode.INVOKE_BROKER_TO_RESET_OFFSET, fields))
             if reply.code == ResponseCode.SUCCESS:
                 self._rules.reset(asked_us)
@@ -138,10 +146,10 @@ class KeyTraffic:
 
     async def _process(self, lease: Lease, pop_ms: int) -> None:
         """Acknowledge the messages of a key, some late or out of order, until one fails."""
+        await self._acknowledge_too_late(lease, pop_ms)
         is_prefix = self._is_calm or self._rng.random() < 0.9
         for offset in lease.offsets if is_prefix else lease.offsets[::-1]:
-            fields = {"consumerGroup": GROUP, "topic": TOPIC, "queueId": str(lease.queue_id)}
-            fields |= {"offset": str(offset), "extraInfo": f"{offset} {pop_ms}"}
+            fields = _ack_fields(lease, offset, pop_ms)
             chance = 1 if self._is_calm else self._rng.random()
             if chance < 0.05:
                 lease.until_us = 0
@@ -156,6 +164,22 @@ class KeyTraffic:
             is_prefix &= reply.code == ResponseCode.SUCCESS
             if is_prefix:
                 self._rules.confirmed(lease, offset)
+
+    async def _acknowledge_too_late(self, lease: Lease, pop_ms: int) -> None:
+        """Let the last holder of a key acknowledge what it has left; that must have no effect."""
+        at = lease.queue_id, lease.key
+        latest = lease, pop_ms, self._group.world.now_us
+        before, before_ms, arrived_us = self._latest.get(at, latest)
+        self._latest[at] = latest
+        is_over = arrived_us < lease.asked_us and before_ms != pop_ms
+        if is_over and before.open and not self._is_calm:
+            fields = _ack_fields(before, min(before.open), before_ms)
+            await self._client.call(RequestCode.ACK_MESSAGE, fields)
+
+
+def _ack_fields(lease: Lease, offset: int, pop_ms: int) -> dict[str, str]:
+    fields = {"consumerGroup": GROUP, "topic": TOPIC, "queueId": str(lease.queue_id)}
+    return fields | {"offset": str(offset), "extraInfo": f"{offset} {pop_ms}"}
 
 
 def _leases(reply: RemotingCommand, asked_us: int, until_us: int) -> list[Lease]:
