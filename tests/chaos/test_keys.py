@@ -112,7 +112,7 @@ def worker(site: Site, journal: Journal) -> Iterator[subprocess.Popen[bytes]]:
 
 
 async def send(site: Site, keys: Sequence[str], steps: range) -> None:
-    async with Producer("bank", site.servers.name_server) as producer:
+    async with Producer("bank", site.servers.name_server, timeout=PATIENCE_S) as producer:
         for step in steps:
             for at in range(0, len(keys), 500):
                 sends = (producer.send(TOPIC, f"{k}_{step}", key=k) for k in keys[at : at + 500])
@@ -146,7 +146,7 @@ def secure(folder: Path, patch: pytest.MonkeyPatch) -> Mapping[str, str]:
 
 
 async def set_up(site: Site, setup: Setup, keys: Sequence[str], *, is_spread: bool) -> GrpcLoad:
-    """Start the servers and an idle gRPC client, and send all steps; a cut halves them."""
+    """Start the servers and an idle gRPC client, and send the first half of the steps."""
     conf = {"tls.server.mode": "enforcing"} if setup.has_tls else NO_USERS
     await site.add_group(3, conf)
     try:
@@ -157,10 +157,15 @@ async def set_up(site: Site, setup: Setup, keys: Sequence[str], *, is_spread: bo
     if is_spread:
         await site.add_group(1, conf)
     await site.mqadmin(f"updateSubGroup {AT} -g ledger --attributes +order.by=key")
-    if is_spread:
-        await site.mqadmin(f"spreadTopic -t {TOPIC} {AT} -w 3 --ordered --yes")
-    await send(site, keys, range(STEPS // 2, STEPS))
     return load
+
+
+async def spread_and_send(site: Site, keys: Sequence[str], *, is_spread: bool) -> None:
+    """Send the second half of the steps; one while the topic is spread, and one afterwards."""
+    command = f"spreadTopic -t {TOPIC} {AT} -w 3 --ordered --yes"
+    spreading = [site.mqadmin(command)] if is_spread else []
+    await asyncio.gather(send(site, keys, range(STEPS // 2, STEPS - 1)), *spreading)
+    await send(site, keys, range(STEPS - 1, STEPS))
 
 
 @pytest.mark.parametrize("variant", ["plain", "secured", "spread"])
@@ -182,6 +187,8 @@ def test_keys_stay_in_order_while_a_leader_a_proxy_and_a_worker_are_killed(
         wait_until(lambda: first in journal.path.read_text(), PATIENCE_S, "the first message")
         victim = stack.enter_context(worker(site, journal))
         load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=0.01")
+        journal.wait_for(0.05 * total)
+        asyncio.run(spread_and_send(site, keys, is_spread=is_spread))
         journal.wait_for(0.2 * total)
         site.groups["G0"].kill9(site.leader("G0"))
         journal.wait_for(0.4 * total)
