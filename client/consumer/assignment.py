@@ -253,12 +253,21 @@ class Assignment:
                 self._restart_at(offset)
         self._pull()
 
-    async def _return_to_time(self, queue: ProcessQueue, store_ms: int) -> None:
-        """Continue at the first message after `store_ms`, in a queue that has lost messages."""
+    async def _return_to_time(
+        self, queue: ProcessQueue, last: tuple[int, int], is_at_end: bool
+    ) -> None:
+        """Continue after the time of the `last` message, in a queue that seems to have lost it.
+
+        `is_at_end`: the node's queue only ended before it. A former leader may be behind after its
+        restart, so the leader's search decides.
+        """
         try:
-            offset = await self._calls.search_offset(self.queue, store_ms + 1, _START_TIMEOUT_MS)
+            offset = await self._calls.search_offset(self.queue, last[1] + 1, _START_TIMEOUT_MS)
         except ClientError as e:
             await self._handle_error(e)
+            return
+        if is_at_end and offset > last[0]:
+            await self._pull_after(_FAST_REPLY_PAUSE_S)
             return
         self._restart_at(offset := min(offset, queue.committable))
         log.warning(
@@ -313,7 +322,8 @@ class Assignment:
         try:
             messages = outcome.decode()
             if queue.last and _has_lost(queue.last, offset, target, outcome, messages):
-                self._task = self._spawn(self._return_to_time(queue, queue.last[1]))
+                is_at_end = not outcome.moved and outcome.header.next_begin_offset <= offset
+                self._task = self._spawn(self._return_to_time(queue, queue.last, is_at_end))
                 return
             self._accept(queue, target, offset, outcome, messages)
         except Exception as e:  # noqa: BLE001 (further pulls would commit undelivered messages)

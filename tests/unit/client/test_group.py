@@ -401,6 +401,31 @@ async def test_skips_nothing_after_a_restore(cluster, has_pulled, new):
     assert seen.count(b"old") == 10 * has_pulled
 
 
+async def test_a_restarted_leader_that_is_one_message_behind_is_no_restore(cluster, caplog):
+    cluster.topics["T"], records = 1, cluster.group.records["T", 0]
+    cluster.put("T", 0, b"old")
+    cluster.group.offsets["cg", "T", 0] = 0
+    search, seen = RequestCode.SEARCH_OFFSET_BY_TIMESTAMP, []
+
+    def once_elected(connection, command):
+        records.append(uncommitted)
+        cluster.put("T", 0, b"new")
+        return cluster.broker._handlers[search](connection, command)
+
+    async with consumer(cluster) as c:
+        running = asyncio.create_task(c.run(lambda message: seen.append(message.body)))
+        await until(lambda: seen)
+        await cluster.broker.stop()
+        uncommitted, cluster.broker.max_hold_s = records.pop(), 0.05
+        cluster.broker.hooks[search] = once_elected
+        await cluster.broker.start()
+        await until(lambda: b"new" in seen)
+        await c.close()
+        await running
+    assert seen == [b"old", b"new"]
+    assert "restored" not in caplog.text
+
+
 def assigned(c):
     return [a for a in c._member.assignments.values() if a.queue.topic == "T"]
 
