@@ -10,6 +10,7 @@ from ledgermq.broker.delivery.keys.subscribers import MAX_CLAIMS, Subscriber
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.attributes import MAX_LITE_QUOTA
+from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.parts.base import slices
 from ledgermq.broker.state.parts.claims import ClaimsPut
 from ledgermq.remoting.bodies.group import (
@@ -60,6 +61,7 @@ async def _claim(broker: RequestContext, own: Subscriber, names: Collection[str]
     """Record in the log that these exclusive names are the client's, and wait for the commit."""
     for some in slices(names):
         await enable(broker)
+        broker.node.require(Feature.KEYS)  # an older member ignores rows, but stops at a claim
         await broker.node.change(ClaimsPut([(own.group, name, own.client_id) for name in some]))
 
 

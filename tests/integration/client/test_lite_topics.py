@@ -11,6 +11,7 @@ from ledgermq import Admin, SimpleConsumer
 from ledgermq.base.clock import wall_ms
 from ledgermq.broker.delivery.keys import leases
 from ledgermq.broker.requests.pop import lite_groups, name_start, subscriptions
+from ledgermq.broker.state import features
 from ledgermq.broker.state.metadata import Metadata
 from ledgermq.errors import BrokerRefused, InvalidArgument
 from ledgermq.remoting.bodies.layout import LayoutPlan
@@ -149,6 +150,20 @@ async def test_claims_are_bounded_and_a_subscriber_keeps_its_own(tmp_path, monke
         assert list(copy.claims.items()) == list(leader.metadata.claims.items())
         assert [name for _, name in copy.claims] == ["a", "c", "d"]
         await chat.ask(group_request("CG", "+lite.sub.model=Shared"))
+        assert not leader.metadata.claims
+
+
+@pytest.mark.thorough
+async def test_a_member_that_was_rolled_back_gets_no_claim(tmp_path: Path, monkeypatch) -> None:
+    async with opened(tmp_path, nodes=3) as chat, chat.consumer(exclusive=True) as consumer:
+        leader, (follower, _) = await chat.group.leader(), await chat.group.followers()
+        await chat.group.crash(name := follower.config.dleger_self_id)
+        await until(lambda: name not in leader.node.log.members.linked)
+        monkeypatch.setattr(features, "WORDS", tuple(set(features.WORDS) - {"keys"}))
+        await chat.group.start(name)
+        await until(lambda: name in leader.node.log.members.linked)
+        with pytest.raises(BrokerRefused, match=f"{name} runs an older ledgermq"):
+            await consumer.subscribe("a")
         assert not leader.metadata.claims
 
 
