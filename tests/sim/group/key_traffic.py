@@ -18,6 +18,7 @@ from tests.sim.world import MS, S
 from tests.support.requests import group_request, send_request, topic_request
 from tests.support.users import INNER
 
+from . import name_traffic
 from .client import Client
 from .key_rules import GROUP, QUEUES, TOPIC, KeyRules, Lease
 from .marks import Mark
@@ -61,15 +62,17 @@ class KeyTraffic:
         self._latest: dict[tuple[int, str], tuple[Lease, int, int]] = {}
 
     async def set_up(self) -> None:
-        """Create the topic and the consumer group."""
-        for command in (topic_request(TOPIC, QUEUES), group_request(GROUP, "+order.by=key")):
+        """Create the topics and the consumer groups."""
+        own = topic_request(TOPIC, QUEUES), group_request(GROUP, "+order.by=key")
+        for command in (*own, *name_traffic.SET_UP):
             while (await self._ask(command)).code != ResponseCode.SUCCESS:
                 continue
 
     def tasks(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work of the clients."""
         consumers = [self._consume() for _ in range(3)]
-        return [self._produce(), self._watch(), self._reset(), *consumers]
+        subscribers = name_traffic.replace_subscribers(self._client, self._rng)
+        return [self._produce(), self._watch(), self._reset(), subscribers, *consumers]
 
     def finish(self) -> None:
         """Check that all keys but the stuck one are finished, and then that one too."""
