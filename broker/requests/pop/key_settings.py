@@ -3,6 +3,7 @@
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.state.features import Feature
+from ledgermq.broker.state.parts.claims import Claim, ClaimsPut
 from ledgermq.broker.state.topics import KEYS_USED
 from ledgermq.remoting.bodies.group import LITE_TOPIC, SubscriptionGroupConfig
 from ledgermq.remoting.bodies.registration import KEEP_UNREAD_FOR, TopicConfig
@@ -71,6 +72,8 @@ def outdated_copy() -> PeerError:
 async def put_group_settings(broker: RequestContext, settings: SubscriptionGroupConfig) -> None:
     """Store checked settings; a group that is no longer ordered by key loses its rows."""
     name = settings.group_name
+    if settings.has_subscribers and not broker.lite.has_subscribers(name):
+        await put_claims(broker, [])
     if settings.is_ordered_by_key:
         settings.consume_message_orderly = True
         await enable(broker)
@@ -86,6 +89,13 @@ async def enable(broker: RequestContext) -> None:
     if broker.config.in_group and not Feature.KEYS.is_in_use(broker.metadata):
         broker.node.require(Feature.KEYS)
         await broker.node.put_offsets({KEYS_USED: 1})
+
+
+async def put_claims(broker: RequestContext, claims: list[Claim]) -> None:
+    """Append claims, and wait for the commit. Even an empty list rules out a rollback."""
+    await enable(broker)
+    broker.node.require(Feature.KEYS)  # an older member ignores rows, but stops at this record
+    await broker.node.change(ClaimsPut(claims))
 
 
 def _is_by_key(broker: RequestContext, group: str) -> bool:

@@ -10,9 +10,7 @@ from ledgermq.broker.delivery.keys.subscribers import MAX_CLAIMS, Subscriber
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
 from ledgermq.broker.state.attributes import MAX_LITE_QUOTA
-from ledgermq.broker.state.features import Feature
 from ledgermq.broker.state.parts.base import slices
-from ledgermq.broker.state.parts.claims import ClaimsPut
 from ledgermq.remoting.bodies.group import (
     LITE_QUOTA,
     RESET_AT_REMOVAL,
@@ -25,7 +23,7 @@ from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.names import lite_name_problem
 
-from .key_settings import check_binding, enable, outdated_copy
+from .key_settings import check_binding, enable, outdated_copy, put_claims
 from .name_start import move_name
 from .rules import check_reader
 
@@ -53,16 +51,9 @@ async def subscribe(
             _checked(broker, body)
             pauses.enter_context(broker.lite.paused(group.group_name, name))
             await move_name(broker, group.group_name, name, start)
-        await _claim(broker, own, claimed)
+        for some in slices(claimed):
+            await put_claims(broker, [(own.group, name, own.client_id) for name in some])
         return response(ResponseCode.SUCCESS, body=_apply(broker, body, group).encode())
-
-
-async def _claim(broker: RequestContext, own: Subscriber, names: Collection[str]) -> None:
-    """Record in the log that these exclusive names are the client's, and wait for the commit."""
-    for some in slices(names):
-        await enable(broker)
-        broker.node.require(Feature.KEYS)  # an older member ignores rows, but stops at a claim
-        await broker.node.change(ClaimsPut([(own.group, name, own.client_id) for name in some]))
 
 
 def _checked(broker: RequestContext, body: SubscribeRequest) -> SubscriptionGroupConfig:

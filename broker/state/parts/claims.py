@@ -1,4 +1,8 @@
-"""The claims of exclusive names: which client of a lite consumer group has added each one last."""
+"""The claims of exclusive names: which client of a lite consumer group has added each one last.
+
+A leader of an older release would give a subscriber the messages of all names. So log and dump have
+at least an empty list of claims if any group has subscribers, and such a release stops there.
+"""
 
 from collections.abc import Iterable, Sequence
 
@@ -40,6 +44,8 @@ class ClaimPart(Part):
 
     @override
     def dump(self, state: State, size: int) -> Iterable[Tagged]:
+        if not state.claims and any(group.has_subscribers for group in state.groups.values()):
+            return [ClaimsPut([])]
         claims = ((*of, client_id) for of, client_id in state.claims.copy().items())
         return map(ClaimsPut, slices(claims, size))
 

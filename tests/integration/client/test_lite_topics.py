@@ -154,17 +154,20 @@ async def test_claims_are_bounded_and_a_subscriber_keeps_its_own(tmp_path, monke
 
 
 @pytest.mark.thorough
-async def test_a_member_that_was_rolled_back_gets_no_claim(tmp_path: Path, monkeypatch) -> None:
-    async with opened(tmp_path, nodes=3) as chat, chat.consumer(exclusive=True) as consumer:
+async def test_subscribers_and_older_members_exclude_each_other(tmp_path, monkeypatch) -> None:
+    """An older release stops at claims; as a leader, it would ignore the subscriptions."""
+    async with opened(tmp_path, "+lite.sub.wildcard=true", nodes=3) as chat:
         leader, (follower, _) = await chat.group.leader(), await chat.group.followers()
+        assert b"claims" not in leader.metadata.dump()
+        await chat.ask(group_request("G2", "+lite.bind.topic=T"))
+        assert b"claims" in leader.metadata.dump()
         await chat.group.crash(name := follower.config.dleger_self_id)
         await until(lambda: name not in leader.node.log.members.linked)
         monkeypatch.setattr(features, "WORDS", tuple(set(features.WORDS) - {"keys"}))
         await chat.group.start(name)
         await until(lambda: name in leader.node.log.members.linked)
-        with pytest.raises(BrokerRefused, match=f"{name} runs an older ledgermq"):
-            await consumer.subscribe("a")
-        assert not leader.metadata.claims
+        refused = await chat.ask(group_request("G3", "+lite.bind.topic=T"), 1)
+        assert f"{name} runs an older ledgermq" in (refused.remark or "")
 
 
 @pytest.mark.thorough
