@@ -197,7 +197,7 @@ class Session:
     # --- time ---------------------------------------------------------------------------------
 
     def check(self, now_ms: int) -> list[Event]:
-        """Enforce deadlines and timeouts; call this about once a second."""
+        """Enforce deadlines and timeouts; call this every few seconds."""
         for stream in list(self.streams.values()):
             if stream.deadline_ms is not None and now_ms >= stream.deadline_ms:
                 self._cancel(stream, _late("the deadline of the call has expired"))
@@ -235,6 +235,8 @@ class Session:
             self._rest = data[at:]
         except ConnectionFault as e:
             self._fail(e)
+        if self.streams:  # most calls begin and end between two checks
+            self._used_ms = now_ms
         return self._take_events()
 
     def _take_events(self) -> list[Event]:

@@ -136,11 +136,11 @@ def test_a_call_that_waits_between_messages_goes_on_while_the_client_answers_pin
     assert list(peer.session.streams) == [1]
 
 
-def test_a_connection_without_calls_is_closed():
+def test_a_connection_is_closed_120_s_after_its_last_call():
     peer = Peer(silent_ms=10_000_000)
     peer.now_ms = 50_000
-    peer.say(request(1))
-    assert peer.wait(69_000) == []
+    peer.say(request(1))  # no check sees it
+    assert peer.wait(119_000) == []
     assert peer.wait(1000) == ["GOAWAY NO_ERROR"]
     assert peer.session.is_over
     assert not peer.faults
