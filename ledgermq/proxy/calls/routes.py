@@ -28,8 +28,8 @@ _PERMISSIONS = {(True, False): 2, (False, True): 3, (True, True): _BOTH}
 _ANY_QUEUE = -1
 # Limits the copies of the request's topic and endpoints in a response, one for each queue.
 _MAX_COPIED_BYTES = 16 << 20
-# The same for a response in the cache.
-_MAX_CACHED_COPIES_BYTES = 2048
+# Limits a response in the cache. Besides these copies, a queue takes about `_QUEUE_BYTES`.
+_MAX_CACHED_RESPONSE_BYTES, _QUEUE_BYTES = 4096, 64
 
 
 class Query(NamedTuple):
@@ -108,7 +108,7 @@ def query_assignment(caller: Caller, query: Query, responder: Responder) -> None
 
 
 def _is_small(query: Query, queues: int) -> bool:
-    return len(query.data) * max(queues, 1) <= _MAX_CACHED_COPIES_BYTES
+    return (len(query.data) + _QUEUE_BYTES) * max(queues, 1) <= _MAX_CACHED_RESPONSE_BYTES
 
 
 def _read_queues(route: TopicRoute) -> _Queues:

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from ledgermq.client.errors import BrokerRefused
-from ledgermq.proxy.calls import sends
+from ledgermq.proxy.calls import routes, sends
 from ledgermq.proxy.http2.call import GrpcError, GrpcStatus
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
@@ -53,6 +53,14 @@ async def test_a_message_is_sent_received_and_acknowledged(tmp_path):
         assert again.system_properties.delivery_attempt == 2
         assert (await endpoint.about("AckMessage", "T", again)).status.code == OK
         assert await endpoint.receive("T", wait_ms=0) == []
+
+
+async def test_a_large_route_is_not_cached_however_short_its_request(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T", queues=100)
+        before = routes._encode_route.cache_info()
+        assert len((await endpoint.ask("QueryRoute", topic=T)).message_queues) == 100
+        assert routes._encode_route.cache_info() == before
 
 
 async def test_consumers_find_a_topic_as_soon_as_a_first_message_has_created_it(tmp_path):
