@@ -26,6 +26,9 @@ from .batch_responder import BatchResponder
 _BATCH_ACK: Final = int(RequestCode.BATCH_ACK_MESSAGE)
 # A request takes no further batch once it names so many pops; that bounds the steps of both sides.
 _MAX_POPS: Final = 64
+# A batch ack has a bit for each offset from the first of a pop on. Beyond so many, as in a group
+# that is ordered by key, a single ack costs the broker less.
+_MAX_BITS: Final = 1024
 
 
 class _Part(Struct):
@@ -86,12 +89,14 @@ def _stop_renewals(client: Consumer, topic: str, texts: Sequence[str]) -> list[P
         held = client.renewals.stop(text)
         if held is None or held.is_queued:
             break
-        receipt = held.message
+        receipt, handle = held.message, held.message.handle
         if receipt.topic != topic or not receipt.is_renewable:
             break
-        if handles and receipt.handle.broker_name != handles[0].broker_name:
+        if handles and handle.broker_name != handles[0].broker_name:
             break
-        handles.append(receipt.handle)
+        if handle.offset - int(handle.start) >= _MAX_BITS:
+            break
+        handles.append(handle)
     return handles
 
 

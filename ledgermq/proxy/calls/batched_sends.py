@@ -1,7 +1,7 @@
 """The batched path of sends: one write for a batch, and no object that handles a single call.
 
 It makes only the first attempt of a message without a message group. After any outcome other than
-SEND_OK, the call continues in `sends.py`.
+SEND_OK, and with a message group, the call continues in `sends.py`.
 """
 
 from collections import defaultdict
@@ -79,7 +79,7 @@ def send_batch(
         sends.append(send)
     if sends and sends[0].out.key:
         return _start_each(caller, responder, check, sends)
-    writer = _Writer(caller, responder, caller.upstream(0), check)  # batched requests are small
+    writer = _Writer(caller, responder, check)
     with suppress(Rejection):
         for topic, some in groupby(map(_OUT, sends), _TOPIC):
             if not writer.add(topic, list(some)):
@@ -115,7 +115,6 @@ class _Writer(Struct):
 
     caller: Caller
     responder: BatchResponder
-    upstream: Upstream
     check: Callable[[Sequence[Need]], None]
     writes: dict[str, _Write] = {}
     count: int = 0
@@ -123,13 +122,13 @@ class _Writer(Struct):
     def add(self, topic: str, outs: list[Outgoing]) -> bool:
         """Add messages of one topic until one would have to wait; return whether none has to."""
         self.check(needs_to_publish(topic))
-        upstream = self.upstream
+        upstream = self.caller.upstream(0)  # batched requests are small
         route = route_if_ready(self.caller, upstream, topic, _NORMAL)
         if route is None or topic in upstream.sender.strict_topics:
             return False
         queues, keys = upstream.sender.pick_all(route, len(outs)), upstream.instance.transport.keys
         for out, queue in zip(outs, queues, strict=False):
-            write = self.writes.get(queue.broker_name) or self._start_write(queue)
+            write = self.writes.get(queue.broker_name) or self._start_write(upstream, queue)
             if write is None:
                 return False
             request = send_request(topic, out, queue)
@@ -139,8 +138,7 @@ class _Writer(Struct):
             self.count += 1
         return bool(queues)
 
-    def _start_write(self, queue: MessageQueue) -> _Write | None:
-        upstream = self.upstream
+    def _start_write(self, upstream: Upstream, queue: MessageQueue) -> _Write | None:
         leader = upstream.ready_leader(queue.topic, queue.broker_name)
         if leader is None or upstream.instance.routes.is_suspect(leader.address):
             return None

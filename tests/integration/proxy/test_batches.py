@@ -10,7 +10,7 @@ import hpack
 import pytest
 
 from ledgermq.broker.delivery.popped import too_many_requests
-from ledgermq.proxy.calls import batched_sends
+from ledgermq.proxy.calls import batched_acks, batched_sends
 from ledgermq.proxy.http2.running_calls import RunningCalls
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.acl.credentials import Credentials
@@ -186,6 +186,16 @@ async def test_the_acks_of_a_refused_batch_are_repeated_alone(tmp_path):
         assert (client.alone, requests.popped.invisible()) == (4, [])
 
 
+async def test_a_message_far_from_the_first_of_its_pop_is_acknowledged_alone(tmp_path, monkeypatch):
+    monkeypatch.setattr(batched_acks, "_MAX_BITS", 2)
+    async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
+        await endpoint.create("T")
+        await endpoint.ask("SendMessage", messages=numbered(3))
+        assert codes(await client.ack(await endpoint.receive("T", auto_renew=True))) == [OK] * 3
+        requests = (await endpoint.group.leader()).requests
+        assert (client.alone, requests.popped.invisible()) == (1, [])
+
+
 async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
     async with Endpoint(tmp_path, config=PROXY, **WITH_USERS) as endpoint:
         await set_up(endpoint)
@@ -204,6 +214,9 @@ async def test_each_batch_needs_the_rights_of_its_user(tmp_path):
             assert responses[1].status.message == "shop has no permission for topic Bills"
             keyed = [message("Bills", message_group="g", message_type=2)]
             assert codes(await client.send(keyed, shop)) == [40300]
+            other = shop | {"x-mq-client-id": "c2"}
+            assert codes(await client.send(numbered(1, "Bills"), other)) == [40300]
+            assert [known.id for known in endpoint.app._clients.all()] == ["c1"]
             # One write, in which only the signature changes.
             streams = [
                 *client.start("SendMessage", sends(numbered(1)), shop),
