@@ -8,6 +8,7 @@ import signal
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -330,7 +331,7 @@ def test_a_group_of_0_3_0_upgrades_behind_old_and_new_proxies(site: Site) -> Non
     new.pause()
     group, names = site.groups["G0"], site.servers.name_server
     group.launcher = PythonLauncher()
-    keys = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
+    keys: dict[str, Any] = {"access_key": ROOT.access_key, "secret_key": ROOT.secret_key}
     acknowledged: list[bytes] = []
     popped: set[bytes] = set()
     with (
