@@ -51,6 +51,8 @@ class Routes:
         self.name_servers = name_servers
         self._on_change = on_change
         self._routes: dict[str, TopicRoute] = {}
+        # The responses from which they were decoded; most refreshes get the same one again.
+        self._bodies: dict[str, bytes | None] = {}
         self._fetching: SharedTasks[tuple[str, bool], TopicRoute] = SharedTasks()
         self._polling: SharedTasks[tuple[str, str | None], None] = SharedTasks()
         self._polls: dict[tuple[str, str | None], _LeaderPoll] = {}
@@ -65,6 +67,7 @@ class Routes:
     def forget(self, topic: str) -> None:
         """Drop a route that a broker's reply has shown to be outdated."""
         self._routes.pop(topic, None)
+        self._bodies.pop(topic, None)
 
     def all(self) -> list[TopicRoute]:
         """Return all cached routes."""
@@ -268,7 +271,9 @@ class Routes:
                 raise
             left_ms = max(deadline_ms - mono_ms(), 1)
             return self._store(await self._provisional(topic, left_ms, e))
-        return self._store(TopicRoute.from_data(topic, self._decode(body)))
+        if body == self._bodies.get(topic):
+            return self._routes[topic]
+        return self._store(TopicRoute.from_data(topic, self._decode(body)), body)
 
     async def _provisional(self, topic: str, timeout_ms: int, missing: TopicNotFound) -> TopicRoute:
         try:
@@ -287,9 +292,9 @@ class Routes:
             raise BrokerRefused(f"name server of {self.name_servers.text}", e.code, e.remark) from e
         return data
 
-    def _store(self, route: TopicRoute) -> TopicRoute:
+    def _store(self, route: TopicRoute, body: bytes | None = None) -> TopicRoute:
         old = self._routes.get(route.topic)
-        self._routes[route.topic] = route
+        self._routes[route.topic], self._bodies[route.topic] = route, body
         if not route.same_as(old):
             self._on_change(route)
         return route
