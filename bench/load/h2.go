@@ -26,6 +26,9 @@ const (
 	hpackTableBytes, hpackEntryBytes = 4096, 32
 )
 
+// The payload of the PING with which Java's client measures its bandwidth.
+var javaPing = binary.BigEndian.AppendUint64(nil, 1234)
+
 // channel is a gRPC connection with the frames of Java's client 5.2.0. That client enters every header in
 // the HPACK table, without Huffman code, and sends a PING after received data. The responses' headers are
 // not decoded: a call that has failed has no message.
@@ -174,7 +177,7 @@ func (c *channel) take(kind, flags byte, stream uint32, payload []byte) *call {
 			c.out, c.unread = appendH2(c.out, h2Window, 0, 0, binary.BigEndian.AppendUint32(nil, uint32(c.unread))), 0
 		}
 		if !c.isPinging {
-			c.out, c.isPinging = appendH2(c.out, h2Ping, 0, 0, make([]byte, 8)), true
+			c.out, c.isPinging = appendH2(c.out, h2Ping, 0, 0, javaPing), true
 		}
 		if k == nil || k.method == "Telemetry" {
 			return k

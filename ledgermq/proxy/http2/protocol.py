@@ -76,7 +76,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._writes = writes
         self._transport: asyncio.Transport | None = None
         self._session = Session(limits, mono_ms())
-        self._will_write = self._will_ack = False
+        self._will_write = False
         # Cleared while the client does not read.
         self._writable = asyncio.Event()
         self._writable.set()
@@ -156,9 +156,6 @@ class GrpcProtocol(asyncio.Protocol):
         has_output = session.output or session.confirmations.needs_ping
         if has_output or self._holds_responses or self._finished:
             self._write_soon()
-        elif session.ping_acks and not self._will_ack:
-            self._will_ack = True
-            self._writes.later(self._write_ping_acks)
 
     def _pass(self, event: Event, call: GrpcCall) -> None:
         if isinstance(event, Received):
@@ -226,11 +223,6 @@ class GrpcProtocol(asyncio.Protocol):
         if not self._will_write:
             self._will_write = True
             self._writes.soon(self._write)
-
-    def _write_ping_acks(self) -> None:
-        self._will_ack = False
-        if self._session.ping_acks:
-            self._write()
 
     def _write(self) -> None:
         self._will_write = False

@@ -47,6 +47,11 @@ _GREETING_MS: Final = 30_000
 # Number of reset streams to remember: their frames may still be in flight, and are ignored.
 _KNOWN_RESETS: Final = 128
 _PING_ACK_HEAD: Final = frames.frame(frames.PING, frames.ACK, 0, bytes(8))[: frames.HEAD_BYTES]
+# The payloads with which Java and Go measure their bandwidth after each response. No timeout ends
+# such a PING, and a client sends no further one meanwhile. So its acknowledgement waits for the
+# next output, or until the client has been silent for longer than between its routine calls.
+_BANDWIDTH_PINGS: Final = frozenset({(1234).to_bytes(8), bytes((2, 4, 16, 16, 9, 14, 7, 7))})
+_BANDWIDTH_PING_MS: Final = 6000
 # Type, stream and length of the most frequent control frame.
 _PING_SHAPE: Final = frames.PING, 0, 8
 
@@ -59,7 +64,6 @@ class Session:
         confirmations: the responses whose arrival a handler waits for.
         is_over: the connection must be closed once `take_output` is written.
         output: the frames that must be written now.
-        ping_acks: the frames that acknowledge a PING; they may wait for other output.
         receiver, sender: the two directions of the streams.
     """
 
@@ -68,7 +72,6 @@ class Session:
         self.streams: dict[int, Stream] = {}
         self.confirmations = Confirmations()
         self.is_over = False
-        self.ping_acks: list[bytes] = []
         self._limits = limits
         self._now_ms = now_ms
         self._allowance = Allowance(now_ms)
@@ -92,6 +95,8 @@ class Session:
         # When a stream was last open, and when the last PING was sent.
         self._used_ms = now_ms
         self._pinged_ms = now_ms
+        # See `_BANDWIDTH_PINGS`.
+        self._waiting_ack = b""
         self._frame_handlers = {
             frames.DATA: self._take_data,
             frames.HEADERS: self._take_headers,
@@ -118,13 +123,16 @@ class Session:
         if not self.is_over:
             if self.confirmations.needs_ping:
                 output.append(self.confirmations.ping())
-            # Last: a client that has its acknowledgement sends a new PING for the next response.
-            output += self.ping_acks
+            if output and self._waiting_ack:  # last, so that this output causes no new PING
+                self._send_waiting_ack()
         data = b"".join(output)
         output.clear()
-        self.ping_acks.clear()
         self._allowance.responses += len(data) >= _RESPONSE_BYTES
         return data
+
+    def _send_waiting_ack(self) -> None:
+        self.output.append(self._waiting_ack)
+        self._waiting_ack = b""
 
     def send(self, stream: Stream, message: bytes) -> None:
         """Send a message; without effect once the stream is closed, or its response has ended."""
@@ -207,6 +215,8 @@ class Session:
         if self.streams:
             self._used_ms = now_ms
         silent_ms, unused_ms = now_ms - self._now_ms, now_ms - self._used_ms
+        if self._waiting_ack and silent_ms >= _BANDWIDTH_PING_MS:
+            self._send_waiting_ack()
         if not self._has_settings and unused_ms >= _GREETING_MS:
             self._fail(
                 ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "connects and sends no settings")
@@ -476,8 +486,12 @@ class Session:
         if flags & frames.ACK and self.confirmations.acknowledged(payload):
             return
         self._allowance.take(self._now_ms, "pings")
-        if not flags & frames.ACK:
-            self.ping_acks.append(_PING_ACK_HEAD + payload)
+        if flags & frames.ACK:
+            return
+        if payload in _BANDWIDTH_PINGS and not self._waiting_ack:
+            self._waiting_ack = _PING_ACK_HEAD + payload
+        else:
+            self.output.append(_PING_ACK_HEAD + payload)
 
     def _take_goaway(self, _flags: int, _stream_id: int, _payload: bytes) -> None:
         """Ignore GOAWAY: the client closes the connection itself after its last stream."""

@@ -18,7 +18,6 @@ from tests.unit.proxy.http2.client import (
     DATA,
     END,
     FIELDS,
-    PING,
     Wire,
     data,
     frame,
@@ -274,17 +273,3 @@ async def test_a_taken_port_is_an_error_that_names_it(serve, service):
     _, port = await serve()
     with pytest.raises(CallerError, match=rf"cannot listen on 127\.0\.0\.1:{port}.*lsof -i:{port}"):
         await GrpcServer(service.serve, host="127.0.0.1").start(port)
-
-
-async def test_the_acknowledgement_of_a_ping_waits_briefly_for_a_response(serve, dial, monkeypatch):
-    server, port = await serve()
-    wire = await dial(port)
-    await wire.call()
-    wire.say(frame(PING, 0, 0, bytes(8)))
-    assert await wire.hear("PING") == ["PING ACK"]
-    monkeypatch.setattr("ledgermq.proxy.http2.writes._PING_ACK_S", 1e9)
-    wire.say(frame(PING, 0, 0, bytes(8)))
-    (connection,) = server.connections
-    await until(lambda: connection._will_ack)
-    wire.say(to("Echo", 3))
-    assert (await wire.hear("PING"))[-2:] == ["HEADERS 3 END", "PING ACK"]

@@ -5,6 +5,7 @@ import pytest
 from .client import (
     DATA,
     END,
+    PING,
     Peer,
     data,
     frame,
@@ -135,3 +136,13 @@ def test_requests_that_are_not_of_grpc_get_a_text():
     sent = headers(1, fields=fields, end=True)
     assert peer.say(sent) == ["HEADERS 1", "DATA 1 45", "HEADERS 1 END 12"]
     assert not peer.calls
+
+
+@pytest.mark.parametrize("payload", [(1234).to_bytes(8), bytes((2, 4, 16, 16, 9, 14, 7, 7))])
+def test_a_ping_that_measures_the_bandwidth_is_acknowledged_with_the_next_response(payload):
+    peer, ping = Peer(), frame(PING, 0, 0, payload)
+    assert peer.say(ping) == []
+    assert peer.say(request(1))[-2:] == ["HEADERS 1 END", "PING ACK"]
+    assert peer.came[-1].payload == payload
+    assert [peer.say(ping), peer.wait(5000), peer.wait(1000)] == [[], [], ["PING ACK"]]
+    assert peer.say(ping, ping) == ["PING ACK"] * 2
