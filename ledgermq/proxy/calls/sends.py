@@ -32,7 +32,7 @@ from .transactions import TransactionId
 
 _OK = int(Code.OK)
 _HALF = int(SysFlag.TRANSACTION_PREPARED)
-_LITE_PROPERTY = f"{PropertyName.LITE_TOPIC}\x01"
+_LITE_PROPERTY = f"\x02{PropertyName.LITE_TOPIC}\x01"
 
 
 def _result(status: SendStatus, code: Code) -> bytes:
@@ -172,7 +172,7 @@ class _Send:
         out = self._outs[len(self._stored)]
         build, timeout_ms = partial(send_request, out.topic, out), self._caller.left_ms
         # A name of a lite topic has the queue that Python's producers choose.
-        is_lite = out.key and _LITE_PROPERTY in out.properties
+        is_lite = out.key and _LITE_PROPERTY in f"\x02{out.properties}"
         delivery = Delivery(
             self._upstream.sender,
             out.topic,

@@ -149,9 +149,10 @@ async def test_sends_and_acks(tmp_path):
 
 async def test_sends_with_message_groups_stay_in_order(tmp_path):
     async with Endpoint(tmp_path) as endpoint, connected(endpoint) as client:
-        await endpoint.create("F", "FIFO", queues=2)
+        await endpoint.create("F", "FIFO", queues=7)
         await endpoint.create("T")
         sent = [message("F", b"%d" % n, message_group="g", message_type=2) for n in range(4)]
+        sent[2].user_properties.add(key="NO__LITE_TOPIC", value="a")
         await client.send(sent[:1])
         other = message("T", message_group="g", message_type=2)
         responses = await client.send([*sent[1:], other, message("T")])
