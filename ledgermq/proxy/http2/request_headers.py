@@ -15,14 +15,16 @@ _MAX_DIGITS: Final = 8
 
 
 def request_headers(fields: Sequence[Field]) -> Mapping[str, str]:
-    """Return the fields by name; repeated fields are joined with commas.
+    """Return the fields by name; of a repeated field the last value, as RocketMQ's proxy does.
+
+    Go's producer adds its id, time and signature again for each retry of a send.
 
     Raises:
         StreamFault: a pseudo-header is missing, repeated or in the wrong place (RFC 9113 §8.3).
     """
     headers = dict(fields)
     if len(headers) < len(fields):
-        headers = _joined(fields)
+        _check_repeats(fields)
     pseudo = PSEUDO if ":authority" in headers else _REQUIRED
     is_first = len(headers) >= len(pseudo) and pseudo.issuperset(islice(headers, len(pseudo)))
     if not is_first or headers[":path"][:1] != "/" or ":status" in headers:
@@ -46,16 +48,10 @@ def content_length(headers: Mapping[str, str]) -> int | None:
     return int(text)
 
 
-def _joined(fields: Sequence[Field]) -> dict[str, str]:
-    headers: dict[str, str] = {}
-    for name, value in fields:
-        if name not in headers:
-            headers[name] = value
-        elif name[0] == ":":
-            raise _malformed(f"sends {name} twice")
-        else:
-            headers[name] += f",{value}"
-    return headers
+def _check_repeats(fields: Sequence[Field]) -> None:
+    names = [name for name, _ in fields if name[0] == ":" or name == "content-length"]
+    if len(set(names)) < len(names):
+        raise _malformed("repeats a pseudo-header, or its content-length")
 
 
 def _malformed(text: str) -> StreamFault:

@@ -105,10 +105,10 @@ def test_size_of_headers_is_limited(sent, answer):
     assert peer.say(sent) == ([answer] if answer else [])
 
 
-def test_headers_of_one_name_are_joined():
+def test_the_last_value_of_a_repeated_header_counts():
     peer = Peer()
     peer.say(request(1, b"", ("authorization", "1"), ("b", "2"), ("authorization", "3")))
-    assert peer.calls[1].headers["authorization"] == "1,3"
+    assert peer.calls[1].headers["authorization"] == "3"
     assert "b" not in peer.calls[1].headers
 
 
