@@ -152,7 +152,8 @@ class Instance:
     def running(self) -> bool:
         """True if it was started in this event loop and is not closed."""
         loop = asyncio.get_running_loop()
-        return not self.transport.closed and any(job.get_loop() is loop for job in self._jobs)
+        is_open = self._was_started and not self.transport.closed  # a job may precede the start
+        return is_open and any(job.get_loop() is loop for job in self._jobs)
 
     def check_loop(self) -> None:
         """Raise if its connections and jobs belong to another event loop or process.

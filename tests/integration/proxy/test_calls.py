@@ -3,11 +3,13 @@
 import asyncio
 import gzip
 import time
+from unittest.mock import patch
 
 import pytest
 
 from ledgermq.client.errors import BrokerRefused
 from ledgermq.proxy.calls import routes, sends
+from ledgermq.proxy.clients.roster import Roster
 from ledgermq.proxy.http2.call import GrpcError, GrpcStatus
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
@@ -482,3 +484,15 @@ async def test_other_calls_are_not_implemented(tmp_path):
             with pytest.raises(GrpcError, match="not implemented") as refused:
                 await endpoint.serve(FakeCall(name))
             assert refused.value.status == GrpcStatus.UNIMPLEMENTED
+
+
+async def test_a_leader_that_fell_silent_is_used_again_if_the_first_call_was_a_receive(tmp_path):
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        # The pop, not the consumer's registration, must open the connections.
+        with patch.object(Roster, "register"):
+            await endpoint.receive("T", auto_renew=True, wait_ms=0)
+        (shared,) = endpoint.app._clients._open
+        instance, address = shared.upstream.instance, (await endpoint.group.leader()).config.address
+        instance.transport.give_up(address, instance.transport.peek(address), "a test")
+        await until(lambda: not instance.routes.is_silent(address), 5)
