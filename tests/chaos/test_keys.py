@@ -94,7 +94,8 @@ class Journal:
                 done[key] = int(step) + 1
                 continue
             if holder := holders.get(key):
-                assert self.ended_ms.get(holder, math.inf) < at_ms, f"key {key} has two holders"
+                problem = f"{consumer} got {body} at {at_ms} ms, while {holder} held its key"
+                assert self.ended_ms.get(holder, math.inf) < at_ms, problem
             assert done[key] - 1 <= int(step) <= done[key], f"{body} after {done[key] - 1}"
             holders[key] = consumer
         assert done == dict.fromkeys(keys, STEPS)
