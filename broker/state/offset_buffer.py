@@ -22,7 +22,7 @@ from .parts.groups import OffsetsPut
 # Size of an offset in a record without its names: numbers and lengths.
 _OFFSET_BYTES = 32
 # The periodic write takes so many groups, and the next ones when these are applied.
-_GROUPS_AT_ONCE = 128
+_GROUPS_AT_ONCE = 64
 
 # Group, topic, queue id and offset.
 _Row = tuple[str, str, int, int]

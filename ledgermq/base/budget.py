@@ -8,6 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum, auto
+from time import perf_counter
 from typing import TypeVar
 
 from .clock import mono_ms
@@ -15,8 +16,11 @@ from .clock import mono_ms
 T = TypeVar("T")
 
 _ITERATION_MS = 4
-# The share of it that long jobs may use.
-_JOB_SHARE = 0.5
+# Long jobs get a slice of each iteration: this share of the time that other work has taken since
+# their last slice. Requests pile up meanwhile: at a load of 80 %, they wait five times its length.
+_JOB_SHARE = 1 / 6
+# The limits of a slice, as shares of `_ITERATION_MS`.
+_MIN_SLICE, _MAX_SLICE = 1 / 16, 1 / 2
 # A backlog that lasts this long gets more time in each iteration, up to `_CATCH_UP_MS`.
 _BEHIND_MS = 1000
 _CATCH_UP_MS = 16
@@ -56,32 +60,52 @@ class Budget:
         self._backlog_ms: tuple[int, int] | None = None
         # When deferred work last ran, and until when jobs give way to it.
         self._deferred_ms = self._preferred_until_ms = 0
-        # The number of jobs in `pause`, and whether one has used up the time of this iteration.
+        # When the jobs' slice of this iteration ends, and when the last one was found used up.
+        self._slice_end_s: float | None = None
+        self._used_up_s: float | None = None
+        # The number of jobs in `pause`, and whether one has used up the slice.
         self._paused = 0
         self._is_spent = False
 
-    def is_over(self, share: float = 1) -> bool:
-        """Whether a share of this iteration's time is used up, so that others must run first."""
+    def is_over(self) -> bool:
+        """Whether this iteration's time for requests is used up, so that others must run first."""
         now_ms = mono_ms()
         if self._begin_ms is None:
             if now_ms - self._timed_ms < _ITERATION_MS // 4:
                 return False
             self._begin_ms = now_ms
             asyncio.get_running_loop().call_soon(self._end)
-        return now_ms - self._begin_ms >= _ITERATION_MS * share
+        return now_ms - self._begin_ms >= _ITERATION_MS
 
     def _end(self) -> None:
         if self._begin_ms is not None:
             self._timed_ms = self._begin_ms
-        self._begin_ms, self._is_spent = None, False
+        self._begin_ms = None
+
+    def is_slice_over(self) -> bool:
+        """Whether long jobs must wait for the next iteration; the first call begins their slice."""
+        now_s = perf_counter()
+        if self._slice_end_s is None:
+            others_s, self._used_up_s = now_s - (self._used_up_s or now_s), None
+            whole_s = _ITERATION_MS / 1000
+            slice_s = min(max(others_s * _JOB_SHARE, whole_s * _MIN_SLICE), whole_s * _MAX_SLICE)
+            self._slice_end_s = now_s + slice_s
+            asyncio.get_running_loop().call_soon(self._end_slice)
+        if now_s < self._slice_end_s:
+            return False
+        self._used_up_s = now_s
+        return True
+
+    def _end_slice(self) -> None:
+        self._slice_end_s, self._is_spent = None, False
 
     async def pause(self) -> None:
-        """For a long job: let other tasks run if the jobs' share of this iteration is used up.
+        """For a long job: let other tasks run if the jobs' slice of this iteration is used up.
 
         Paused jobs resume in the order of their pauses, and the first one would get all the time.
         So the job that has used it up skips one iteration for each of the others.
         """
-        if not self.is_over(_JOB_SHARE):
+        if not self.is_slice_over():
             return
         skipped = 0 if self._is_spent else self._paused
         self._is_spent = True
@@ -93,6 +117,7 @@ class Budget:
                 await asyncio.sleep(0)
         finally:
             self._paused -= 1
+        self.is_slice_over()  # the next item counts too
 
     def prefer_clients(self) -> None:
         """Let jobs `give_way` for some seconds, because many clients are about to arrive."""
@@ -167,7 +192,7 @@ def sweep(items: Sequence[T], visit: Callable[[T], None], at: int = 0) -> None:
         while at < len(items):
             at += 1
             visit(items[at - 1])
-            if at < len(items) and current().is_over(_JOB_SHARE):
+            if at < len(items) and current().is_slice_over():
                 break
     finally:
         if at < len(items):

@@ -52,7 +52,10 @@ class Callback(asyncio.TimerHandle):
 class SimBudget(budget.Budget):
     """Work takes no simulated time, so other tasks run at each pause of a long job."""
 
-    def is_over(self, share: float = 1) -> bool:
+    def is_over(self) -> bool:
+        return False
+
+    def is_slice_over(self) -> bool:
         return False
 
     async def pause(self) -> None:

@@ -68,6 +68,7 @@ class Clock:
         self.ms, self.done = 1000, []
         monkeypatch.setattr(budget, "_ITERATION_MS", 4)
         monkeypatch.setattr(budget, "mono_ms", lambda: self.ms)
+        monkeypatch.setattr(budget, "perf_counter", lambda: self.ms / 1000)
 
     def work(self, name) -> None:
         self.ms += 1
@@ -81,7 +82,21 @@ async def test_a_sweep_visits_each_item_once_and_few_in_an_iteration(monkeypatch
         counts.append(len(clock.done))
         await asyncio.sleep(0)
     assert clock.done == list(range(100))
-    assert max(later - earlier for earlier, later in pairwise([0, *counts])) == 3
+    assert max(later - earlier for earlier, later in pairwise([0, *counts])) == 2
+
+
+@pytest.mark.parametrize(("others_ms", "job_ms"), [(0, 7), (30, 7), (123, 21), (900, 51)])
+async def test_a_job_gets_a_sixth_of_the_time_of_other_work_within_limits(
+    monkeypatch, others_ms, job_ms
+):
+    clock, counts = Clock(monkeypatch), []
+    monkeypatch.setattr(budget, "_ITERATION_MS", 101)
+    job = asyncio.create_task(budget.gather(map(clock.work, range(1000))))
+    while not job.done():
+        clock.ms += others_ms
+        counts.append(len(clock.done))
+        await asyncio.sleep(0)
+    assert counts[5] - counts[4] == job_ms
 
 
 @pytest.mark.parametrize("jobs", [2, 3, 5])

@@ -179,7 +179,7 @@ async def test_the_periodic_write_takes_some_groups_at_a_time(log: Log, groups: 
     await until(lambda: log.records)
     while log.records:
         [(offsets, _)] = log.records
-        assert len(offsets) <= 128
+        assert len(offsets) <= 64
         written += offsets
         log.answer(APPLIED)
     assert written == [f"G{number}" for number in range(groups)]
