@@ -1,6 +1,7 @@
 """The route cache: concurrent callers share one request, and one poll while a leader is missing."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -45,14 +46,20 @@ class Routes:
     Args:
         name_servers: the source of the routes.
         on_change: called with each new or changed route.
+
+    Attributes:
+        keep_missing_ms: how long a route stays cached although the name servers do not know it.
     """
 
     def __init__(self, name_servers: NameServers, on_change: Callable[[TopicRoute], None]) -> None:
         self.name_servers = name_servers
+        self.keep_missing_ms = math.inf
         self._on_change = on_change
         self._routes: dict[str, TopicRoute] = {}
         # The responses from which they were decoded; most refreshes get the same one again.
         self._bodies: dict[str, bytes | None] = {}
+        # Since when the name servers have not known a cached route.
+        self._missing_ms: dict[str, int] = {}
         self._fetching: SharedTasks[tuple[str, bool], TopicRoute] = SharedTasks()
         self._polling: SharedTasks[tuple[str, str | None], None] = SharedTasks()
         self._polls: dict[tuple[str, str | None], _LeaderPoll] = {}
@@ -68,6 +75,7 @@ class Routes:
         """Drop a route that a broker's reply has shown to be outdated."""
         self._routes.pop(topic, None)
         self._bodies.pop(topic, None)
+        self._missing_ms.pop(topic, None)
 
     def all(self) -> list[TopicRoute]:
         """Return all cached routes."""
@@ -266,11 +274,14 @@ class Routes:
             if cached is not None and not cached.provisional:
                 # The brokers may be between two registrations. If the topic was deleted, they
                 # refuse the requests.
-                return cached
+                if mono_ms() - self._missing_ms.setdefault(topic, mono_ms()) < self.keep_missing_ms:
+                    return cached
+                self.forget(topic)
             if not create:
                 raise
             left_ms = max(deadline_ms - mono_ms(), 1)
             return self._store(await self._provisional(topic, left_ms, e))
+        self._missing_ms.pop(topic, None)
         if body == self._bodies.get(topic):
             return self._routes[topic]
         return self._store(TopicRoute.from_data(topic, self._decode(body)), body)

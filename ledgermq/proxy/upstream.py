@@ -1,7 +1,7 @@
 """Connections to name servers and brokers, opened when they are first needed."""
 
 import asyncio
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.tasks import cancel_all
@@ -11,6 +11,9 @@ from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.leader_calls import LeaderCalls
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.remoting.connection import Connection
+
+# mqproxy outlives many topics, and refreshes each cached route; so it drops those of deleted ones.
+_KEEP_MISSING_MS: Final = 600_000
 
 
 class Leader(NamedTuple):
@@ -32,6 +35,7 @@ class Upstream:
 
     def __init__(self, instance: Instance) -> None:
         self.instance = instance
+        instance.routes.keep_missing_ms = _KEEP_MISSING_MS
         self.calls = LeaderCalls(instance)
         self.sender = Sender(instance)
         self.is_open = False

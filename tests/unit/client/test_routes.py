@@ -191,6 +191,21 @@ async def test_keeps_a_route_that_name_servers_no_longer_have(made, cluster):
     assert await routes.refresh("T") is known
 
 
+async def test_drops_a_route_that_has_been_missing_for_too_long(made, cluster, monkeypatch):
+    routes, _ = await made(cluster)
+    known, settings = await routes.get("T"), cluster.topics["T"]
+    routes.keep_missing_ms = 1000
+    for now_ms, exists in ((0, False), (900, True), (1000, False), (1900, False)):
+        monkeypatch.setattr(routes_module, "mono_ms", lambda now_ms=now_ms: now_ms)
+        cluster.topics.pop("T", None)
+        cluster.topics |= {"T": settings} if exists else {}
+        assert await routes.refresh("T") is known
+    monkeypatch.setattr(routes_module, "mono_ms", lambda: 2000)
+    with pytest.raises(TopicNotFound):
+        await routes.refresh("T")
+    assert routes.all() == []
+
+
 async def test_forget_drops_the_route(made, cluster):
     routes, _ = await made(cluster)
     await routes.get("T")
