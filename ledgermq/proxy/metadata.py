@@ -112,14 +112,14 @@ class Metadata:
     def __init__(
         self, config: ProxyConfig, tls: ClientTls | None, keys: Credentials | None
     ) -> None:
-        self._versions = versions = SettingsVersions()
+        self._versions = SettingsVersions()
         self._upstream = Upstream(
             Instance(
                 "mqproxy",
                 config.name_servers,
                 tls=tls or False,
                 keys=keys,
-                on_route=lambda _route: versions.routes_changed(mono_ms()),
+                on_route=self._route_changed,
             )
         )
         self._cluster = config.rocketmq_cluster_name
@@ -149,6 +149,14 @@ class Metadata:
     def cached_route(self, topic: str) -> TopicRoute | None:
         """Return the result of `route` if it is cached, and the topic exists."""
         return self._upstream.ready_route(topic)
+
+    def _route_changed(self, route: TopicRoute) -> None:
+        """Have all settings read again, unless this is a further topic of the cluster's leaders."""
+        cached = self._upstream.instance.routes.cached
+        cluster = cached(self._cluster) or cached(SELF_TEST_TOPIC) or route
+        is_further = route is not cluster and (_TOPIC, route.topic) not in self._known
+        if not is_further or any(route.master(n) != cluster.master(n) for n in route.brokers):
+            self._versions.routes_changed(mono_ms())
 
     # --- topics -------------------------------------------------------------------------------
 

@@ -96,11 +96,13 @@ async def test_one_response_confirms_all_settings_until_one_changes(tmp_path, mo
         monkeypatch.setattr(metadata, "mono_ms", lambda: mono_ms() + later_ms)
         for topic in "TU":
             await endpoint.create(topic)
-        for _ in range(2):  # the first round finds new routes
+        await endpoint.create("Further")
+        for _ in range(2):  # the first round finds the cluster's route
             later_ms += 6000
             for topic in "TU":
                 await known.group(f"G{topic}", [topic], 3000)
         later_ms += 6000
+        await known.route("Further", 3000)
         assert known.cached_group("GU", "U") is None
         await known.group("GT", ["T"], 3000)
         assert known.cached_group("GU", "U") is not None
