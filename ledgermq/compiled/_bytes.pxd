@@ -1,6 +1,8 @@
 # Loads and stores big-endian integers at any alignment. A store returns the next byte.
+# Compares bytes with a constant.
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memcmp, strlen
 
 cdef extern from *:
     """
@@ -37,3 +39,11 @@ cdef extern from *:
     uint8_t *store16(uint8_t *p, uint16_t value) nogil
     uint8_t *store32(uint8_t *p, uint32_t value) nogil
     uint8_t *store64(uint8_t *p, uint64_t value) nogil
+
+cdef struct Text:
+    const uint8_t *start
+    Py_ssize_t size
+
+
+cdef inline bint equals(Text text, const char *known) noexcept:
+    return text.size == <Py_ssize_t>strlen(known) and memcmp(text.start, known, text.size) == 0

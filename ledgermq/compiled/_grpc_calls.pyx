@@ -5,8 +5,8 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
 from libc.string cimport memcmp, memcpy, memmove
 
-from ._bytes cimport int64_t, load32, store32, uint8_t, uint32_t
-from ._hpack cimport Block, Field, HeaderTable, Text, decoded, equals
+from ._bytes cimport Text, equals, int64_t, load32, store32, uint8_t, uint32_t
+from ._hpack cimport Block, Field, HeaderTable, decoded
 
 # Set by `twin_in`.
 OpenedWhole = Stream = kept_headers = response_headers = response_trailers = None

@@ -9,9 +9,9 @@ from hashlib import md5
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.unicode cimport PyUnicode_AsUTF8AndSize
-from libc.string cimport memcmp
+from libc.string cimport memchr, memcmp, memset
 
-from ._bytes cimport int32_t, int64_t, load32, load64, uint8_t
+from ._bytes cimport Text, equals, int32_t, int64_t, load32, load64, uint8_t
 from ._checksum cimport crc32
 from ._protobuf cimport MAX_HEAD_BYTES, put_bytes, put_number, wrap
 from ._record cimport (
@@ -20,7 +20,7 @@ from ._record cimport (
 )
 
 # Set by `twin_in`.
-Encoded = PopHandle = Receipt = decode_properties = host_text = reserved = None
+Encoded = PopHandle = Receipt = host_text = reserved = None
 
 cdef enum:
     OK = 20000
@@ -29,12 +29,16 @@ cdef enum:
     PLAIN = 1
     MD5 = 2
     # Room for the numbers of a response, and for the tags and lengths of its nested messages.
-    FIXED_BYTES = 40 * MAX_HEAD_BYTES
+    FIXED_BYTES = 60 * MAX_HEAD_BYTES
+    # A property or a key takes at most so many times its size in the record.
+    PROPERTY_GROWTH = 3
+    NAME_END = 1
+    VALUE_END = 2
 
-# The properties of transactions, delays, priorities, dead letters, and of Java's retries.
-cdef tuple UNUSUAL = (
-    "TRAN_MSG", "TIMER_DELIVER_MS", "DELAY", "_SYS_MSG_PRIORITY_", "DLQ_ORIGIN_TOPIC", "POP_CK"
-)
+# The properties of a record that a response has fields for; a missing one has the size 0.
+cdef struct Known:
+    Text tag, keys, message_id, group, trace, born_host
+
 # Makes a named tuple without running Python code.
 cdef object new_tuple = tuple.__new__
 
@@ -95,47 +99,121 @@ def delivered_at(int64_t ms):
     return start[:_put_time(start, 3, ms) - start]
 
 
+cdef inline str _text(Text text):
+    return text.start[:text.size].decode() if text.size else ""
+
+
+cdef inline uint8_t *_put_if_set(uint8_t *q, int number, Text text) noexcept:
+    return put_bytes(q, number, text.start, text.size) if text.size else q
+
+
+cdef Text *_place_of(Text name, Known *known) noexcept:
+    return (
+        &known.message_id if equals(name, b"UNIQ_KEY")
+        else &known.born_host if equals(name, b"__BORNHOST")
+        else &known.tag if equals(name, b"TAGS")
+        else &known.keys if equals(name, b"KEYS")
+        else &known.group if equals(name, b"__SHARDINGKEY")
+        else &known.trace if equals(name, b"TRACE_CONTEXT")
+        else NULL
+    )
+
+
+cdef bint _is_unusual(Text name) noexcept:
+    """Whether it is a property of transactions, delays, priorities, dead letters or Java's retries."""
+    return (
+        equals(name, b"TRAN_MSG") or equals(name, b"TIMER_DELIVER_MS") or equals(name, b"DELAY")
+        or equals(name, b"_SYS_MSG_PRIORITY_") or equals(name, b"DLQ_ORIGIN_TOPIC")
+        or equals(name, b"POP_CK")
+    )
+
+
+cdef uint8_t *_put_own(uint8_t *q, const Record *record, Known *known) except? NULL:
+    """Write the user's properties, and find the known ones; NULL if one is unusual or repeated."""
+    cdef const uint8_t *p = record.properties
+    cdef const uint8_t *end = p + record.properties_bytes
+    cdef const uint8_t *middle
+    cdef const uint8_t *following
+    cdef Text name, value
+    cdef Text *place
+    cdef set own = None
+    memset(known, 0, sizeof(Known))
+    while p < end:
+        following = <const uint8_t *>memchr(p, VALUE_END, end - p) or end
+        middle = <const uint8_t *>memchr(p, NAME_END, following - p) or p
+        name, value = Text(p, middle - p), Text(middle + 1, following - middle - 1)
+        p = following + 1
+        if name.size == 0 or value.size <= 0:
+            continue
+        if _is_unusual(name):
+            return NULL
+        place = _place_of(name, known)
+        if place != NULL:
+            place[0] = value
+            continue
+        text = _text(name)
+        if text not in reserved:
+            own = own or set()
+            if text in own:
+                return NULL
+            own.add(text)
+            q = wrap(q, _put_if_set(_put_if_set(q, 1, name), 2, value), 2)
+    return q
+
+
+cdef uint8_t *_put_digest(uint8_t *q, bytes body) except NULL:
+    cdef bytes digest = md5(body, usedforsecurity=False).digest()
+    cdef const char *digits = b"0123456789ABCDEF"
+    cdef char text[32]
+    cdef int n
+    for n in range(32):
+        text[n] = digits[<uint8_t>digest[n >> 1] >> (0 if n & 1 else 4) & 0xF]
+    return wrap(q, put_bytes(put_number(q, 1, MD5), 2, text, 32), 4)
+
+
 cdef bytes _encode_message(
-    const uint8_t *p, Record *record, dict properties, str topic, str handle,
-    int64_t attempt, int64_t invisible_ms,
+    const uint8_t *p, Record *record, str topic, str handle, int64_t attempt, int64_t invisible_ms,
+    wants,
 ):
-    """Return the `ReceiveMessageResponse` with the record at `p`."""
+    """Return the `ReceiveMessageResponse` with the record at `p`; None: unusual or not wanted."""
     cdef bytes body = p[BODY_AT:BODY_AT + load32(p + BODY_SIZE_AT)]
-    cdef str digest = md5(body, usedforsecurity=False).hexdigest().upper()
-    cdef str tag = properties.get("TAGS", ""), message_id = properties["UNIQ_KEY"]
-    cdef str group = properties.get("__SHARDINGKEY", ""), trace = properties.get("TRACE_CONTEXT", "")
-    cdef str store_host = host_text(p[STORE_HOST_AT:STORE_HOST_AT + HOST_BYTES])
-    cdef str born_host = properties.get("__BORNHOST") or host_text(p[BORN_HOST_AT:BORN_HOST_AT + HOST_BYTES])
-    cdef list keys = properties["KEYS"].split() if "KEYS" in properties else []
-    cdef list own = [(name, value) for name, value in properties.items() if name not in reserved]
-    cdef Py_ssize_t room = len(body)
-    for text in (topic, tag, message_id, digest, store_host, born_host, group, trace, handle):
-        room += _room(text)
-    for text in keys:
-        room += _room(text)
-    for name, value in own:
-        room += _room(name) + _room(value)
-    cdef uint8_t *start = _allocate(room)
-    cdef uint8_t *q = wrap(start, _put_text(start, 2, topic), 1)
-    for name, value in own:
-        q = wrap(q, _put_text(_put_text(q, 1, name), 2, value), 2)
-    cdef uint8_t *system = q
-    if tag:
-        q = _put_text(q, 1, tag)
-    for text in keys:
-        q = _put_text(q, 2, text)
-    q = _put_text(q, 3, message_id)
-    q = wrap(q, _put_text(put_number(q, 1, MD5), 2, digest), 4)
-    q = put_number(put_number(q, 5, PLAIN), 6, FIFO if group else NORMAL)
-    q = _put_text(_put_time(q, 7, <int64_t>load64(p + BORN_TIME_AT)), 8, born_host)
-    q = _put_text(_put_time(q, 9, record.store_ms), 10, store_host)
-    q = put_number(put_number(_put_text(q, 12, handle), 13, record.queue_id), 14, record.queue_offset)
-    q = put_number(_put_time(q, 15, invisible_ms), 16, attempt)
-    if group:
-        q = _put_text(q, 17, group)
-    if trace:
-        q = _put_text(q, 18, trace)
-    return _take(start, wrap(start, put_bytes(wrap(system, q, 3), 4, <char *>body, len(body)), 2))
+    cdef str store_host = host_text(p[STORE_HOST_AT:STORE_HOST_AT + HOST_BYTES]), text
+    cdef Py_ssize_t room = len(body) + PROPERTY_GROWTH * record.properties_bytes
+    cdef uint8_t *start = _allocate(room + _room(topic) + _room(handle) + _room(store_host))
+    cdef uint8_t *system
+    cdef uint8_t *q
+    cdef Known known
+    try:
+        q = system = _put_own(wrap(start, _put_text(start, 2, topic), 1), record, &known)
+        if q == NULL or known.message_id.size == 0 or not (wants is None or wants(_text(known.tag))):
+            return None
+        q = _put_if_set(q, 1, known.tag)
+        for text in _text(known.keys).split() if known.keys.size else ():
+            _room(text)
+            q = _put_text(q, 2, text)
+        q = _put_digest(_put_if_set(q, 3, known.message_id), body)
+        q = put_number(put_number(q, 5, PLAIN), 6, FIFO if known.group.size else NORMAL)
+        q = _put_if_set(_put_time(q, 7, <int64_t>load64(p + BORN_TIME_AT)), 8, known.born_host)
+        if known.born_host.size == 0:
+            text = host_text(p[BORN_HOST_AT:BORN_HOST_AT + HOST_BYTES])
+            _room(text)
+            q = _put_text(q, 8, text)
+        q = _put_text(_put_time(q, 9, record.store_ms), 10, store_host)
+        q = put_number(put_number(_put_text(q, 12, handle), 13, record.queue_id), 14, record.queue_offset)
+        q = put_number(_put_time(q, 15, invisible_ms), 16, attempt)
+        q = _put_if_set(_put_if_set(q, 17, known.group), 18, known.trace)
+        q = wrap(start, put_bytes(wrap(system, q, 3), 4, <char *>body, len(body)), 2)
+        return start[:q - start]
+    finally:
+        PyMem_Free(start)
+
+
+cdef bint _is_utf8(const uint8_t *start, Py_ssize_t size) except -1:
+    try:
+        start[:size].decode()
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 cdef bint _read_plain(const uint8_t *p, const uint8_t *end, Record *record) except -1:
@@ -150,6 +228,7 @@ cdef bint _read_plain(const uint8_t *p, const uint8_t *end, Record *record) exce
         and <int64_t>load64(p + BORN_TIME_AT) >= 0
         and record.store_ms >= 0
         and record.topic[:record.topic_bytes].isascii()
+        and _is_utf8(record.properties, record.properties_bytes)
     )
 
 
@@ -157,7 +236,7 @@ def encode_usual(bytes records not None, pop, dict starts not None, header, str 
     cdef const uint8_t *p = records
     cdef const uint8_t *end = p + len(records)
     cdef Record record
-    cdef dict properties
+    cdef bytes response
     cdef list responses = [], handles = [], receipts = []
     cdef int64_t position, attempt, attempts = wanted.attempts, invisible_ms = header.invisible_time
     cdef bint is_ordered = bool(header.order)
@@ -168,23 +247,20 @@ def encode_usual(bytes records not None, pop, dict starts not None, header, str 
     while p != end:
         if invisible_ms < 0 or not _read_plain(p, end, &record):
             return None
-        properties = decode_properties(record.properties[:record.properties_bytes])
         retry = "1" if record.topic_bytes >= 7 and memcmp(record.topic, b"%RETRY%", 7) == 0 else "0"
         queue_id, offset = <object>record.queue_id, <object>record.queue_offset
         start = starts.get((retry, queue_id))
         attempt = 1 if is_ordered else 1 + <int64_t><int32_t>load32(p + RECONSUME_TIMES_AT)
-        if start is None or not 0 < attempt <= attempts or "UNIQ_KEY" not in properties:
-            return None
-        for name in UNUSUAL:
-            if name in properties:
-                return None
-        if wants is not None and not wants(properties.get("TAGS", "")):
+        if start is None or not 0 < attempt <= attempts:
             return None
         position = <int64_t>load64(p + PHYSICAL_OFFSET_AT)
         text = f"{start} {times} {retry} {broker_name} {record.queue_id} {record.queue_offset} {position}"
+        response = _encode_message(p, &record, topic, text, attempt, invisible_ms, wants)
+        if response is None:
+            return None
         fields = start, pop_time, invisible_time, revive_id, retry, broker_name, queue_id, offset
         receipts.append(new_tuple(Receipt, (group, topic, new_tuple(PopHandle, fields), position)))
         handles.append(text)
-        responses.append(_encode_message(p, &record, properties, topic, text, attempt, invisible_ms))
+        responses.append(response)
         p += load32(p)
     return Encoded(responses, handles, receipts)

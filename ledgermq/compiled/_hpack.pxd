@@ -1,8 +1,6 @@
 # Header blocks of HTTP/2 (RFC 7541).
 
-from libc.string cimport memcmp, strlen
-
-from ._bytes cimport uint8_t, uint16_t
+from ._bytes cimport Text, uint8_t, uint16_t
 
 cdef enum:
     TABLE_BYTES = 4096
@@ -11,10 +9,6 @@ cdef enum:
     MAX_ENTRIES = 128
     MAX_FIELDS = 64
     SCRATCH_BYTES = 4096
-
-cdef struct Text:
-    const uint8_t *start
-    Py_ssize_t size
 
 cdef struct Field:
     Text name
@@ -48,10 +42,6 @@ cdef class HeaderTable:
     cdef Field _field(self, int newer) noexcept
     cdef void _add(self, const Field *field) noexcept
     cdef void _evict(self, Py_ssize_t room) noexcept
-
-
-cdef inline bint equals(Text text, const char *known) noexcept:
-    return text.size == <Py_ssize_t>strlen(known) and memcmp(text.start, known, text.size) == 0
 
 
 cdef inline str decoded(Text text):

@@ -4,6 +4,8 @@
 from cpython.bytes cimport PyBytes_AS_STRING
 from libc.string cimport memcpy, memmove, strchr
 
+from ._bytes cimport equals
+
 # Set by `twin_in`.
 static_fields = huffman_steps = None
 

@@ -1,5 +1,5 @@
 # cython: language_level=3, boundscheck=False, wraparound=False
-"""Twins of `decode_properties` and `join_properties` in `remoting/message/properties.py`."""
+"""Twins of `remoting/message/properties.py`, and of `as_texts` in `remoting/headers/base.py`."""
 
 from cpython.unicode cimport PyUnicode_FindChar, PyUnicode_Substring
 
@@ -35,3 +35,13 @@ def join_properties(properties):
             parts.append(value)
             parts.append("\x02")
     return "".join(parts)
+
+
+def as_texts(tuple names not None, tuple values not None):
+    cdef dict ext = {}
+    cdef Py_ssize_t n
+    for n in range(min(len(names), len(values))):
+        value = values[n]
+        if value is not None:
+            ext[names[n]] = "true" if value is True else "false" if value is False else str(value)
+    return ext

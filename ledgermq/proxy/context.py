@@ -36,7 +36,7 @@ class Endpoint:
     clients: Clients
 
 
-class Caller(Struct):
+class Caller(Struct, gc=False):
     """The client that has made a call.
 
     Attributes:

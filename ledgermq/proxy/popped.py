@@ -16,7 +16,7 @@ from ledgermq.client.consumer.pop_handle import (
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
-from ledgermq.remoting.message import MessageExt, decode_properties, host_text
+from ledgermq.remoting.message import MessageExt, host_text
 from ledgermq.remoting.message.properties import order_key
 
 from .messages import LITE, RESERVED, delivered
@@ -33,7 +33,7 @@ class Received(NamedTuple):
     attempt: int
 
 
-class Wanted(Struct):
+class Wanted(Struct, gc=False):
     """The popped messages that a client gets.
 
     Attributes:
@@ -122,7 +122,6 @@ def encode(messages: Sequence[Received], invisible_ms: int, *, is_lite: bool = F
     Encoded=Encoded,
     PopHandle=PopHandle,
     Receipt=Receipt,
-    decode_properties=decode_properties,
     host_text=host_text,
     reserved=RESERVED,
 )

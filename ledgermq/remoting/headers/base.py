@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from ledgermq.base.errors import PeerError, shortened
+from ledgermq.compiled import twin_in
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.response_codes import ResponseCode
 
@@ -63,15 +64,21 @@ class Header(msgspec.Struct, kw_only=True, rename="camel", gc=False):
 
     def to_ext(self) -> dict[str, str]:
         """Return the ext fields to send, without None."""
-        ext: dict[str, str] = {}
-        for name, value in zip(self.__struct_encode_fields__, astuple(self), strict=False):
-            if type(value) is str:
-                ext[name] = value
-            elif type(value) is bool:
-                ext[name] = "true" if value else "false"
-            elif value is not None:
-                ext[name] = str(value)
-        return ext
+        return as_texts(self.__struct_encode_fields__, astuple(self))
+
+
+@twin_in("_properties")
+def as_texts(names: tuple[str, ...], values: tuple[object, ...]) -> dict[str, str]:
+    """Return each name with its value as an ext field has it, without None."""
+    ext: dict[str, str] = {}
+    for name, value in zip(names, values, strict=False):
+        if type(value) is str:
+            ext[name] = value
+        elif type(value) is bool:
+            ext[name] = "true" if value else "false"
+        elif value is not None:
+            ext[name] = str(value)
+    return ext
 
 
 @lru_cache(maxsize=256)

@@ -227,18 +227,30 @@ def test_popped_messages(records, changes, is_ordered, times, tag):
         check_popped(data, is_ordered=is_ordered, times=times, tag=tag)
 
 
-def test_a_message_of_an_official_client_is_usual_and_no_part_of_it_is():
-    record = encode_record(
+def stored(properties):
+    return encode_record(
         topic=b"T", queue_id=1, flag=0, queue_offset=6, physical_offset=99, sys_flag=0,
         born_timestamp_ms=1, born_host=bytes(8), store_timestamp_ms=2, store_host=bytes(8),
         reconsume_times=0, prepared_transaction_offset=0, body=b"body",
-        properties="TAGS\1a\2KEYS\1k 订\2UNIQ_KEY\1id\2own\1value\2".encode(),
+        properties=properties.encode(),
     )  # fmt: skip
+
+
+def test_a_message_of_an_official_client_is_usual_and_no_part_of_it_is():
+    record = stored("TAGS\1a\2KEYS\1k 订\2UNIQ_KEY\1id\2own\1value\2")
+    assert not check_popped(stored("UNIQ_KEY\1id\2own\1first\2own\1second"))
     assert check_popped(record * 2, tag="a")
     assert not any(check_popped(record[:size]) for size in range(1, len(record)))
     for at in range(len(record)):
         for bit in range(8):
             check_popped(damaged(record, [(at, 1, bytes([record[at] ^ 1 << bit]))]))
+
+
+@pytest.mark.parametrize("tiny", ["keys", "properties"])
+def test_the_shortest_keys_and_properties_fit_the_response(tiny):
+    names = [chr(code) for code in range(33, 127)]
+    text = "KEYS\1" + "k " * 16_000 if tiny == "keys" else "".join(f"{n}\1v\2" for n in names)
+    assert check_popped(stored(f"UNIQ_KEY\1id\2{text}"))
 
 
 HEADER_NAMES = st.sampled_from([":path", "te", "x-mq-request-id", "a", "A", "upgrade", ""])

@@ -33,6 +33,8 @@ from ledgermq.dledger import steady  # noqa: F401 - selects its twins
 from ledgermq.dledger.disk import OsDisk
 from ledgermq.dledger.store import entry, entry_batch
 from ledgermq.proxy import app  # noqa: F401 - selects its twins
+from ledgermq.remoting.acl.needs import Perm
+from ledgermq.remoting.headers.base import as_texts
 from ledgermq.remoting.message import decode_properties, join_properties
 from ledgermq.remoting.message import record as message_record
 from ledgermq.remoting.names import INTERNAL_TOPIC
@@ -82,7 +84,7 @@ def test_every_twin_is_built() -> None:
         "read_record_batches", "read_record_keys", "split_frames", "start_following",
         "start_leading", "unpack_units", "encode_found", "read_batch", "select_units",
         "split_records",
-        "decode_properties", "join_properties", "unpack_messages",
+        "as_texts", "decode_properties", "join_properties", "unpack_messages",
         "_decode_v4", "HeaderTable", "read_calls", "frame_responses", "read_usual_send",
         "read_usual_acks", "encode_usual", "sent", "acknowledged", "delivered_at", "sign_usual",
     }  # fmt: skip
@@ -299,6 +301,12 @@ def test_encode_records_returns_the_same(
 def test_properties_are_decoded_and_joined_the_same(text: Any, properties: dict[str, str]) -> None:
     same(join_properties, same(decode_properties, text))
     same(join_properties, properties)
+
+
+@scaled(100)
+@given(st.lists(WORDS), st.lists(st.none() | st.booleans() | I64 | WORDS | st.just(Perm.PUB)))
+def test_header_fields_become_the_same_texts(names: list[str], values: list[object]) -> None:
+    same(as_texts, tuple(names), tuple(values))
 
 
 @scaled(200)
