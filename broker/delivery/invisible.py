@@ -5,7 +5,6 @@ Pop notes record the pops and acks of these messages in the log.
 
 from collections import Counter, defaultdict
 from collections.abc import Collection
-from dataclasses import dataclass
 from itertools import count, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -108,8 +107,7 @@ def rows_note(queue: GroupQueue, changes: RowChanges) -> Popped:
     return Popped(Handle(queue, -2, 0), 0, [], _NO_POSITION, rows=changes)
 
 
-@dataclass(slots=True, eq=False)
-class Invisible:
+class Invisible(msgspec.Struct, eq=False):
     """The messages of one pop that are not acknowledged.
 
     Attributes:

@@ -306,7 +306,7 @@ class PoppedMessages(LeaderService):
 
     def has_free_messages(self, queue: GroupQueue) -> bool:
         """Whether the group has unread messages in a queue, and no lease of it that is running."""
-        return self.has_unread(queue) and not self._is_leased(queue, "")
+        return not self._is_leased(queue, "") and self.has_unread(queue)
 
     def pop_in_order(self, note: Popped, attempt: str, on_done: OnWritten) -> OrderedLease:
         """Like `pop`, but the messages stay in their queue: see `ordered_leases.py`."""

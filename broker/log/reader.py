@@ -193,14 +193,15 @@ class MessageReader:
 
         Names come from requests, so an unknown name must not create a queue.
         """
-        config = self._dispatched.metadata.topics.get(topic)
-        queues = self._dispatched.queues
-        if config is None or not self._dispatched.serving:
+        dispatched = self._dispatched
+        config, queues = dispatched.metadata.topics.get(topic), dispatched.queues
+        if config is None or not dispatched.serving:
             return queues.empty_queue
-        if 0 <= queue_id < max(config.read_queue_nums, config.write_queue_nums):
-            return queues.get(topic, queue_id)
-        # The topic had more queues; their popped messages must still be redelivered.
-        return queues.find(topic, queue_id) or queues.empty_queue
+        # Also one that the topic no longer has: its popped messages must still be redelivered.
+        if found := queues.by_key.get((topic, queue_id)):
+            return found
+        is_valid = 0 <= queue_id < max(config.read_queue_nums, config.write_queue_nums)
+        return queues.get(topic, queue_id) if is_valid else queues.empty_queue
 
     def queues_of(self, topic: str, pulls: list[BatchedPull]) -> list[ConsumeQueue]:
         """`queue` for each pull."""
@@ -214,12 +215,11 @@ class MessageReader:
 
     def ends_other_than(self, topic: str, count: int, offsets: Mapping[int, int]) -> list[int]:
         """Return the ids below `count` of the queues that do not end at their given offset."""
-        known, offset_of = self._dispatched.queues.by_key, offsets.get
+        known = self._dispatched.queues.by_topic.get(topic, {})
         return [
-            queue_id
-            for queue_id in range(count)
-            if (known.get((topic, queue_id)) or self.queue(topic, queue_id)).max_offset
-            != offset_of(queue_id)
+            n
+            for n in range(count)
+            if n not in offsets or (known[n].max_offset if n in known else 0) != offsets[n]
         ]
 
     # --- pulls --------------------------------------------------------------------------------

@@ -2,10 +2,11 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from itertools import accumulate
 from operator import itemgetter
+
+from msgspec import Struct
 
 from .consume_queue import ConsumeQueue, Unit
 
@@ -30,8 +31,7 @@ class PullStatus(Enum):
     OFFSET_TOO_SMALL = "OFFSET_TOO_SMALL"
 
 
-@dataclass(slots=True)
-class PullResult:
+class PullResult(Struct):
     """The matching messages of a pull, and where to continue.
 
     Attributes:

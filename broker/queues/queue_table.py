@@ -56,6 +56,7 @@ class ConsumeQueues:
 
     Attributes:
         by_key: the queues, by topic and queue id; do not change it.
+        by_topic: the same queues, by topic and then by id.
         dirty: queues with units that are in memory only.
         empty_queue: what readers get for a queue that does not exist.
     """
@@ -67,8 +68,7 @@ class ConsumeQueues:
         self._disk = disk
         self._files = QueueFiles(segment_bytes, disk, threads)
         self.by_key: dict[tuple[str, int], ConsumeQueue] = {}
-        # The same queues by topic and id: a deletion must not look at those of all topics.
-        self._by_topic: dict[str, dict[int, ConsumeQueue]] = {}
+        self.by_topic: dict[str, dict[int, ConsumeQueue]] = {}
         # For each `frozen`: the earlier state of the queues that have changed since it began.
         self._frozen: list[dict[ConsumeQueue, _State]] = []
         # Dictionaries serve as ordered sets, so that the order of writes is deterministic.
@@ -91,7 +91,7 @@ class ConsumeQueues:
 
     def _add(self, topic: str, queue_id: int, queue: ConsumeQueue) -> None:
         self.by_key[topic, queue_id] = queue
-        self._by_topic.setdefault(topic, {})[queue_id] = queue
+        self.by_topic.setdefault(topic, {})[queue_id] = queue
 
     def find(self, topic: str, queue_id: int) -> ConsumeQueue | None:
         """Return the queue, or None if there is none."""
@@ -99,16 +99,16 @@ class ConsumeQueues:
 
     def of_topic(self, topic: str) -> list[tuple[int, ConsumeQueue]]:
         """Return the queues of a topic, each with its id, in the order of the ids."""
-        return sorted(self._by_topic.get(topic, {}).items())
+        return sorted(self.by_topic.get(topic, {}).items())
 
     def message_count(self, topic: str) -> int:
         """Return how many messages a topic has had, including the removed ones."""
-        queues = self._by_topic.get(topic)
+        queues = self.by_topic.get(topic)
         return sum(queue.max_offset for queue in queues.values()) if queues else 0
 
     def _each(self) -> Iterator[tuple[str, int, ConsumeQueue]]:
         """Yield the queues of the topics that exist at this call; they may change meanwhile."""
-        topics = self._by_topic.copy()
+        topics = self.by_topic.copy()
         return ((topic, *one) for topic, queues in topics.items() for one in list(queues.items()))
 
     def _folder_of(self, topic: str, queue_id: int) -> str:
@@ -327,7 +327,7 @@ class ConsumeQueues:
 
     def detach(self, topic: str) -> None:
         """Drop the queues of a topic; `remove_topic` removes their files."""
-        for queue_id, queue in self._by_topic.pop(topic, {}).items():
+        for queue_id, queue in self.by_topic.pop(topic, {}).items():
             del self.by_key[topic, queue_id]
             queue.dropped = True
             self._waiting_bytes -= queue.waiting_bytes
@@ -362,7 +362,7 @@ class ConsumeQueues:
         for queue in self.by_key.values():
             queue.dropped = True
         self.by_key.clear()
-        self._by_topic.clear()
+        self.by_topic.clear()
         self.dirty.clear()
         self._waiting_bytes = 0
         self._unsynced = {}, {}

@@ -225,6 +225,11 @@ class Metadata(State):
         """The value of the field `SETTINGS_VERSION`."""
         return f"{self.stamp_ms}.{self.applied_term}.{self.topic_version}.{self.group_version}"
 
+    @property
+    def settings_changes(self) -> int:
+        """The number of changes of topics and consumer groups."""
+        return self.topic_version + self.group_version
+
     def version_of(self, counter: int) -> DataVersion:
         """The version of a table, from one of the three counters."""
         # Without a clock, so that all replicas export the same bytes.

@@ -101,12 +101,13 @@ def cancel_pop(broker: RequestContext, connection: Connection, header: CancelPop
 
 
 class _Pop(Struct, eq=False):
-    """A pop from its request to its response; also a `long_polling.Held`.
+    """A pop from its request to its response; also a `long_polling.Held` and an `inline.Owner`.
 
     Attributes:
         source: the request, or its frame.
         deadline_ms: until when it may be held, on the clock of `mono_ms`.
-        takes_staged: it may take messages without looking at them.
+        staged_version: while the broker's settings have this version, it may take messages without
+            looking at them or checking its rights again; -1: never.
     """
 
     broker: RequestContext
@@ -115,7 +116,7 @@ class _Pop(Struct, eq=False):
     source: RemotingCommand | bytes
     opaque: int
     deadline_ms: int
-    takes_staged: bool = False
+    staged_version: int = -1
     codes: Collection[int] | None = None
     group: str = ""
     queue: tuple[str, int] | None = None
@@ -152,35 +153,33 @@ class _Pop(Struct, eq=False):
         connection, command = self.request()
         connection.serve(command, lambda _connection, _command: work())
 
-    def _start_task(self, work: Awaitable[None]) -> None:
+    def start_task(self, work: Awaitable[None]) -> None:
         self._serve(lambda: work)
 
+    def fail(self, error: Exception) -> None:
+        connection, command = self.request()
+        connection.reply(command, error_reply(command, connection.remote, error))
+
     def _search(self) -> Search:
-        return Search(self.connection, self.header, Inline(self._start_task))
+        return Search(self.connection, self.header, Inline(self))
 
     def run(self, *, is_new: bool = False) -> None:
         """Look for messages; respond with them, or wait for some."""
         p = self._search()
-        p.inline.run(self._answering(self._take(p, is_new=is_new)))
+        p.inline.run(self._take(p, is_new=is_new))
 
     def offer(self, topic: StagedTopic) -> bool:
         """Let this held pop take staged messages; return whether a further pop might get some."""
         broker, connection = self.broker, self.connection
-        if not self.takes_staged or connection.closed or not connection.serves_now():
+        is_checked = self.staged_version == broker.metadata.settings_changes
+        if not is_checked or connection.closed or not connection.serves_now():
             return True
         p = self._search()
         has_more = take_staged(broker, p, topic)
         if p.parts:
             broker.waiting_pops.remove(self)
-            p.inline.run(self._answering(self._finish_staged(p)))
+            p.inline.run(self._finish_staged(p))
         return has_more
-
-    async def _answering(self, work: Awaitable[None]) -> None:
-        try:
-            await work
-        except Exception as e:  # noqa: BLE001 - one pop must not disturb the work that has woken it
-            connection, command = self.request()
-            connection.reply(command, error_reply(command, connection.remote, e))
 
     async def _take(self, p: Search, *, is_new: bool) -> None:
         broker, header = self.broker, self.header
@@ -236,7 +235,8 @@ class _Pop(Struct, eq=False):
 
     def _hold(self, p: Search) -> None:
         header, self.codes = self.header, p.codes
-        self.takes_staged = p.codes is None and p.sql is None and not (p.by_priority or p.by_key)
+        is_plain = p.codes is None and p.sql is None and not (p.by_priority or p.by_key)
+        self.staged_version = self.broker.metadata.settings_changes if is_plain else -1
         if not self.broker.waiting_pops.hold(
             header.consumer_group, header.topic, header.queue_id, self
         ):

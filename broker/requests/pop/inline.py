@@ -1,9 +1,11 @@
 """Runs a coroutine without a task, until it has to wait for more than a callback."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Coroutine, Generator
 from types import coroutine
-from typing import Any
+from typing import Any, Protocol
+
+from msgspec import Struct
 
 
 @coroutine
@@ -11,21 +13,27 @@ def _suspend() -> Generator[None, None, None]:
     yield
 
 
-class Inline:
+class Owner(Protocol):
+    """What an `Inline` coroutine works for."""
+
+    def start_task(self, work: Awaitable[None]) -> None:
+        """Await the rest of the coroutine in a task, and report its error."""
+
+    def fail(self, error: Exception) -> None:
+        """Report an error that the coroutine has raised without a task."""
+
+
+class Inline(Struct, eq=False):
     """One coroutine. It must await `needs_task` before anything that suspends, except `pause`.
 
     Attributes:
         has_task: whether it has asked for a task.
     """
 
-    __slots__ = ("_resumed", "_start_task", "_work", "has_task")
-
-    def __init__(self, start_task: Callable[[Awaitable[None]], None]) -> None:
-        """`start_task` must await its argument in a task."""
-        self._start_task = start_task
-        self._work: Coroutine[Any, Any, None] | None = None
-        self._resumed: asyncio.Future[None] | None = None
-        self.has_task = False
+    _owner: Owner
+    has_task: bool = False
+    _work: Coroutine[Any, Any, None] | None = None
+    _resumed: asyncio.Future[None] | None = None
 
     def run(self, work: Coroutine[Any, Any, None]) -> None:
         """Run the coroutine up to its end, a `pause`, or `needs_task`."""
@@ -33,9 +41,12 @@ class Inline:
             awaited = work.send(None)
         except StopIteration:
             return
+        except Exception as e:  # noqa: BLE001 - it must not disturb the work that has resumed it
+            self._owner.fail(e)
+            return
         assert awaited is None, "a coroutine without a task awaits a future"
         if self.has_task:
-            self._start_task(_Started(work))
+            self._owner.start_task(_Started(work))
         else:
             self._work = work
 
@@ -45,13 +56,12 @@ class Inline:
             self.has_task = True
             await _suspend()
 
-    async def pause(self) -> None:
+    def pause(self) -> Awaitable[None]:
         """Wait for `resume`."""
-        if self.has_task:
-            self._resumed = asyncio.get_running_loop().create_future()
-            await self._resumed
-        else:
-            await _suspend()
+        if not self.has_task:
+            return _suspend()
+        self._resumed = asyncio.get_running_loop().create_future()
+        return self._resumed
 
     def resume(self) -> None:
         """End a `pause`, if there is one. Without a task the coroutine continues in this call."""

@@ -24,6 +24,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.codes import ResponseCode
 from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.message import decode_properties, peek_record
+from ledgermq.remoting.names import PERM_READ
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
 from .by_key import check_by_key, take_by_key
@@ -91,52 +92,45 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
 
 
 def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
-    """Take messages that are not committed yet, for a pop without a filter or priorities.
+    """Take messages that are not committed yet, for a checked pop without a filter or priorities.
 
     Their notes follow them in the log, so they are committed when the notes are; see `read_staged`.
 
     Returns:
         Whether the pop has left some that another pop of its consumer group might take.
     """
-    header, popped = p.header, broker.popped
+    header, popped, config = p.header, broker.popped, broker.config
     # The sizes of single messages are not known.
-    if not popped.is_ready or topic.size > min(max_bytes(broker), SMALL_BYTES):
+    fits = topic.size <= SMALL_BYTES and topic.size <= max_bytes(broker)
+    if not (fits and popped.is_ready and config.broker_permission & PERM_READ):
         return False
+    readable = broker.metadata.topics[header.topic].read_queue_nums
     for queue_id, staged in topic.offsets.items():
-        queue = GroupQueue(header.consumer_group, header.topic, queue_id)
-        first = popped.position(queue) if header.queue_id in {queue_id, ANY_QUEUE} else None
-        if first is None or first not in staged or not _may_take_staged(broker, p, queue):
+        if queue_id >= readable or header.queue_id not in (ANY_QUEUE, queue_id):
             continue
-        offsets = list(staged[first - staged.start :][: header.max_msg_nums - p.count])
-        p.rest += staged.stop - first - len(offsets)
-        if offsets:
+        queue = GroupQueue(header.consumer_group, header.topic, queue_id)
+        first = popped.position(queue)
+        if first is None or first not in staged or popped.is_full(queue):
+            continue
+        if header.order and (broker.layouts.limit(*queue) is not None or _waits(broker, p, queue)):
+            continue
+        following = min(staged.stop, first + header.max_msg_nums - p.count)
+        p.rest += staged.stop - following
+        if following > first:
             p.pop_ms, p.size = p.pop_ms or popped.now_ms(), topic.size
-            _keep(broker, p, Taken(queue, offsets, (), b""), topic.pos, offsets[-1] + 1)
+            _keep(broker, p, Taken(queue, [*range(first, following)]), topic.pos, following)
     return p.rest > 0
-
-
-def _may_take_staged(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
-    try:
-        group = _check(broker, p.header)
-    except PeerError:
-        return False  # the pop gets this error when the messages wake it
-    if group.attributes and group.is_ordered_by_key:
-        return False  # the group got its attribute while the pop was held
-    topic = broker.metadata.topics[queue.topic]
-    if queue.queue_id >= topic.read_queue_nums or topic.has_priorities:
-        return False
-    if p.header.order and (broker.layouts.limit(*queue) is not None or _waits(broker, p, queue)):
-        return False
-    return not broker.popped.is_full(queue)
 
 
 async def read_staged(broker: RequestContext, p: Search) -> None:
     """Read the messages of `take_staged` after their commit; drop those that were removed since."""
     parts, p.parts, p.count, p.size = p.parts, [], 0, 0
-    for queue, offsets, times, _ in parts:
+    for taken in parts:
+        queue, offsets = taken.queue, taken.offsets
         found = await find(broker, p, queue, offsets[0], len(offsets), SMALL_BYTES, None)
         if found.offsets == offsets and (records := await read_records(broker, p, queue, found)):
-            p.add(Taken(queue, offsets, times, without_handles(found, records)))
+            taken.records = without_handles(found, records)
+            p.add(taken)
 
 
 def _queues(broker: RequestContext, header: PopMessageRequest) -> list[GroupQueue]:
@@ -225,7 +219,7 @@ def _keep_read(
         _keep(broker, p, taken, found.units[0].physical_offset, found.next_offset)
         p.rest += max(found.max_offset - found.next_offset, 0)
     elif found.next_offset != offset:
-        _keep(broker, p, Taken(queue, (), (), b""), 0, found.next_offset)
+        _keep(broker, p, Taken(queue, ()), 0, found.next_offset)
 
 
 def _has_room(broker: RequestContext, p: Search) -> bool:
@@ -244,14 +238,14 @@ def _waits(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
 
 def _keep(broker: RequestContext, p: Search, taken: Taken, pos: int, following: int) -> None:
     """Make messages invisible, and add them to the response; `pos` is that of `Popped`."""
-    queue, offsets, _, records = taken
+    queue, offsets = taken.queue, taken.offsets
     handle = Handle(queue, offsets[0] if offsets else following, p.pop_ms)
     note = Popped(handle, p.header.invisible_time, list(offsets), pos)
     note.failed = not p.header.lmq_renewable
     p.uncommitted += 1
     if p.header.order and offsets:
         lease = broker.popped.pop_in_order(note, p.header.attempt_id, p.on_written)
-        taken = Taken(queue, offsets, (lease.times,), records)
+        taken.times = (lease.times,)
     else:
         broker.popped.pop(note, following, p.on_written)
     if offsets:

@@ -2,7 +2,9 @@
 
 import struct
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
+
+from msgspec import Struct
 
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.state import topics
@@ -11,9 +13,12 @@ from ledgermq.remoting.headers.pop import IN_ORDER, RENEWABLE, PopMessageRequest
 
 # Length of the rest of the frame, length of the header.
 _pack_lengths: Final = struct.Struct(">II").pack
+_FIXED: Final = (
+    f'"language":"{LANGUAGE}","version":{VERSION},"flag":1,"serializeTypeCurrentRPC":"JSON"'
+)
 
 
-class Taken(NamedTuple):
+class Taken(Struct):
     """The messages that a pop has taken from one queue.
 
     Attributes:
@@ -24,8 +29,8 @@ class Taken(NamedTuple):
 
     queue: GroupQueue
     offsets: Sequence[int]
-    times: Sequence[int]
-    records: bytes
+    times: Sequence[int] = ()
+    records: bytes = b""
 
 
 def encode_head(
@@ -38,12 +43,13 @@ def encode_head(
 ) -> bytes:
     """Return a frame with a `PopMessageResponse`, up to its body: the records of `parts`."""
     starts, all_offsets, counts, size = [], [], [], 0
-    for queue, offsets, times, records in parts:
+    for part in parts:
+        queue, offsets, times = part.queue, part.offsets, part.times
         kind = int(topics.is_retry(queue.topic))
         name = f"{kind} {queue.queue_id}"
         starts.append(f"{name} {offsets[0]}")
         all_offsets.append(f"{name} {','.join(map(str, offsets))}")
-        size += len(records)
+        size += len(part.records)
         if times:
             for offset, count in zip(offsets, times, strict=False):
                 if count or offset == offsets[0]:
@@ -53,8 +59,7 @@ def encode_head(
     order = f',"orderCountInfo":"{";".join(counts)}"' if counts else ""
     remark = "FOUND" if parts else "NO_MESSAGE_IN_QUEUE"
     head = (
-        f'{{"code":{code:d},"language":"{LANGUAGE}","version":{VERSION},"opaque":{opaque},"flag":1,'
-        f'"serializeTypeCurrentRPC":"JSON","remark":"{remark}",'
+        f'{{"code":{int(code)},{_FIXED},"opaque":{opaque},"remark":"{remark}",'
         f'"extFields":{{"popTime":"{pop_ms}","invisibleTime":"{header.invisible_time}",'
         f'"reviveQid":"{revive_qid}","restNum":"{rest}","startOffsetInfo":"{";".join(starts)}",'
         f'"msgOffsetInfo":"{";".join(all_offsets)}"{order}}}}}'

@@ -4,9 +4,10 @@ These coroutines run `Inline`, so each asks for a task before it waits.
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
 from typing import Final
+
+from msgspec import Struct
 
 from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
@@ -29,8 +30,7 @@ MAX_MESSAGES: Final = 32
 _HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
 
 
-@dataclass(slots=True)
-class Search:
+class Search(Struct, eq=False):
     """One attempt of a pop, and the messages that it has taken so far.
 
     Attributes:
@@ -65,8 +65,8 @@ class Search:
     rest: int = 0
     count: int = 0
     size: int = 0
-    parts: list[Taken] = field(default_factory=list)
-    read_to: dict[GroupQueue, int] = field(default_factory=dict)
+    parts: list[Taken] = []
+    read_to: dict[GroupQueue, int] = {}
     uncommitted: int = 0
     error: PeerError | None = None
     problem: ArchiveReadError | None = None

@@ -33,9 +33,10 @@ class WaitingPops:
     def hold(self, group: str, topic: str, queue_id: int, pop: Held) -> bool:
         """Hold a pop; False: too many are held."""
         name = f"{topic}@{group}"
+        is_known = queue_id in self._polling.held.get(name, ())
         if not self._polling.hold(name, queue_id, pop):
             return False
-        for source in (topic, pop_retry_topic(group, topic)):
+        for source in () if is_known else (topic, pop_retry_topic(group, topic)):
             self.names.setdefault(source, {})[name, queue_id] = group
         return True
 

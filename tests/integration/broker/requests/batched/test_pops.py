@@ -1,6 +1,7 @@
 """Pops need no task, and a held pop shares the commit of the send that wakes it."""
 
 import asyncio
+import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -143,6 +144,17 @@ async def test_a_group_that_was_disabled_takes_nothing(served: Served) -> None:
     send(served, b"a")
     assert (await consumer.responses())[0].code == 16
     assert served.app.delivery.popped.position(QUEUE) == 0
+
+
+async def test_a_broker_that_was_closed_for_reading_gives_nothing(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    consumer, requests = hold(served), served.app.requests
+    monkeypatch.setattr(
+        requests, "config", dataclasses.replace(requests.config, broker_permission=2)
+    )
+    send(served, b"a")
+    assert (await consumer.responses())[0].code == 16
 
 
 @only_group
