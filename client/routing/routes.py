@@ -274,7 +274,8 @@ class Routes:
             if cached is not None and not cached.provisional:
                 # The brokers may be between two registrations. If the topic was deleted, they
                 # refuse the requests.
-                if mono_ms() - self._missing_ms.setdefault(topic, mono_ms()) < self.keep_missing_ms:
+                missing_ms = mono_ms() - self._missing_ms.setdefault(topic, mono_ms())
+                if create or missing_ms < self.keep_missing_ms:
                     return cached
                 self.forget(topic)
             if not create:

@@ -83,18 +83,23 @@ class Budget:
         self._begin_ms = None
 
     def is_slice_over(self) -> bool:
-        """Whether long jobs must wait for the next iteration; the first call begins their slice."""
-        now_s = perf_counter()
+        """Whether long jobs must wait for the next iteration."""
+        is_over = self._open_slice() <= (now_s := perf_counter())
+        if is_over:
+            self._used_up_s = self._used_up_s or now_s
+        return is_over
+
+    def _open_slice(self) -> float:
+        """Begin the jobs' slice of this iteration, unless it has begun; return its end."""
         if self._slice_end_s is None:
-            others_s, self._used_up_s = now_s - (self._used_up_s or now_s), None
-            whole_s = _ITERATION_MS / 1000
-            slice_s = min(max(others_s * _JOB_SHARE, whole_s * _MIN_SLICE), whole_s * _MAX_SLICE)
-            self._slice_end_s = now_s + slice_s
+            now_s, whole_s = perf_counter(), _ITERATION_MS / 1000
+            share_s = (now_s - (self._used_up_s or now_s)) * _JOB_SHARE
+            # The clients of a new leader wait for its recovery, and its other jobs `give_way`.
+            least = _MAX_SLICE if mono_ms() < self._preferred_until_ms else _MIN_SLICE
+            self._slice_end_s = now_s + min(max(share_s, whole_s * least), whole_s * _MAX_SLICE)
+            self._used_up_s = None
             asyncio.get_running_loop().call_soon(self._end_slice)
-        if now_s < self._slice_end_s:
-            return False
-        self._used_up_s = now_s
-        return True
+        return self._slice_end_s
 
     def _end_slice(self) -> None:
         self._slice_end_s, self._is_spent = None, False
@@ -117,7 +122,7 @@ class Budget:
                 await asyncio.sleep(0)
         finally:
             self._paused -= 1
-        self.is_slice_over()  # the next item counts too
+        self._open_slice()  # the next item counts too
 
     def prefer_clients(self) -> None:
         """Let jobs `give_way` for some seconds, because many clients are about to arrive."""

@@ -28,7 +28,7 @@ cdef enum:
     FIFO = 2
     PLAIN = 1
     MD5 = 2
-    # Room for the numbers of a response, and for the tags and lengths of its nested messages.
+    # Room for the numbers, the digest and the born host of a response, and for tags and lengths.
     FIXED_BYTES = 60 * MAX_HEAD_BYTES
     # A property or a key takes at most so many times its size in the record.
     PROPERTY_GROWTH = 3
@@ -70,6 +70,12 @@ cdef uint8_t *_put_text(uint8_t *q, int number, str text) noexcept:
     cdef Py_ssize_t size = 0
     cdef const char *data = PyUnicode_AsUTF8AndSize(text, &size)
     return put_bytes(q, number, data, size)
+
+
+cdef uint8_t *_put_checked(uint8_t *q, int number, str text) except NULL:
+    """Write a text for which there is room, and which `_room` has not seen."""
+    _room(text)
+    return _put_text(q, number, text)
 
 
 cdef uint8_t *_put_time(uint8_t *q, int number, int64_t ms) noexcept:
@@ -189,15 +195,12 @@ cdef bytes _encode_message(
             return None
         q = _put_if_set(q, 1, known.tag)
         for text in _text(known.keys).split() if known.keys.size else ():
-            _room(text)
-            q = _put_text(q, 2, text)
+            q = _put_checked(q, 2, text)
         q = _put_digest(_put_if_set(q, 3, known.message_id), body)
         q = put_number(put_number(q, 5, PLAIN), 6, FIFO if known.group.size else NORMAL)
         q = _put_if_set(_put_time(q, 7, <int64_t>load64(p + BORN_TIME_AT)), 8, known.born_host)
         if known.born_host.size == 0:
-            text = host_text(p[BORN_HOST_AT:BORN_HOST_AT + HOST_BYTES])
-            _room(text)
-            q = _put_text(q, 8, text)
+            q = _put_checked(q, 8, host_text(p[BORN_HOST_AT:BORN_HOST_AT + HOST_BYTES]))
         q = _put_text(_put_time(q, 9, record.store_ms), 10, store_host)
         q = put_number(put_number(_put_text(q, 12, handle), 13, record.queue_id), 14, record.queue_offset)
         q = put_number(_put_time(q, 15, invisible_ms), 16, attempt)

@@ -151,11 +151,15 @@ class Metadata:
         return self._upstream.ready_route(topic)
 
     def _route_changed(self, route: TopicRoute) -> None:
-        """Have all settings read again, unless this is a further topic of the cluster's leaders."""
+        """Have all settings read again if this route may change which leaders they come from."""
         cached = self._upstream.instance.routes.cached
-        cluster = cached(self._cluster) or cached(SELF_TEST_TOPIC) or route
-        is_further = route is not cluster and (_TOPIC, route.topic) not in self._known
-        if not is_further or any(route.master(n) != cluster.master(n) for n in route.brokers):
+        cluster = cached(self._cluster) or cached(SELF_TEST_TOPIC)
+        if (
+            cluster is None
+            or route is cluster
+            or (_TOPIC, route.topic) in self._known
+            or any(route.master(name) != cluster.master(name) for name in route.brokers)
+        ):
             self._versions.routes_changed(mono_ms())
 
     # --- topics -------------------------------------------------------------------------------

@@ -33,9 +33,11 @@ class Upstream:
         is_open: `open` or `register` has succeeded.
     """
 
-    def __init__(self, instance: Instance) -> None:
+    def __init__(self, instance: Instance, *, keeps_routes: bool = False) -> None:
+        """`keeps_routes`: even those that are long missing, because nothing would look them up."""
+        if not keeps_routes:
+            instance.routes.keep_missing_ms = _KEEP_MISSING_MS
         self.instance = instance
-        instance.routes.keep_missing_ms = _KEEP_MISSING_MS
         self.calls = LeaderCalls(instance)
         self.sender = Sender(instance)
         self.is_open = False

@@ -102,6 +102,7 @@ def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
     header, popped, config = p.header, broker.popped, broker.config
     # The sizes of single messages are not known.
     fits = topic.size <= SMALL_BYTES and topic.size <= max_bytes(broker)
+    # The version of the settings does not cover the broker's configuration.
     if not (fits and popped.is_ready and config.broker_permission & PERM_READ):
         return False
     readable = broker.metadata.topics[header.topic].read_queue_nums

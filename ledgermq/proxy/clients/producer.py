@@ -75,7 +75,7 @@ class Producer(Client):
             on_failure=self._fail,
             identity=identity,
         )
-        self.upstream = Upstream(self._instance)
+        self.upstream = Upstream(self._instance, keeps_routes=True)
         self._jobs = Tasks()
 
     def _fail(self) -> None:

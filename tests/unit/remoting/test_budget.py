@@ -85,12 +85,17 @@ async def test_a_sweep_visits_each_item_once_and_few_in_an_iteration(monkeypatch
     assert max(later - earlier for earlier, later in pairwise([0, *counts])) == 2
 
 
-@pytest.mark.parametrize(("others_ms", "job_ms"), [(0, 7), (30, 7), (123, 21), (900, 51)])
+@pytest.mark.parametrize(
+    ("others_ms", "is_new_leader", "job_ms"),
+    [(0, False, 7), (30, False, 7), (123, False, 21), (900, False, 51), (30, True, 51)],
+)
 async def test_a_job_gets_a_sixth_of_the_time_of_other_work_within_limits(
-    monkeypatch, others_ms, job_ms
+    monkeypatch, others_ms, is_new_leader, job_ms
 ):
     clock, counts = Clock(monkeypatch), []
     monkeypatch.setattr(budget, "_ITERATION_MS", 101)
+    if is_new_leader:
+        budget.current().prefer_clients()
     job = asyncio.create_task(budget.gather(map(clock.work, range(1000))))
     while not job.done():
         clock.ms += others_ms
