@@ -353,3 +353,31 @@ def test_a_group_of_0_3_0_upgrades_behind_old_and_new_proxies(site: Site) -> Non
         wait_until(lambda: popped >= set(acknowledged), 60, "the messages of classic clients")
     for load in (old, new):
         assert any(event["event"] == "handled" for event in load.client.report.events)
+
+
+@each_language
+@pytest.mark.timeout(300)
+def test_members_change_under_load(site: Site, language: str) -> None:
+    """A node joins, the leader is removed, and the next leader dies and is replaced."""
+    load = set_up(site, 3, setup=Setup(language))
+    group = site.groups["G0"]
+
+    def change(command: str, leaving: Node | None = None, joining: str = "") -> None:
+        if joining:
+            node, peer = group.add(joining)
+            site.link(node)
+            command += f" -p {peer}"
+        mqadmin(site, f"{command} -b G0" + (f" -i {leaving.name}" if leaving else ""))
+        if leaving:
+            group.remove(leaving)
+        asyncio.run(site.registered())
+        # Only sends without a key take the proxy's batched path.
+        for load.kind in ("normal", "fifo"):
+            load.wait_for_sends()
+        load.check()
+
+    load.start()
+    change("addPeer", joining="n3")
+    change("removePeer", leaving=site.leader("G0"))
+    group.kill9(dead := site.leader("G0"))
+    change("replacePeer", leaving=dead, joining="n4")
