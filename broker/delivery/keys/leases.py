@@ -141,14 +141,19 @@ class KeyLeases:
         table: KeyTable,
         on_done: OnWritten = _ignore,
         copies: Sequence[OutgoingRecord] = (),
+        *,
+        may_linger: bool = False,
     ) -> None:
-        """Append the changes of a table, after the `copies`; a new table is kept from now on."""
+        """Append the changes of a table, after the `copies`; a new table is kept from now on.
+
+        The note may wait for others if `may_linger`, or without `on_done`.
+        """
         kept = self._kept.get(queue) or self._keep(queue, table, self._notes.end())
         note = rows_note(queue, table.take_changes())
         self._count(kept)
         note.following = table.floor
         self._offsets.advance(queue, note.following)
-        self._notes.write([note], on_done, copies, may_linger=on_done is _ignore)
+        self._notes.write([note], on_done, copies, may_linger=may_linger or on_done is _ignore)
 
     async def stored(
         self, queue: GroupQueue, table: KeyTable, copies: Sequence[OutgoingRecord] = ()

@@ -180,7 +180,7 @@ async def _scan(broker: RequestContext, p: Search, queue: GroupQueue, cursor: in
     else:
         keys.full.discard(queue)
     if table.cursor != cursor:
-        keys.store(queue, table)
+        keys.store(queue, table, p.on_scan_written, may_linger=True)
         if topic := broker.metadata.topics.get(queue.topic):
             scanned = {key for offset, key, _ in span.wanted if key and offset < table.cursor}
             broker.split_keys.check(queue, scanned, topic.read_queue_nums)

@@ -84,6 +84,11 @@ class Search(Struct, eq=False):
         if not self.uncommitted:
             self.inline.resume()
 
+    def on_scan_written(self, error: PeerError | None) -> None:
+        """Keep the error of a note that the pop does not wait for, unless it has messages."""
+        if not self.parts:
+            self.error = self.error or error
+
     def add(self, taken: Taken) -> None:
         """Add messages to the response."""
         self.parts.append(taken)

@@ -13,6 +13,7 @@ from ledgermq.broker.delivery import pop_notes, popped
 from ledgermq.broker.delivery.keys import hashes, leases
 from ledgermq.broker.requests.pop import by_key
 from ledgermq.client.admin.status import BrokerStatus
+from ledgermq.dledger.errors import DiskFullError
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData
 from ledgermq.remoting.bodies.route import KVTable
 from ledgermq.remoting.codes import RequestCode
@@ -344,3 +345,29 @@ async def test_the_backlog_has_only_the_unfinished_messages_of_each_key(tmp_path
         backlogs = (await keys.group.leader()).requests.backlogs
         found, _ = await backlogs.of_topic("CG", backlogs.reading("CG", "T"))
         assert (found.head, found.lag, found.in_flight) == (0, 4, 1)
+
+
+async def test_a_pop_reports_a_full_disk_that_refuses_its_scan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The note of the scan fails while the pop reads its messages, so it never writes a lease."""
+
+    def full(*_: object) -> None:
+        raise DiskFullError("no room left")
+
+    async def read_slowly(*arguments):
+        await arguments[1].will_wait()
+        await until(lambda: service.interruptions > before)
+        return await read_messages(*arguments)
+
+    read_messages = by_key._read_messages
+    async with started(tmp_path) as keys:
+        await keys.send("a1")
+        app = await keys.group.leader()
+        service = app.requests.popped
+        before = service.interruptions
+        with monkeypatch.context() as patch:
+            patch.setattr(app.log.ledger._atomic_writes, "write", full)
+            patch.setattr(by_key, "_read_messages", read_slowly)
+            assert "no room left" in (await keys.ask(pop_request(pollTime=0), 14)).remark
+        await keys.pop("a1")
