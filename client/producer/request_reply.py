@@ -26,6 +26,7 @@ from ledgermq.remoting.message import (
     encode_properties,
 )
 from ledgermq.remoting.message.compression import unpack_body
+from ledgermq.remoting.message.properties import split_keys
 from ledgermq.remoting.registry import ProcessorRegistry
 
 from .delivery import Sender, deliver
@@ -80,7 +81,7 @@ class OpenRequests:
                 store_size=len(command.body),
                 body=body,
                 tag=properties.get(PropertyName.TAGS, ""),
-                keys=properties.get(PropertyName.KEYS, "").split(),
+                keys=split_keys(properties.get(PropertyName.KEYS, "")),
                 properties=properties,
                 flag=header.flag,
                 sys_flag=header.sys_flag,

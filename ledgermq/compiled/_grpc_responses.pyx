@@ -194,8 +194,9 @@ cdef bytes _encode_message(
         if q == NULL or known.message_id.size == 0 or not (wants is None or wants(_text(known.tag))):
             return None
         q = _put_if_set(q, 1, known.tag)
-        for text in _text(known.keys).split() if known.keys.size else ():
-            q = _put_checked(q, 2, text)
+        for text in _text(known.keys).split(" ") if known.keys.size else ():
+            if text:
+                q = _put_checked(q, 2, text)
         q = _put_digest(_put_if_set(q, 3, known.message_id), body)
         q = put_number(put_number(q, 5, PLAIN), 6, FIFO if known.group.size else NORMAL)
         q = _put_if_set(_put_time(q, 7, <int64_t>load64(p + BORN_TIME_AT)), 8, known.born_host)

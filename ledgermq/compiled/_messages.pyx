@@ -54,7 +54,7 @@ cdef object _message(const uint8_t *p, Record *record):
         load32(p),
         body,
         properties.get("TAGS", ""),
-        [] if keys is None else keys.split(),
+        [] if keys is None else [key for key in keys.split(" ") if key],
         properties,
         <int32_t>load32(p + FLAG_AT),
         record.sys_flag,

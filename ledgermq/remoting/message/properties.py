@@ -121,6 +121,11 @@ def decode_properties(text: str | bytes) -> dict[str, str]:
     return properties
 
 
+def split_keys(text: str) -> list[str]:
+    """Return the keys in a value of KEYS; as in Java and the key index, only " " separates them."""
+    return [key for key in text.split(" ") if key] if text else []
+
+
 def order_key(properties: Mapping[str, str]) -> str:
     """Return the key by which a consumer group orders a message; "" if it has none."""
     return properties.get(PropertyName.LITE_TOPIC) or properties.get(PropertyName.SHARDING_KEY, "")

@@ -20,7 +20,7 @@ from ledgermq.remoting.response_codes import ResponseCode
 from .batch import MAX_PROPERTIES_BYTES
 from .compression import unpack_body
 from .ids import host_offset_msg_id, host_text
-from .properties import PropertyName, decode_properties
+from .properties import PropertyName, decode_properties, split_keys
 from .types import MessageExt, SysFlag
 
 MAGIC_V1 = 0xDAA320A7
@@ -328,7 +328,7 @@ def _message(
         size,
         body,
         value(PropertyName.TAGS, ""),
-        value(PropertyName.KEYS, "").split(),
+        split_keys(value(PropertyName.KEYS, "")),
         properties,
         flag,
         sys_flag,

@@ -496,3 +496,15 @@ async def test_a_leader_that_fell_silent_is_used_again_if_the_first_call_was_a_r
         instance, address = shared.upstream.instance, (await endpoint.group.leader()).config.address
         instance.transport.give_up(address, instance.transport.peek(address), "a test")
         await until(lambda: not instance.routes.is_silent(address), 5)
+
+
+async def test_only_a_space_separates_keys(tmp_path):
+    keys = ["山田\u3000太郎", "10\xa0kg"]
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T", "MIXED")
+        await endpoint.send("T", keys=keys)
+        (received,) = await endpoint.receive("T")
+        assert received.system_properties.keys == keys
+        await endpoint.send("T", keys=keys, kind=3, due_ms=1)  # a delayed one is decoded first
+        (received,) = await endpoint.receive("T")
+        assert received.system_properties.keys == keys
