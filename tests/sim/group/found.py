@@ -90,4 +90,8 @@ BEFORE_KEYS = [
     Found(0x13F, "a first layout overwrote a new retention time, so the default time applied"),
 ]
 # Add a new seed here.
-FOUND = [*BEFORE_KEYS]
+FOUND = [
+    *BEFORE_KEYS,
+    Found(0x2A9, "simulation: the `finally` block of a killed process found no event loop"),
+    Found(0x3CA, "simulation: a restored machine lost its address to one that no longer ran"),
+]

@@ -62,6 +62,11 @@ _FAVOUR = 3
 _CLOCK_STEPS = (process.clock_step, process.clock_days_ahead, process.clocks_corrected)
 
 
+def _has_late_answers(seed: int) -> bool:
+    """A quarter of the lowest seeds, on whose runs other tests rely, and half of the others."""
+    return seed % 16 in (0x1, 0x3, 0x7, 0xB) or (seed >= 0x100 and seed % 16 in (5, 6, 0xD, 0xE))
+
+
 class Nemesis:
     """Injects a random fault every few hundred milliseconds until it is stopped."""
 
@@ -73,7 +78,7 @@ class Nemesis:
         table = [*_NETWORK, *_DISK, *_PROCESS, *_PAIRS]
         if not group.settings.moves:
             table = [row for row in table if row[2] is not disk.move_stores]
-        elif group.seed % 16 in (0x1, 0x3, 0x7, 0xB):
+        elif _has_late_answers(group.seed):
             table.append((20, "late answers", network.late_answers))  # few cause a late ack
         if group.settings.clients:
             table = [row for row in table if row[2] not in _CLOCK_STEPS]

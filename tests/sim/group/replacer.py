@@ -129,5 +129,7 @@ class Replacer:
             group.world.schedule(away_us // 3, lambda: self._give_back(former.machine.host))
 
     def _give_back(self, host: str) -> None:
+        if self._group.is_over:
+            return  # a restored machine may have the address by now
         for member in (m for m in self._group.all if m.machine.host == host):
             take_address(self._group, member)

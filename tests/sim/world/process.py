@@ -253,7 +253,12 @@ class Process:
         self.disk.release()
         self.world.net.process_died(self, quietly=quietly)
         self._unwind_threads()
-        self.loop.drop_tasks()
+        outer = asyncio._get_running_loop()
+        _set_running_loop(self.loop)  # `finally` blocks may schedule callbacks, which never run
+        try:
+            self.loop.drop_tasks()
+        finally:
+            _set_running_loop(outer)
         self.ready.clear()
         self._waiting_io.clear()
         self._waiting_timers.clear()
