@@ -158,7 +158,7 @@ def press(page: Page, button: str, **fields: str) -> None:
     page.get_by_role("button", name=button, exact=True).first.click()
     dialog = page.locator("dialog[open]")
     for label, value in fields.items():
-        dialog.get_by_label(label).fill(value)
+        dialog.get_by_label(re.compile(f"^{label}")).fill(value)  # a hint may name another field
     dialog.get_by_role("button", name=button, exact=True).click()
     expect(dialog).to_have_count(0)
 
