@@ -10,6 +10,7 @@ from collections.abc import Callable, Container, Sequence
 from typing import Final, NamedTuple
 
 from ledgermq.base.errors import LedgerMQError, PeerError
+from ledgermq.base.tasks import cancel_all
 from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
 from ledgermq.broker.log.node import BrokerNode
 from ledgermq.broker.log.stored_message import Stored
@@ -98,10 +99,11 @@ class TransactionEnds:
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._serve())
 
-    async def drain(self, timeout_s: float) -> None:
-        """Wait until all requests are served, or until the timeout."""
+    async def close(self, timeout_s: float) -> None:
+        """Serve the requests for so long; transaction checks will end those that are left."""
         if self._task is not None and not self._task.done():
             await asyncio.wait([self._task], timeout=timeout_s)
+            await cancel_all(self._task)
 
     async def _serve(self) -> None:
         while self._waiting:

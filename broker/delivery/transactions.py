@@ -103,7 +103,7 @@ class TransactionService(LeaderService):
 
     @override
     async def close(self) -> None:
-        await self._ends.drain(_DRAIN_S)
+        await self._ends.close(_DRAIN_S)
         await super().close()
 
     @override
