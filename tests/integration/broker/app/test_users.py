@@ -119,8 +119,11 @@ async def test_node_that_is_being_filled_asks_a_user_to_try_again(tmp_path: Path
         assert (code, "Try again" in remark) == (14, True)
         for name in ("n1", "n2"):
             await group.start(name)
-        await until(lambda: not emptied.engine.is_being_filled())
-        assert (await outcome(group, emptied, APP, send_request("shop-eu")))[0] == 16
+
+        async def is_refused() -> bool:
+            return (await outcome(group, emptied, APP, send_request("shop-eu")))[0] == 16
+
+        await until(is_refused, what="a final refusal")
         assert SHOP.access_key in emptied.metadata.users
 
 
