@@ -269,9 +269,10 @@ async def test_warns_when_another_group_has_the_same_broker_name(
         servers = (f"{HOST}:{server.port}",)
         async with Brokers(tmp_path / "second", namesrv_addr=servers) as second:
             await second.leader()
-            await until(lambda: "give each group its own brokerName" in caplog.text)
+            await until(lambda: "cannot register" in caplog.text)
             assert shown(server) == {0: holder.addr}
-    assert caplog.text.count("cannot register") == 1
+    [warning] = [message for message in caplog.messages if "cannot register" in message]
+    assert "give each group its own brokerName" in warning
 
 
 async def test_leader_elsewhere(tmp_path: Path) -> None:
