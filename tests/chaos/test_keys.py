@@ -31,9 +31,6 @@ pytestmark = pytest.mark.chaos
 KEYS, STEPS = int(os.environ.get("LEDGERMQ_KEYS", "2000")), 4
 # A lease must outlast a failover; otherwise its key may have a second handler.
 LEASE_S = 12
-# The gRPC client handles its prefetched messages even after their leases have ended, and nothing
-# renews them once its proxy is killed. With the default of 1,024 a busy machine needs too long.
-PREFETCH = 64
 PROXY_KEYS = {"defaultInvisibleTimeMills": f"{LEASE_S}000", "renewAheadTimeMillis": "8000"}
 NO_USERS = {"authenticationEnabled": "false", "authorizationEnabled": "false"}
 WORKER = f"""
@@ -190,7 +187,7 @@ def test_keys_stay_in_order_while_a_leader_a_proxy_and_a_worker_are_killed(
         first = f" {keys[0]}_0\n"
         wait_until(lambda: first in journal.path.read_text(), PATIENCE_S, "the first message")
         victim = stack.enter_context(worker(site, journal))
-        load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=0.01,cache={PREFETCH}")
+        load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=0.01")
         journal.wait_for(0.05 * total)
         asyncio.run(spread_and_send(site, keys, is_spread=is_spread))
         journal.wait_for(0.2 * total)

@@ -8,7 +8,6 @@ A step is a line `NAME,as=LABEL,topic=T,key=value,…`:
   `pause` is the time between them, in seconds. Python has the kind priority too: body `a:p3` has 3.
 - `consume`: a push consumer of a `group`, with a `tag` or an `sql` filter, whose listener takes
   `pause` seconds. With `name`, a lite push consumer of that name; the kind lite sends to n0, n1 …
-  Python's prefetches up to `cache` messages.
 - `receive`: a simple consumer of a `group`; Python's asks for `batch` messages at a time.
   Except in Node.js, `invisible` replaces the invisible time of 20 s.
 - Python only: `stream` sends FIFO messages in `groups` groups, with the event `acked` for each;

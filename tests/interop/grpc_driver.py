@@ -96,7 +96,6 @@ def consume(
     sql: str = "",
     pause: str = "0",
     name: str = "",
-    cache: str = "1024",
 ) -> PushConsumer:
     """Consume until the process ends."""
     wanted = FilterExpression(sql, FilterType.SQL) if sql else FilterExpression(tag)
@@ -107,7 +106,7 @@ def consume(
         lite.subscribe_lite(name)
         lite.subscribe_lite_all()  # the first call has sent each letter as a name
         return lite
-    consumer = PushConsumer(CONFIGURATION, group, listener, {topic: wanted}, int(cache), **TLS)
+    consumer = PushConsumer(CONFIGURATION, group, listener, {topic: wanted}, **TLS)
     consumer.startup()
     return consumer
 
