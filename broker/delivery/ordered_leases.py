@@ -6,6 +6,7 @@ the first unacknowledged message. Source: ConsumerOrderInfoManager of RocketMQ. 
 """
 
 from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -65,6 +66,25 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         """Return the lease with a new expiry for one of its messages."""
         waiting = self.waiting | {offset: visible_ms}
         return msgspec.structs.replace(self, waiting=waiting, has_failed=failed)
+
+
+class Renewal(NamedTuple):
+    """Renews the leases of one consumer; see `RenewLeasesRequest`.
+
+    Attributes:
+        visible_ms: their new end, ms since 1970.
+    """
+
+    holder: str
+    since_ms: int
+    visible_ms: int
+
+    def of(self, lease: OrderedLease) -> OrderedLease | None:
+        """Return a lease after the renewal; None: it stays as it is."""
+        is_own = lease.attempt.startswith(self.holder) and lease.pop_ms >= self.since_ms
+        if not is_own or lease.visible_ms >= self.visible_ms:
+            return None
+        return msgspec.structs.replace(lease, waiting=dict.fromkeys(lease.waiting, self.visible_ms))
 
 
 def next_lease(

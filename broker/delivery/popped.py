@@ -39,7 +39,7 @@ from .invisible import (
 )
 from .keys.leases import Ack, KeyLeases
 from .leader_service import LeaderService
-from .ordered_leases import OrderedLease, next_lease
+from .ordered_leases import OrderedLease, Renewal, next_lease
 from .pop_notes import NotePlace, PopNotes
 from .pop_offsets import PopOffsets
 from .redelivery import Redelivery
@@ -473,6 +473,12 @@ class PoppedMessages(LeaderService):
         self._schedule_round()
         await self._notes.written([ended, note], again=[changed_pop])
         return restarted.pop_ms, invisible_ms
+
+    async def renew_leases(self, queue: GroupQueue, renewal: Renewal) -> None:
+        """Renew a consumer's lease of a queue, or of its keys, unless its end is a failure."""
+        if queue in self._without_failure and (lease := renewal.of(self._leases[queue])):
+            await self._notes.written([self._change_lease(queue, lease)])
+        await self.keys.renew(queue, renewal)
 
     # --- operators ----------------------------------------------------------------------------
 

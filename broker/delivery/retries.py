@@ -78,6 +78,13 @@ def retry_queues(known: Mapping[str, TopicConfig], group: str, topic: str) -> li
     return [GroupQueue(group, retry, queue_id) for queue_id in reversed(range(max(count, 1)))]
 
 
+def queues_of(known: Mapping[str, TopicConfig], group: str, topic: str) -> list[GroupQueue]:
+    """Return all queues from which a group pops `topic`; raise `PeerError` if that is unknown."""
+    count = topics.check_queue(known, topic, 0).read_queue_nums
+    own = [GroupQueue(group, topic, queue_id) for queue_id in range(count)]
+    return own + retry_queues(known, group, topic)
+
+
 def own_copies(
     retry: str, group: str, groups: Container[str], sql: Filter | None = None
 ) -> Filter | None:

@@ -151,7 +151,7 @@ class ProxyConfig(UserKeys, OnePortConfig):
         "A message that a push consumer still handles is renewed",
     )  # fmt: skip
     renew_ahead_time_millis: int = key(
-        "renewAheadTimeMillis", v.exactly(100), 10_000,
+        "renewAheadTimeMillis", v.exactly(100), 20_000,
         "How long before its invisible time ends a message is renewed",
     )  # fmt: skip
     renew_max_time_millis: int = key(

@@ -23,7 +23,7 @@ from tests.support.cluster import ROOT
 from tests.support.users import SHOP
 
 from .combined.site import PATIENCE_S, Site
-from .grpc_field import Setup
+from .grpc_field import LANGUAGES, Setup
 from .grpc_load import AT, TOPIC, GrpcLoad
 
 pytestmark = pytest.mark.chaos
@@ -65,12 +65,16 @@ class Journal:
         self.ended_ms: dict[str, float] = {}
         path.touch()
 
-    def events(self, name: str) -> Iterator[tuple[float, str, str]]:
+    def of_workers(self, name: str) -> Iterator[tuple[float, str, str]]:
         """Yield time, consumer and body of the events `received` or `handled`."""
         for line in self.path.read_text().split("\n")[:-1]:
             at_ms, event, pid, body = line.split()
             if event == name:
                 yield float(at_ms), pid, body
+
+    def events(self, name: str) -> Iterator[tuple[float, str, str]]:
+        """Like `of_workers`, and the events of the gRPC client."""
+        yield from self.of_workers(name)
         yield from ((e["atMs"], "gRPC", e["body"]) for e in self.client.report.of(name, "ledger"))
 
     def wait_for(self, count: float) -> None:
@@ -206,3 +210,35 @@ def test_keys_stay_in_order_while_a_leader_a_proxy_and_a_worker_are_killed(
     asyncio.run(send(site, ["late"], range(STEPS)))
     journal.wait_for((len(keys) + 1) * STEPS)
     journal.check([*keys, "late"])
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_push_consumer_keeps_its_prefetched_keys_when_its_proxy_is_killed(
+    site: Site, language: str
+) -> None:
+    """Its 20 threads need 30 s for what it has prefetched, far longer than a lease."""
+    keys = [str(n) for n in range(400)]
+
+    async def fill() -> GrpcLoad:
+        load = await set_up(site, Setup(language, False, False, PROXY_KEYS), [], is_spread=False)
+        await send(site, keys, range(1))
+        return load
+
+    site.servers.start()
+    load = asyncio.run(fill())
+    journal, taken = Journal(site.folder / "journal", load.client), set[str]()
+
+    def of_client(name: str) -> set[str]:
+        return {event["body"] for event in load.client.report.of(name, "ledger")}
+
+    def is_done() -> bool:
+        of_worker = {body for *_, body in journal.of_workers("received")}
+        taken.update(of_worker - of_client("handled"))  # after a lost ack, a message may repeat
+        return len(of_client("handled") | taken) == len(keys)
+
+    load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=1.5")
+    wait_until(lambda: of_client("handled"), PATIENCE_S, "the first message")
+    with worker(site, journal), load.field.kill_proxy():
+        wait_until(is_done, PATIENCE_S, "all messages")
+    assert len(of_client("received")) > len(keys) / 2
+    assert not taken & of_client("received")

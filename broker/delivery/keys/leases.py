@@ -18,7 +18,7 @@ from sortedcontainers import SortedKeyList
 
 from ledgermq.base import budget
 from ledgermq.broker.delivery.invisible import GroupQueue, Handle, rows_note
-from ledgermq.broker.delivery.ordered_leases import OrderedLease
+from ledgermq.broker.delivery.ordered_leases import OrderedLease, Renewal
 from ledgermq.broker.delivery.pop_notes import NotePlace, PopNotes
 from ledgermq.broker.delivery.pop_offsets import PopOffsets
 from ledgermq.broker.interfaces import OnWritten, OutgoingRecord
@@ -197,6 +197,14 @@ class KeyLeases:
         row = replace(table.rows[key], lease=lease, failed=failed)
         table.put(key, row if is_renewal else replace(row, unsettled=0))
         await self.stored(handle.queue, table)
+
+    async def renew(self, queue: GroupQueue, renewal: Renewal) -> None:
+        """Renew the leases of one consumer in a queue."""
+        keys = table.of_holder(renewal.holder) if (table := self.table(queue)) else []
+        for start in range(0, len(keys), _SLICE):
+            table = self.table(queue)
+            if table is not None and table.renew(keys[start : start + _SLICE], renewal):
+                await self.stored(queue, table)
 
     @asynccontextmanager
     async def dropping(self, concerns: Callable[[GroupQueue], bool]) -> AsyncIterator[None]:

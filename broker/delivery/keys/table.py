@@ -2,13 +2,13 @@
 
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import count, islice, takewhile
+from itertools import chain, count, islice, takewhile
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
 from ledgermq.broker.delivery.invisible import Unfinished
-from ledgermq.broker.delivery.ordered_leases import OrderedLease, next_lease
+from ledgermq.broker.delivery.ordered_leases import OrderedLease, Renewal, next_lease
 
 from .rows import Row, RowChanges
 
@@ -68,6 +68,11 @@ class KeyTable:
     def of_attempt(self, attempt: str) -> Collection[str]:
         """Return the keys that a request with this id has leased; it gets them again."""
         return self._by_attempt.get(attempt, ())
+
+    def of_holder(self, holder: str) -> list[str]:
+        """Return the keys whose latest lease has an attempt id with this beginning."""
+        own = (keys for attempt, keys in self._by_attempt.items() if attempt.startswith(holder))
+        return list(chain.from_iterable(own))
 
     def holder(self, offset: int, pop_ms: int) -> tuple[str, OrderedLease] | None:
         """Return key and lease of an unacknowledged message; None: this is not its latest pop."""
@@ -176,6 +181,16 @@ class KeyTable:
             lease = after if after.waiting else None
             self.put(key, Row(after.first, row.last, left, row.stored_ms, lease, row.failed))
         return bool(held)
+
+    def renew(self, keys: Iterable[str], renewal: Renewal) -> bool:
+        """Renew the leases of keys, unless their end is a failure; return whether any changed."""
+        has_changed = False
+        for key in keys:
+            row = self.rows.get(key)
+            if row and row.lease and not row.failed and (lease := renewal.of(row.lease)):
+                self.put(key, replace(row, lease=lease))
+                has_changed = True
+        return has_changed
 
     def skip(self, key: str, first: int, finished: int = 0) -> None:
         """Let a key continue at a higher offset, at the end of the turns; this ends its lease."""

@@ -7,7 +7,7 @@ from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.keys.rows import Row, bounded, key_of
 from ledgermq.broker.delivery.redelivery import prepare_copy
-from ledgermq.broker.delivery.retries import retry_queues
+from ledgermq.broker.delivery.retries import queues_of
 from ledgermq.broker.log.stored_message import Stored
 from ledgermq.broker.requests.context import RequestContext
 from ledgermq.broker.requests.serving import serves
@@ -34,9 +34,7 @@ async def skip_key(
     header = SkipKeyRequest.of(command)
     group, key, keys = header.consumer_group, bounded(header.key), broker.popped.keys
     await broker.popped.ready()
-    count = topics.check_queue(broker.metadata.topics, header.topic, 0).read_queue_nums
-    queues = [GroupQueue(group, header.topic, queue_id) for queue_id in range(count)]
-    for queue in queues + retry_queues(broker.metadata.topics, group, header.topic):
+    for queue in queues_of(broker.metadata.topics, group, header.topic):
         table = keys.table(queue)
         row = table and table.rows.get(key)
         if not (table and row and (stored := await _first(broker, queue, key, row))):

@@ -80,6 +80,9 @@ def _start(
         client.subscribe([known])
     client.is_ordered = settings.consume_message_orderly
     header = _pop_header(caller, responder.call, request, known, is_ordered=client.is_ordered)
+    if header.order and header.lmq_renewable:
+        client.inherited.add_topic(header.topic)
+        header.attempt_id = client.inherited.attempt_id(header.attempt_id)
     if settings.is_ordered_by_key or client.kind in _LITE_KINDS:
         _choose_keys(header, client, settings, is_push=is_push)
     wanted = Wanted(max_attempts(settings), known.wants if known.tags else None)

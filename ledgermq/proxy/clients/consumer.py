@@ -20,6 +20,7 @@ from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
 
 from .client import Client, End, check_topic_count
+from .inherited_leases import InheritedLeases
 from .shared import Shared
 
 log = get_logger(__name__)
@@ -47,6 +48,7 @@ class Consumer(Client):
         on_close: ends each of its pops that waits for a response.
         is_closed: it has been dropped, and must take no further message.
         renewals: the messages that a push consumer is handling.
+        inherited: the leases that it has received through another mqproxy.
     """
 
     def __init__(
@@ -67,6 +69,7 @@ class Consumer(Client):
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
+        self.inherited = InheritedLeases(self, config.default_invisible_time_mills)
         self._last_renewal_ms = longest_renewal_ms(config)
         self.on_close: set[Callable[[], None]] = set()
         self.is_closed = False
@@ -107,6 +110,7 @@ class Consumer(Client):
             end_pop()
         unsettled = [held for held in self.renewals if held.is_handled]
         self.renewals.remove_all()
+        await self.inherited.close()
         receipts = [await held.current() for held in unsettled]
         if end is End.SHUTDOWN:
             await renew_last(self.calls, receipts, RELEASE_MS)

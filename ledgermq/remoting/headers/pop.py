@@ -177,6 +177,24 @@ class ChangeInvisibleTimeRequest(AckMessageRequest):
     lmq_renewal: bool | None = None
 
 
+class RenewLeasesRequest(Header):
+    """Code 77052, ledgermq: renew the leases of a consumer's ordered pops with `lmq_renewable`.
+
+    It shortens no lease, and leaves out those with a reported failure.
+
+    Attributes:
+        holder: the beginning of the pops' attempt ids.
+        since: the earliest of their pop times, ms since 1970.
+        invisible_time: ms from now.
+    """
+
+    consumer_group: str
+    topic: str
+    holder: str
+    since: Int64
+    invisible_time: Int64
+
+
 class ChangeInvisibleTimeResponse(Header):
     """Reply of 200053; with it the client makes the message's new POP_CK."""
 

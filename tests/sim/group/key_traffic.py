@@ -11,7 +11,7 @@ from ledgermq.broker.delivery.keys import hashes, leases
 from ledgermq.broker.requests.pop import by_key
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, request
-from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
+from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse, RenewLeasesRequest
 from ledgermq.remoting.message import PropertyName, decode_records, join_properties
 from tests.sim.invariants import require
 from tests.sim.world import MS, S
@@ -22,6 +22,7 @@ from . import name_traffic
 from .client import Client
 from .key_rules import GROUP, QUEUES, TOPIC, KeyRules, Lease
 from .marks import Mark
+from .run_settings import has_push_consumer
 
 if TYPE_CHECKING:
     from .group import Group
@@ -70,7 +71,7 @@ class KeyTraffic:
 
     def tasks(self) -> list[Coroutine[Any, Any, None]]:
         """Return the work of the clients."""
-        consumers = [self._consume() for _ in range(3)]
+        consumers = [self._consume(holder) for holder in ("", "", "c1:")]
         subscribers = name_traffic.replace_subscribers(self._client, self._rng)
         return [self._produce(), self._watch(), self._reset(), subscribers, *consumers]
 
@@ -124,8 +125,10 @@ class KeyTraffic:
             if reply.code == ResponseCode.SUCCESS:
                 self._rules.reset(asked_us)
 
-    async def _consume(self) -> None:
-        while True:
+    async def _consume(self, holder: str) -> None:
+        """`holder`: it may be a push consumer, with this name."""
+        is_push = bool(holder) and has_push_consumer(self._group.seed)
+        for attempt in count():
             await asyncio.sleep(0.02 if self._is_calm else self._rng.uniform(0, 1))
             invisible_ms = 1000 if self._is_calm else self._rng.choice(_INVISIBLE_MS)
             header = PopMessageRequest(
@@ -136,6 +139,8 @@ class KeyTraffic:
                 invisible_time=invisible_ms,
                 poll_time=self._rng.choice((0, 500)),
                 lmq_per_key=32 if self._is_calm else self._rng.choice((1, 4)),
+                attempt_id=f"{holder}{attempt}" if is_push else "",
+                lmq_renewable=is_push or None,
             )
             asked_us = self._group.world.now_us
             reply = await self._client.call(RequestCode.POP_MESSAGE, header.to_ext())
@@ -145,7 +150,28 @@ class KeyTraffic:
                     self._rules.received(lease)
                 self._group.marks[Mark.KEYS_LEASED] += len(found)
                 pop_ms = PopMessageResponse.of(reply).pop_time
+                if is_push and not self._is_calm and self._rng.random() < 0.5:
+                    await self._renew(holder, found, pop_ms)
                 await asyncio.gather(*(self._process(lease, pop_ms) for lease in found))
+
+    async def _renew(self, holder: str, held: list[Lease], pop_ms: int) -> None:
+        """Renew the leases of a pop, and keep them for a while."""
+        invisible_ms, world = self._rng.choice(_INVISIBLE_MS), self._group.world
+        header = RenewLeasesRequest(
+            consumer_group=GROUP,
+            topic=TOPIC,
+            holder=holder,
+            since=pop_ms,
+            invisible_time=invisible_ms,
+        )
+        until_us = world.now_us + (invisible_ms - _DRIFT_MS) * MS
+        reply = await self._client.call(RequestCode.RENEW_LEASES, header.to_ext())
+        if reply.code == ResponseCode.SUCCESS:
+            self._group.marks[Mark.LEASES_RENEWED] += 1
+            for lease in held:
+                if world.now_us < lease.until_us:
+                    lease.until_us = max(lease.until_us, until_us)
+            await asyncio.sleep(self._rng.uniform(0, invisible_ms / 1000))
 
     async def _process(self, lease: Lease, pop_ms: int) -> None:
         """Acknowledge the messages of a key, some late or out of order, until one fails."""

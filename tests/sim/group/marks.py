@@ -26,6 +26,7 @@ class Mark(Enum):
     STAGED_POP = "a held pop that takes messages before their commit"
     POPPED_AGAIN = "a message popped from a retry topic"
     KEYS_LEASED = "a pop of a group that is ordered by key"
+    LEASES_RENEWED = "a renewal of all leases of a consumer"
     RECALL_CONFIRMED = "a confirmed recall"
     DEPOSED_LEADER_ASKED = "a request for a deposed leader"
     TRANSACTION_CHECKED = "a transaction check"

@@ -94,6 +94,11 @@ def has_keys(seed: int) -> bool:
     return has_clients(seed) and seed // 16 % 4 > 0 and seed not in _BEFORE_KEYS
 
 
+def has_push_consumer(seed: int) -> bool:
+    """Return whether a consumer of a run with keys renews all its leases at once."""
+    return seed // 64 % 2 == 1
+
+
 def has_archive(seed: int) -> bool:
     """Return whether the run of a seed has an archive: 16 seeds in each 64."""
     return seed // 16 % 4 == 3 and (seed not in _EARLY or _EARLY[seed].has_archive)
