@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -226,19 +226,19 @@ def test_a_push_consumer_keeps_its_prefetched_keys_when_its_proxy_is_killed(
 
     site.servers.start()
     load = asyncio.run(fill())
-    journal, taken = Journal(site.folder / "journal", load.client), set[str]()
+    journal = Journal(site.folder / "journal", load.client)
 
-    def of_client(name: str) -> set[str]:
-        return {event["body"] for event in load.client.report.of(name, "ledger")}
-
-    def is_done() -> bool:
-        of_worker = {body for *_, body in journal.of_workers("received")}
-        taken.update(of_worker - of_client("handled"))  # after a lost ack, a message may repeat
-        return len(of_client("handled") | taken) == len(keys)
+    def bodies(name: str) -> Counter[str]:
+        of_client = (event["body"] for event in load.client.report.of(name, "ledger"))
+        return Counter([*of_client, *(body for *_, body in journal.of_workers(name))])
 
     load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=1.5")
-    wait_until(lambda: of_client("handled"), PATIENCE_S, "the first message")
+    wait_until(lambda: bodies("handled"), PATIENCE_S, "the first message")
     with worker(site, journal), load.field.kill_proxy():
-        wait_until(is_done, PATIENCE_S, "all messages")
-    assert len(of_client("received")) > len(keys) / 2
-    assert not taken & of_client("received")
+        wait_until(lambda: len(bodies("handled")) >= 100, PATIENCE_S, "the next mqproxy")
+        may_repeat = bodies("handled")  # their acks may be lost
+        wait_until(lambda: len(bodies("handled")) == len(keys), PATIENCE_S, "all messages")
+        time.sleep(3)  # the client may have prefetched a message twice
+    received = bodies("received")
+    assert len(load.client.report.of("received", "ledger")) > len(keys) / 2
+    assert [body for body in received if received[body] > 1 and body not in may_repeat] == []
