@@ -35,8 +35,14 @@ async def after_a_kill(tmp_path, text, *, by_key=True, **config):
                 held += await one.receive("T", **PUSH)
                 await asyncio.sleep(0.002)
         held += await one.receive("T", **PUSH)
+        await renewed(one)
         renewals(one).remove_all()
         yield other, held
+
+
+async def renewed(endpoint) -> None:
+    clients = [client for client in endpoint.app._clients.all() if client.group]
+    await until(lambda: not any(client.inherited._tasks for client in clients), what="the renewals")
 
 
 async def ends(endpoint) -> dict[str, int]:
@@ -53,12 +59,7 @@ async def renewed_by(endpoint, call) -> str:
     before = await ends(endpoint)
     await asyncio.sleep(0.005)
     await call
-
-    def is_done():
-        clients = (client for client in endpoint.app._clients.all() if client.group)
-        return not any(client.inherited._tasks for client in clients)
-
-    await until(is_done, what="the renewals")
+    await renewed(endpoint)
     after = await ends(endpoint)
     return " ".join(key for key in sorted(before) if after.get(key, 0) > before[key])
 
@@ -67,12 +68,12 @@ def assignment(endpoint, **more):
     return endpoint.ask("QueryAssignment", topic={"name": "T"}, group={"name": "GT"}, **more)
 
 
-@pytest.mark.parametrize(("by_key", "renewed"), [(True, "a b"), (False, "*")])
+@pytest.mark.parametrize(("by_key", "keys"), [(True, "a b"), (False, "*")])
 @pytest.mark.parametrize("first_call", [assignment, lambda at: at.receive("T", **PUSH)])
-async def test_the_first_call_renews_the_leases(tmp_path, by_key, renewed, first_call):
+async def test_the_first_call_renews_the_leases(tmp_path, by_key, keys, first_call):
     async with after_a_kill(tmp_path, "a1 b1", by_key=by_key) as (other, _):
         assert await renewed_by(other, assignment(other, client="c2")) == ""
-        assert await renewed_by(other, first_call(other)) == renewed
+        assert await renewed_by(other, first_call(other)) == keys
         assert await renewed_by(other, first_call(other)) == ""
 
 
@@ -130,5 +131,6 @@ async def test_another_user_with_the_same_client_id_renews_nothing(tmp_path):
         await change(one, create_user(stranger), rules, group_request("GT", "+order.by=key"))
         await one.group.ask(await one.group.leader(), send_request("T", b"x", properties=KEYED))
         assert await one.receive("T", headers=headers(SHOP), **PUSH)
+        await renewed(one)
         assert await renewed_by(other, assignment(other, headers=headers(stranger))) == ""
         assert await renewed_by(other, assignment(other, headers=headers(SHOP)))
