@@ -6,7 +6,6 @@ the first unacknowledged message. Source: ConsumerOrderInfoManager of RocketMQ. 
 """
 
 from collections.abc import Collection, Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -68,21 +67,25 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         return msgspec.structs.replace(self, waiting=waiting, has_failed=failed)
 
 
-class Renewal(NamedTuple):
+class Renewal(msgspec.Struct):
     """Renews the leases of one consumer; see `RenewLeasesRequest`.
 
     Attributes:
         visible_ms: their new end, ms since 1970.
+        held: the unacknowledged messages of those that `apply` has got.
     """
 
     holder: str
-    since_ms: int
+    pop_times: range
     visible_ms: int
+    held: int = 0
 
-    def of(self, lease: OrderedLease) -> OrderedLease | None:
+    def apply(self, lease: OrderedLease) -> OrderedLease | None:
         """Return a lease after the renewal; None: it stays as it is."""
-        is_own = lease.attempt.startswith(self.holder) and lease.pop_ms >= self.since_ms
-        if not is_own or lease.visible_ms >= self.visible_ms:
+        if not (lease.attempt.startswith(self.holder) and lease.pop_ms in self.pop_times):
+            return None
+        self.held += len(lease.waiting)
+        if lease.visible_ms >= self.visible_ms:
             return None
         return msgspec.structs.replace(lease, waiting=dict.fromkeys(lease.waiting, self.visible_ms))
 

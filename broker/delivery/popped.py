@@ -476,7 +476,7 @@ class PoppedMessages(LeaderService):
 
     async def renew_leases(self, queue: GroupQueue, renewal: Renewal) -> None:
         """Renew a consumer's lease of a queue, or of its keys, unless its end is a failure."""
-        if queue in self._without_failure and (lease := renewal.of(self._leases[queue])):
+        if queue in self._without_failure and (lease := renewal.apply(self._leases[queue])):
             await self._notes.written([self._change_lease(queue, lease)])
         await self.keys.renew(queue, renewal)
 

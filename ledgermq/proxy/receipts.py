@@ -173,7 +173,7 @@ def new_renewals(
 
     return Renewals(
         lambda receipt, invisible_ms: receipt.renew(calls, invisible_ms),
-        Schedule(steps_ms, ahead_ms, min(ahead_ms, first_ms) // 4, config.renew_max_time_millis),
+        Schedule(steps_ms, ahead_ms, min(ahead_ms, first_ms) // 10, config.renew_max_time_millis),
         queue,
         on_error=lambda error: log.info("a message could not be renewed: %s", error),
         # Usually the client has settled it through another mqproxy.

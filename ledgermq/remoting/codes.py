@@ -152,7 +152,8 @@ class RequestCode(IntEnum):
         [pop.SkipKeyRequest], [pop.SkipKeyResponse])
     SUBSCRIBE_NAMES = Row(77_051, LEADER, clients(who.of_subscription), [lite.SubscribeRequest],
         [lite.Subscribed])
-    RENEW_LEASES = Row(77_052, LEADER, clients(consuming()), [pop.RenewLeasesRequest])
+    RENEW_LEASES = Row(77_052, LEADER, clients(consuming()), [pop.RenewLeasesRequest],
+        [pop.RenewLeasesResponse])
 
     # Clients and their shares of the queues. Each consumer asks any node, and all must get the same
     # list: a node that has just started lacks the heartbeats of some clients.

@@ -205,6 +205,7 @@ class KeyLeases:
             table = self.table(queue)
             if table is not None and table.renew(keys[start : start + _SLICE], renewal):
                 await self.stored(queue, table)
+            await budget.pause()
 
     @asynccontextmanager
     async def dropping(self, concerns: Callable[[GroupQueue], bool]) -> AsyncIterator[None]:

@@ -187,7 +187,7 @@ class KeyTable:
         has_changed = False
         for key in keys:
             row = self.rows.get(key)
-            if row and row.lease and not row.failed and (lease := renewal.of(row.lease)):
+            if row and row.lease and not row.failed and (lease := renewal.apply(row.lease)):
                 self.put(key, replace(row, lease=lease))
                 has_changed = True
         return has_changed

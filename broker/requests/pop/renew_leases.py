@@ -1,6 +1,7 @@
 """Renews all leases of a push consumer, for an mqproxy that does not know its messages."""
 
 from ledgermq.base import budget
+from ledgermq.base.errors import PeerError
 from ledgermq.broker.delivery.invisible import check_invisible_time
 from ledgermq.broker.delivery.ordered_leases import Renewal
 from ledgermq.broker.delivery.retries import queues_of
@@ -9,7 +10,7 @@ from ledgermq.broker.requests.serving import serves
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.command import RemotingCommand, response
 from ledgermq.remoting.connection import Connection
-from ledgermq.remoting.headers.pop import RenewLeasesRequest
+from ledgermq.remoting.headers.pop import RenewLeasesRequest, RenewLeasesResponse
 
 
 @serves(RequestCode.RENEW_LEASES)
@@ -19,10 +20,17 @@ async def renew_leases(
     """Renew the leases of a holder in all queues of a topic."""
     header, popped = RenewLeasesRequest.of(command), broker.popped
     check_invisible_time(header.invisible_time)
+    if not header.holder:
+        raise PeerError(ResponseCode.INVALID_PARAMETER, "the request names no holder of leases")
+    now_ms = popped.now_ms()
+    until = now_ms if header.until is None else header.until
+    renewal = Renewal(
+        header.holder, range(header.after + 1, until + 1), now_ms + header.invisible_time
+    )
     for queue in queues_of(broker.metadata.topics, header.consumer_group, header.topic):
         await popped.ready()
-        visible_ms = popped.now_ms() + header.invisible_time
-        await popped.renew_leases(queue, Renewal(header.holder, header.since, visible_ms))
+        await popped.renew_leases(queue, renewal)
         await budget.pause()
     await broker.node.confirm()
-    return response(ResponseCode.SUCCESS)
+    reply = RenewLeasesResponse(until=until, held=renewal.held)
+    return response(ResponseCode.SUCCESS, ext=reply.to_ext())

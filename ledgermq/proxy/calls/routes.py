@@ -93,8 +93,11 @@ def query_assignment(caller: Caller, query: Query, responder: Responder) -> None
         client.touch()
 
     def respond(queues: _Queues, settings: SubscriptionGroupConfig) -> None:
-        if settings.consume_message_orderly:  # a consumer with a full cache receives nothing
-            caller.consumer(group).inherited.add_topic(topic)
+        if settings.consume_message_orderly and caller.endpoint.config.enable_proxy_auto_renew:
+            # A push consumer with a full cache makes no other call that names its topics.
+            inherited = caller.consumer(group).inherited
+            inherited.calls_from(responder.call.remote)
+            inherited.add_topic(topic)
         is_small = _is_small(query, len(queues))
         encode = _encode_assignments if is_small else _encode_assignments.__wrapped__
         responder.finish((encode(query.data, queues, settings.consume_message_orderly),), _OK)

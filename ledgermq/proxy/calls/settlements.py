@@ -71,7 +71,7 @@ class _Acks(Struct):
         held = client.renewals.stop(handle)
         if held is None or held.message.topic != topic:
             try:
-                self._send(at, _receipt(client, topic, handle))
+                self._send(at, Receipt.parse(client.group, topic, handle))
             except Rejection as e:
                 self._settle(at, e)
         elif held.lock.locked():
@@ -144,12 +144,5 @@ def _settling(
     client: Consumer, request: SettleRequest, handle: str
 ) -> AbstractAsyncContextManager[Receipt]:
     """Stop renewing a message, and yield its latest receipt; the client has only the first."""
-    return client.renewals.settling(handle, _receipt(client, request.topic.name, handle))
-
-
-def _receipt(client: Consumer, topic: str, handle: str) -> Receipt:
-    """Parse the receipt handle of a message that a consumer settles."""
-    receipt = Receipt.parse(client.group, topic, handle)
-    if handle not in client.renewals:
-        client.inherited.settling(receipt)
-    return receipt
+    receipt = Receipt.parse(request.group.name, request.topic.name, handle)
+    return client.renewals.settling(handle, receipt)

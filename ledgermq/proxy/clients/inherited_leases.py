@@ -4,48 +4,59 @@ The consumer handles its prefetched messages even after their leases have ended,
 holder of their key or queue. This mqproxy does not know these messages, so it has the leaders renew
 all leases of the consumer at once; the attempt id of a lease begins with the name of its holder.
 
-The consumer may never settle some of them, because a response or an ack was lost. But it begins its
-messages in the order of their pops. So each inherited message that it settles renews the later
-ones: every handler starts with a whole lease, and a lost message returns one lease after its turn.
+The consumer never settles a message whose response or ack was lost. So the messages that it holds
+when it connects, its *backlog*, are renewed only as long as their number keeps falling. No message
+belongs to two backlogs, because behind an L7 balancer a consumer connects again and again.
 """
 
-import asyncio
+import math
 import os
+from asyncio import gather, sleep
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import Tasks, cancel_all
-from ledgermq.client.errors import ClientError
+from ledgermq.client.errors import BrokerRefused, ClientError
 from ledgermq.client.result import MessageQueue
-from ledgermq.proxy.receipts import Receipt
-from ledgermq.proxy.upstream import Upstream
-from ledgermq.remoting.codes import RequestCode
-from ledgermq.remoting.headers.pop import RenewLeasesRequest
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from ledgermq.remoting.headers.pop import RenewLeasesRequest, RenewLeasesResponse
 
 from .client import Client, check_topic_count
 
 log = get_logger(__name__)
 
-# The most rounds of renewals in the time of one lease.
-_ROUNDS: Final = 6
+# The number of requests to each leader in the time of one lease.
+_ROUNDS: Final = 10
 _HOLDER_BYTES, _ATTEMPT_BYTES = 8, 16
+# The response of brokers of 0.3.0 and of Java.
+_UNKNOWN_REQUEST: Final = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """When a backlog began, and when it last shrank at any leader, on the clock of `mono_ms`."""
+
+    began_ms: int = field(default_factory=mono_ms)
+    shrank_ms: int = field(default_factory=mono_ms)
 
 
 class InheritedLeases:
-    """The leases of one push consumer in a FIFO group; a renewal lasts `invisible_ms`."""
+    """The leases of one push consumer in a FIFO group; it must settle one within `lease_ms`."""
 
-    def __init__(self, client: Client, invisible_ms: int) -> None:
+    def __init__(self, client: Client, lease_ms: int) -> None:
         # With the account in it, no other user can name this holder.
         name = repr((client.keys and client.keys.access_key, client.id))
         self._holder = blake2b(name.encode(), digest_size=_HOLDER_BYTES).hexdigest()
         self._group = client.group
-        self._upstream: Upstream = client.shared.upstream
-        self._invisible_ms = invisible_ms
-        self._topics: set[str] = set()
-        # The earliest pop time of the inherited messages that were settled since the last round.
-        self._since_ms: int | None = None
-        self._pause: asyncio.TimerHandle | None = None
+        self._upstream = client.shared.upstream
+        self._lease_ms, self._round_ms = lease_ms, lease_ms // _ROUNDS
+        self._remote = ""
+        self._backlog = _Backlog()
+        # By topic and broker group: the last pop time of the latest backlog.
+        self._until: dict[str, dict[str, int]] = {}
         self._tasks = Tasks()
 
     def attempt_id(self, of_client: str) -> str:
@@ -53,54 +64,62 @@ class InheritedLeases:
         return self._holder + (of_client or os.urandom(_ATTEMPT_BYTES).hex())
 
     def add_topic(self, topic: str) -> None:
-        """Renew all leases in a topic, unless the consumer has named it before."""
-        if topic not in self._topics:
-            check_topic_count(len(self._topics) + 1)
-            self._topics.add(topic)
-            self._tasks.start(self._renew_topic(topic, 0))
+        """Include a topic in the backlogs, unless the consumer has named it before."""
+        if topic not in self._until:
+            check_topic_count(len(self._until) + 1)
+            self._until[topic] = {}
+            self._backlog.shrank_ms = mono_ms()
+            self._tasks.start(self._renew_topic(self._backlog, topic))
 
-    def settling(self, receipt: Receipt) -> None:
-        """Record that the consumer has finished a message that this mqproxy does not hold."""
-        if self._topics and receipt.is_renewable:
-            pop_ms = receipt.handle.pop_time
-            self._since_ms = pop_ms if self._since_ms is None else min(self._since_ms, pop_ms)
-            if self._pause is None:
-                self._round()
+    def calls_from(self, remote: str) -> None:
+        """Begin a backlog if the connection is new: the consumer may have been elsewhere."""
+        self._remote = self._remote or remote
+        if remote != self._remote and mono_ms() >= self._backlog.began_ms + self._round_ms:
+            self._remote, self._backlog = remote, _Backlog()
+            for topic in self._until:
+                self._tasks.start(self._renew_topic(self._backlog, topic))
 
     async def close(self) -> None:
         """End the renewals."""
-        self._topics.clear()
-        if self._pause is not None:
-            self._pause.cancel()
         await cancel_all(*self._tasks)
 
-    def _round(self) -> None:
-        since_ms, self._since_ms, self._pause = self._since_ms, None, None
-        if since_ms is not None:
-            for topic in self._topics:
-                self._tasks.start(self._renew_topic(topic, since_ms))
-            pause_s = self._invisible_ms / _ROUNDS / 1000
-            self._pause = asyncio.get_running_loop().call_later(pause_s, self._round)
+    async def _renew_topic(self, backlog: _Backlog, topic: str) -> None:
+        try:
+            await self._upstream.open(self._lease_ms)
+            route = await self._upstream.instance.routes.get(topic, self._lease_ms)
+        except ClientError as e:
+            log.info("inherited leases in %s are not renewed: %s", topic, e)
+        else:
+            queues = (MessageQueue(topic, broker_name, 0) for broker_name in route.brokers)
+            await gather(*(self._renew(backlog, queue) for queue in queues))
 
-    async def _renew_topic(self, topic: str, since_ms: int) -> None:
+    async def _renew(self, backlog: _Backlog, queue: MessageQueue) -> None:
+        """Renew a backlog at the broker group of a queue, until it is empty or stops shrinking."""
+        known, held = self._until[queue.topic], math.inf
         header = RenewLeasesRequest(
             consumer_group=self._group,
-            topic=topic,
+            topic=queue.topic,
             holder=self._holder,
-            since=since_ms,
-            invisible_time=self._invisible_ms,
+            invisible_time=0,
+            after=known.get(queue.broker_name, 0),
         )
-        try:
-            await self._upstream.open(self._invisible_ms)
-            route = await self._upstream.instance.routes.get(topic, self._invisible_ms)
-        except ClientError as e:
-            log.info("inherited leases in %s could not be renewed: %s", topic, e)
-        else:
-            await asyncio.gather(*(self._renew_at(name, header) for name in route.brokers))
-
-    async def _renew_at(self, broker_name: str, header: RenewLeasesRequest) -> None:
-        queue, code = MessageQueue(header.topic, broker_name, 0), RequestCode.RENEW_LEASES
-        try:
-            await self._upstream.calls.ask("renew leases", queue, code, header, self._invisible_ms)
-        except ClientError as e:  # also from brokers of 0.3.0 and of Java, which lack the request
-            log.info("inherited leases in %s could not be renewed: %s", header.topic, e)
+        # It takes one round to notice a settlement, and another to renew the other leases.
+        while (left_ms := backlog.shrank_ms + self._lease_ms + 2 * self._round_ms - mono_ms()) > 0:
+            header.invisible_time = left_ms
+            try:
+                reply = await self._upstream.calls.ask(
+                    "renew leases", queue, RequestCode.RENEW_LEASES, header, left_ms
+                )
+                found = RenewLeasesResponse.of(reply)
+            except ClientError as e:
+                log.info("inherited leases at %s were not renewed: %s", queue.broker_name, e)
+                if isinstance(e, BrokerRefused) and e.code == _UNKNOWN_REQUEST:
+                    return
+            else:
+                if header.until is None:
+                    header.until = known[queue.broker_name] = found.until
+                elif found.held < held:
+                    backlog.shrank_ms = mono_ms()
+                if not (held := found.held):
+                    return
+            await sleep(self._round_ms / 1000)

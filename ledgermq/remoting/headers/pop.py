@@ -177,6 +177,14 @@ class ChangeInvisibleTimeRequest(AckMessageRequest):
     lmq_renewal: bool | None = None
 
 
+class ChangeInvisibleTimeResponse(Header):
+    """Reply of 200053; with it the client makes the message's new POP_CK."""
+
+    pop_time: Int64
+    invisible_time: Int64
+    revive_qid: Int32
+
+
 class RenewLeasesRequest(Header):
     """Code 77052, ledgermq: renew the leases of a consumer's ordered pops with `lmq_renewable`.
 
@@ -184,20 +192,20 @@ class RenewLeasesRequest(Header):
 
     Attributes:
         holder: the beginning of the pops' attempt ids.
-        since: the earliest of their pop times, ms since 1970.
         invisible_time: ms from now.
+        after, until: the range of their pop times, ms since 1970; None: until now.
     """
 
     consumer_group: str
     topic: str
     holder: str
-    since: Int64
     invisible_time: Int64
+    after: Int64 = 0
+    until: Int64 | None = None
 
 
-class ChangeInvisibleTimeResponse(Header):
-    """Reply of 200053; with it the client makes the message's new POP_CK."""
+class RenewLeasesResponse(Header):
+    """Reply of 77052: the end of the range, and the unacknowledged messages of its leases."""
 
-    pop_time: Int64
-    invisible_time: Int64
-    revive_qid: Int32
+    until: Int64
+    held: Int64

@@ -2,12 +2,17 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import pytest
 
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.proxy.clients import inherited_leases
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
+from ledgermq.remoting.codes import RequestCode
+from ledgermq.remoting.command import request
+from ledgermq.remoting.headers.pop import RenewLeasesRequest
 from ledgermq.remoting.message import PropertyName, join_properties
 from tests.integration.proxy.test_keys import FIFO, fill, received
 from tests.integration.proxy.test_settling import OK, popped, renewals
@@ -28,21 +33,16 @@ async def after_a_kill(tmp_path, text, *, by_key=True, **config):
     """Yield a new mqproxy, and the messages that client c1 has received from a killed one."""
     async with Endpoint(tmp_path, config=config) as one, one.other_proxy() as other:
         await (fill(one, "") if by_key else one.create("T", "FIFO", ordered=True))
-        held = []
+        await renewed_by(one, assignment(one))
         for word in text.split():
             await one.send("T", word.encode(), kind=FIFO, message_group=word[0])
-            if by_key:  # each pop has its own time
-                held += await one.receive("T", **PUSH)
-                await asyncio.sleep(0.002)
-        held += await one.receive("T", **PUSH)
-        await renewed(one)
+        held = await one.receive("T", **PUSH)
         renewals(one).remove_all()
         yield other, held
 
 
-async def renewed(endpoint) -> None:
-    clients = [client for client in endpoint.app._clients.all() if client.group]
-    await until(lambda: not any(client.inherited._tasks for client in clients), what="the renewals")
+def inherited(endpoint):
+    return [client.inherited for client in endpoint.app._clients.all() if client.group]
 
 
 async def ends(endpoint) -> dict[str, int]:
@@ -55,11 +55,12 @@ async def ends(endpoint) -> dict[str, int]:
 
 
 async def renewed_by(endpoint, call) -> str:
-    """Return the keys whose leases a call has renewed."""
+    """Return the keys whose leases the first round after a call has renewed; it is the last."""
     before = await ends(endpoint)
     await asyncio.sleep(0.005)
-    await call
-    await renewed(endpoint)
+    with patch.object(inherited_leases, "sleep", side_effect=asyncio.CancelledError):
+        await call
+        await until(lambda: not any(each._tasks for each in inherited(endpoint)))
     after = await ends(endpoint)
     return " ".join(key for key in sorted(before) if after.get(key, 0) > before[key])
 
@@ -77,12 +78,17 @@ async def test_the_first_call_renews_the_leases(tmp_path, by_key, keys, first_ca
         assert await renewed_by(other, first_call(other)) == ""
 
 
-@pytest.mark.parametrize("settle", ["AckMessage", "ForwardMessageToDeadLetterQueue"])
-async def test_a_settlement_renews_only_later_pops(tmp_path, settle):
-    """The consumer has passed `a`, so its response or its ack may be lost."""
-    async with after_a_kill(tmp_path, "a1 b1 c1 d1") as (other, held):
-        await renewed_by(other, assignment(other))
-        assert await renewed_by(other, other.about(settle, "T", held[1])) == "c d"
+async def test_a_new_connection_renews_the_leases_since_the_last_one(tmp_path):
+    """The consumer may have received `b` through a third mqproxy."""
+    async with after_a_kill(tmp_path, "a1") as (other, _):
+        assert await renewed_by(other, assignment(other)) == "a"
+        await asyncio.sleep(0.002)
+        await other.send("T", b"b1", kind=FIFO, message_group="b")
+        assert await received(other, **PUSH) == "b1"
+        inherited(other)[0]._backlog.began_ms -= 3000
+        assert await renewed_by(other, assignment(other)) == ""
+        inherited(other)[0]._remote = "an earlier connection"
+        assert await renewed_by(other, assignment(other)) == "b"
 
 
 @pytest.mark.parametrize("by_key", [True, False])
@@ -102,11 +108,12 @@ async def test_a_backlog_of_several_leases_gets_no_second_holder(tmp_path, by_ke
     text, lease = "a1 b1 c1 d1 e1 f1 g1 h1 i1 j1 k1 l1", {"default_invisible_time_mills": 2000}
     async with after_a_kill(tmp_path, text, by_key=by_key, **lease) as (other, held):
         await assignment(other)
-        for got in held[:-1]:  # the last response or ack is lost
+        for got in held[:0:-1]:  # in any order; the ack of the first one is lost
             await asyncio.sleep(0.4)
             assert await received(other, client="c2", **PUSH) == ""
             assert (await other.about("AckMessage", "T", got)).status.code == OK
-        assert await received(other, client="c2", auto_renew=True, wait_ms=5000) == "l1"
+        lost = await received(other, client="c2", auto_renew=True, wait_ms=5000)
+        assert lost.startswith("a1")
 
 
 @pytest.mark.thorough
@@ -129,8 +136,15 @@ async def test_another_user_with_the_same_client_id_renews_nothing(tmp_path):
         await set_up(one)
         rules = put_rules("other", Rule("Topic:U", ["Pub"]))
         await change(one, create_user(stranger), rules, group_request("GT", "+order.by=key"))
+        await renewed_by(one, assignment(one, headers=headers(SHOP)))
         await one.group.ask(await one.group.leader(), send_request("T", b"x", properties=KEYED))
         assert await one.receive("T", headers=headers(SHOP), **PUSH)
-        await renewed(one)
         assert await renewed_by(other, assignment(other, headers=headers(stranger))) == ""
         assert await renewed_by(other, assignment(other, headers=headers(SHOP)))
+
+
+async def test_a_request_without_a_holder_is_refused(tmp_path):
+    async with after_a_kill(tmp_path, "a1") as (other, _):
+        header = RenewLeasesRequest(consumer_group="GT", topic="T", holder="", invisible_time=1)
+        command = request(RequestCode.RENEW_LEASES, header.to_ext())
+        assert "no holder" in (await other.group.ask(await other.group.leader(), command)).remark

@@ -161,7 +161,8 @@ class KeyTraffic:
             consumer_group=GROUP,
             topic=TOPIC,
             holder=holder,
-            since=pop_ms,
+            after=pop_ms - 1,
+            until=pop_ms,
             invisible_time=invisible_ms,
         )
         until_us = world.now_us + (invisible_ms - _DRIFT_MS) * MS
