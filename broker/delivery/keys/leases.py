@@ -200,7 +200,7 @@ class KeyLeases:
 
     async def renew(self, queue: GroupQueue, renewal: Renewal) -> None:
         """Renew the leases of one consumer in a queue."""
-        keys = table.of_holder(renewal.holder) if (table := self.table(queue)) else []
+        keys = table.leased_by(renewal.holder) if (table := self.table(queue)) else []
         for start in range(0, len(keys), _SLICE):
             table = self.table(queue)
             if table is not None and table.renew(keys[start : start + _SLICE], renewal):

@@ -69,7 +69,7 @@ class KeyTable:
         """Return the keys that a request with this id has leased; it gets them again."""
         return self._by_attempt.get(attempt, ())
 
-    def of_holder(self, holder: str) -> list[str]:
+    def leased_by(self, holder: str) -> list[str]:
         """Return the keys whose latest lease has an attempt id with this beginning."""
         own = (keys for attempt, keys in self._by_attempt.items() if attempt.startswith(holder))
         return list(chain.from_iterable(own))

@@ -5,8 +5,8 @@ holder of their key or queue. This mqproxy does not know these messages, so it h
 all leases of the consumer at once; the attempt id of a lease begins with the name of its holder.
 
 The consumer never settles a message whose response or ack was lost. So the messages that it holds
-when it connects, its *backlog*, are renewed only as long as their number keeps falling. No message
-belongs to two backlogs, because behind an L7 balancer a consumer connects again and again.
+when it connects, an *inheritance*, are renewed only as long as their number keeps falling. Each
+belongs to one inheritance only, because behind an L7 balancer a consumer connects again and again.
 """
 
 import math
@@ -36,8 +36,8 @@ _UNKNOWN_REQUEST: Final = ResponseCode.REQUEST_CODE_NOT_SUPPORTED
 
 
 @dataclass(slots=True)
-class _Backlog:
-    """When a backlog began, and when it last shrank at any leader, on the clock of `mono_ms`."""
+class _Inheritance:
+    """When it began, and when it last shrank at any leader; on the clock of `mono_ms`."""
 
     began_ms: int = field(default_factory=mono_ms)
     shrank_ms: int = field(default_factory=mono_ms)
@@ -54,8 +54,8 @@ class InheritedLeases:
         self._upstream = client.shared.upstream
         self._lease_ms, self._round_ms = lease_ms, lease_ms // _ROUNDS
         self._remote = ""
-        self._backlog = _Backlog()
-        # By topic and broker group: the last pop time of the latest backlog.
+        self._inheritance = _Inheritance()
+        # By topic and broker group: the last pop time of the latest inheritance.
         self._until: dict[str, dict[str, int]] = {}
         self._tasks = Tasks()
 
@@ -64,26 +64,26 @@ class InheritedLeases:
         return self._holder + (of_client or os.urandom(_ATTEMPT_BYTES).hex())
 
     def add_topic(self, topic: str) -> None:
-        """Include a topic in the backlogs, unless the consumer has named it before."""
+        """Include a topic in the inheritances, unless the consumer has named it before."""
         if topic not in self._until:
             check_topic_count(len(self._until) + 1)
             self._until[topic] = {}
-            self._backlog.shrank_ms = mono_ms()
-            self._tasks.start(self._renew_topic(self._backlog, topic))
+            self._inheritance.shrank_ms = mono_ms()
+            self._tasks.start(self._renew_topic(self._inheritance, topic))
 
     def calls_from(self, remote: str) -> None:
-        """Begin a backlog if the connection is new: the consumer may have been elsewhere."""
+        """Begin an inheritance if the connection is new: the consumer may have been elsewhere."""
         self._remote = self._remote or remote
-        if remote != self._remote and mono_ms() >= self._backlog.began_ms + self._round_ms:
-            self._remote, self._backlog = remote, _Backlog()
+        if remote != self._remote and mono_ms() >= self._inheritance.began_ms + self._round_ms:
+            self._remote, self._inheritance = remote, _Inheritance()
             for topic in self._until:
-                self._tasks.start(self._renew_topic(self._backlog, topic))
+                self._tasks.start(self._renew_topic(self._inheritance, topic))
 
     async def close(self) -> None:
         """End the renewals."""
         await cancel_all(*self._tasks)
 
-    async def _renew_topic(self, backlog: _Backlog, topic: str) -> None:
+    async def _renew_topic(self, inheritance: _Inheritance, topic: str) -> None:
         try:
             await self._upstream.open(self._lease_ms)
             route = await self._upstream.instance.routes.get(topic, self._lease_ms)
@@ -91,10 +91,10 @@ class InheritedLeases:
             log.info("inherited leases in %s are not renewed: %s", topic, e)
         else:
             queues = (MessageQueue(topic, broker_name, 0) for broker_name in route.brokers)
-            await gather(*(self._renew(backlog, queue) for queue in queues))
+            await gather(*(self._renew(inheritance, queue) for queue in queues))
 
-    async def _renew(self, backlog: _Backlog, queue: MessageQueue) -> None:
-        """Renew a backlog at the broker group of a queue, until it is empty or stops shrinking."""
+    async def _renew(self, inheritance: _Inheritance, queue: MessageQueue) -> None:
+        """Renew an inheritance at a queue's broker group, until it is empty or stops shrinking."""
         known, held = self._until[queue.topic], math.inf
         header = RenewLeasesRequest(
             consumer_group=self._group,
@@ -104,7 +104,8 @@ class InheritedLeases:
             after=known.get(queue.broker_name, 0),
         )
         # It takes one round to notice a settlement, and another to renew the other leases.
-        while (left_ms := backlog.shrank_ms + self._lease_ms + 2 * self._round_ms - mono_ms()) > 0:
+        patience_ms = self._lease_ms + 2 * self._round_ms
+        while (left_ms := inheritance.shrank_ms + patience_ms - mono_ms()) > 0:
             header.invisible_time = left_ms
             try:
                 reply = await self._upstream.calls.ask(
@@ -119,7 +120,7 @@ class InheritedLeases:
                 if header.until is None:
                     header.until = known[queue.broker_name] = found.until
                 elif found.held < held:
-                    backlog.shrank_ms = mono_ms()
+                    inheritance.shrank_ms = mono_ms()
                 if not (held := found.held):
                     return
             await sleep(self._round_ms / 1000)

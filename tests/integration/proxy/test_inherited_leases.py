@@ -85,7 +85,7 @@ async def test_a_new_connection_renews_the_leases_since_the_last_one(tmp_path):
         await asyncio.sleep(0.002)
         await other.send("T", b"b1", kind=FIFO, message_group="b")
         assert await received(other, **PUSH) == "b1"
-        inherited(other)[0]._backlog.began_ms -= 3000
+        inherited(other)[0]._inheritance.began_ms -= 3000
         assert await renewed_by(other, assignment(other)) == ""
         inherited(other)[0]._remote = "an earlier connection"
         assert await renewed_by(other, assignment(other)) == "b"
@@ -104,7 +104,7 @@ async def test_a_renewal_postpones_no_retry_and_shortens_no_lease(tmp_path, by_k
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("by_key", [True, False])
-async def test_a_backlog_of_several_leases_gets_no_second_holder(tmp_path, by_key):
+async def test_the_work_of_several_leases_gets_no_second_holder(tmp_path, by_key):
     text, lease = "a1 b1 c1 d1 e1 f1 g1 h1 i1 j1 k1 l1", {"default_invisible_time_mills": 2000}
     async with after_a_kill(tmp_path, text, by_key=by_key, **lease) as (other, held):
         await assignment(other)
