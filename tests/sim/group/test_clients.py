@@ -3,7 +3,10 @@
 import pytest
 
 from .run import run_seed
-from .run_settings import has_clients, has_keys
+from .run_settings import has_clients, has_keys, has_push_consumer
+
+# Those that check more come first, so that a mutant fails before its time limit.
+KEY_SEEDS = sorted(filter(has_keys, range(200)), key=has_push_consumer, reverse=True)
 
 
 @pytest.mark.slow
@@ -14,7 +17,7 @@ def test_clients_get_what_was_promised(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [seed for seed in range(200) if has_keys(seed)], ids=hex)
+@pytest.mark.parametrize("seed", KEY_SEEDS, ids=hex)
 def test_keys_keep_their_order(seed: int) -> None:
     """Only the runs with a group that is ordered by key, for its mutants."""
     test_clients_get_what_was_promised(seed)
