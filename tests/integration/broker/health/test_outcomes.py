@@ -68,6 +68,13 @@ async def test_a_group_whose_messages_all_fail(site: Site, start, caplog) -> Non
         "deliveries have failed" in (await finding(site.admin, "stock", "failing_handler")).detail
     )
     await has_state(site, "stock", "failing")
+
+    async def keep_failing() -> None:  # the broker forgets old failures, and `doctor` may be slow
+        while True:
+            await site.producer.send("Orders", "x")
+            await surveys(site, 10)
+
+    site.stack.callback(asyncio.create_task(keep_failing()).cancel)
     done = await mqadmin("doctor", "-n", site.where)
     assert (done.code, "the group stock fails for most messages" in done.out) == (1, True)
 
