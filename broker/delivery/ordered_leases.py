@@ -20,7 +20,11 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         times: how often the first unacknowledged message was delivered before. Deliveries behind a
             failed message do not count, because the consumer may not have processed them.
         attempt: the client's id of the request; a request that repeats it gets the messages again.
-        has_failed: its last change reported a failure. Older nodes skip this field, and drop it.
+        has_failed: its last change reported a failure.
+        is_held: True: a renewal has shown that the consumer has received the messages. False: the
+            consumer has given one back. None: the response may have been lost.
+
+    Older nodes skip the last two fields, and drop them.
     """
 
     pop_ms: int
@@ -29,6 +33,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
     times: int = 0
     attempt: str = ""
     has_failed: bool = False
+    is_held: bool | None = None
 
     @property
     def first(self) -> int:
@@ -61,10 +66,13 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
         is_ahead = ahead_ms > 0 and self.pop_ms <= self.visible_ms
         return self.clock_set(-ahead_ms) if is_ahead else self
 
-    def prolonged(self, offset: int, visible_ms: int, *, failed: bool = False) -> "OrderedLease":
+    def prolonged(
+        self, offset: int, visible_ms: int, *, failed: bool = False, is_renewal: bool = False
+    ) -> "OrderedLease":
         """Return the lease with a new expiry for one of its messages."""
         waiting = self.waiting | {offset: visible_ms}
-        return msgspec.structs.replace(self, waiting=waiting, has_failed=failed)
+        is_held = is_renewal and self.is_held is not False
+        return msgspec.structs.replace(self, waiting=waiting, has_failed=failed, is_held=is_held)
 
 
 class Renewal(msgspec.Struct):
@@ -72,22 +80,30 @@ class Renewal(msgspec.Struct):
 
     Attributes:
         visible_ms: their new end, ms since 1970.
-        held: the unacknowledged messages of those that `apply` has got.
+        held_visible_ms: the same for those that the consumer is known to hold, if that is later.
+        leased, held: the unacknowledged messages of the leases that `apply` has got, and of the
+            held ones among them.
     """
 
     holder: str
     pop_times: range
     visible_ms: int
+    held_visible_ms: int
+    leased: int = 0
     held: int = 0
 
     def apply(self, lease: OrderedLease) -> OrderedLease | None:
         """Return a lease after the renewal; None: it stays as it is."""
         if not (lease.attempt.startswith(self.holder) and lease.pop_ms in self.pop_times):
             return None
-        self.held += len(lease.waiting)
-        if lease.visible_ms >= self.visible_ms:
+        visible_ms = self.visible_ms
+        self.leased += len(lease.waiting)
+        if lease.is_held:
+            visible_ms = max(visible_ms, self.held_visible_ms)
+            self.held += len(lease.waiting)
+        if lease.visible_ms >= visible_ms:
             return None
-        return msgspec.structs.replace(lease, waiting=dict.fromkeys(lease.waiting, self.visible_ms))
+        return msgspec.structs.replace(lease, waiting=dict.fromkeys(lease.waiting, visible_ms))
 
 
 def next_lease(

@@ -454,7 +454,8 @@ class PoppedMessages(LeaderService):
             return handle.pop_ms, visible_ms - handle.pop_ms
         lease = self._lease_of(handle)
         if lease is not None and offset in lease.waiting:
-            changed = lease.prolonged(offset, self.now_ms() + invisible_ms, failed=failed)
+            visible_ms = self.now_ms() + invisible_ms
+            changed = lease.prolonged(offset, visible_ms, failed=failed, is_renewal=is_renewal)
             await self._notes.written([self._change_lease(handle.queue, changed, failed=failed)])
             return lease.pop_ms, changed.waiting[offset] - lease.pop_ms
         table, now_ms = self._invisible, self.now_ms()

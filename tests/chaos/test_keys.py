@@ -242,3 +242,29 @@ def test_a_push_consumer_keeps_its_prefetched_keys_when_its_proxy_is_killed(
     received = bodies("received")
     assert len(load.client.report.of("received", "ledger")) > len(keys) / 2
     assert [body for body in received if received[body] > 1 and body not in may_repeat] == []
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_slow_handler_keeps_its_key_when_its_leader_and_its_proxy_are_killed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, language: str
+) -> None:
+    """With users and TLS. The kills come before the first renewal on schedule."""
+    keys, tls = ["a", "b", "c"], secure(site.folder, monkeypatch)
+    setup = Setup(language, True, True, {**PROXY_KEYS, **tls})
+
+    async def fill() -> GrpcLoad:
+        load = await set_up(site, setup, [], is_spread=False)
+        await send(site, keys, range(1))
+        return load
+
+    site.servers.start()
+    load = asyncio.run(fill())
+    journal, report = Journal(site.folder / "journal", load.client), load.client.report
+    load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause={3 * LEASE_S}")
+    wait_until(lambda: len(report.of("received", "ledger")) == len(keys), PATIENCE_S, "messages")
+    time.sleep(1)
+    site.groups["G0"].kill9(site.leader("G0"))
+    with load.field.kill_proxy(), worker(site, journal):
+        wait_until(lambda: len(report.of("handled", "ledger")) == len(keys), PATIENCE_S, "handlers")
+    assert not list(journal.of_workers("received"))
+    assert len(report.of("received", "ledger")) == len(keys)

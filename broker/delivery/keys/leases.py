@@ -191,11 +191,7 @@ class KeyLeases:
     ) -> None:
         """Set the expiry of a message for which `lease_of` returns a lease."""
         table = self._kept[handle.queue].table
-        held = table.holder(offset, handle.pop_ms)
-        assert held is not None
-        key, lease = held[0], held[1].prolonged(offset, visible_ms, failed=failed)
-        row = replace(table.rows[key], lease=lease, failed=failed)
-        table.put(key, row if is_renewal else replace(row, unsettled=0))
+        table.prolong(handle.pop_ms, offset, visible_ms, failed=failed, is_renewal=is_renewal)
         await self.stored(handle.queue, table)
 
     async def renew(self, queue: GroupQueue, renewal: Renewal) -> None:

@@ -182,6 +182,26 @@ class KeyTable:
             self.put(key, Row(after.first, row.last, left, row.stored_ms, lease, row.failed))
         return bool(held)
 
+    def prolong(
+        self, pop_ms: int, offset: int, visible_ms: int, *, failed: bool, is_renewal: bool
+    ) -> None:
+        """Set the expiry of a message that has a `holder`.
+
+        A renewal shows that the consumer has received the response, so it holds all its keys.
+        """
+        held = self.holder(offset, pop_ms)
+        assert held is not None
+        key, lease = (
+            held[0],
+            held[1].prolonged(offset, visible_ms, failed=failed, is_renewal=is_renewal),
+        )
+        row = replace(self.rows[key], lease=lease, failed=failed)
+        self.put(key, row if is_renewal else replace(row, unsettled=0))
+        for other in list(self.of_attempt(lease.attempt) if is_renewal else ()):
+            row = self.rows[other]
+            if row.lease and row.lease.pop_ms == pop_ms and row.lease.is_held is None:
+                self.put(other, replace(row, lease=replace(row.lease, is_held=True)))
+
     def renew(self, keys: Iterable[str], renewal: Renewal) -> bool:
         """Renew the leases of keys, unless their end is a failure; return whether any changed."""
         has_changed = False

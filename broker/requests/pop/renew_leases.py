@@ -20,17 +20,17 @@ async def renew_leases(
     """Renew the leases of a holder in all queues of a topic."""
     header, popped = RenewLeasesRequest.of(command), broker.popped
     check_invisible_time(header.invisible_time)
+    check_invisible_time(header.held_time)
     if not header.holder:
         raise PeerError(ResponseCode.INVALID_PARAMETER, "the request names no holder of leases")
     now_ms = popped.now_ms()
     until = now_ms if header.until is None else header.until
-    renewal = Renewal(
-        header.holder, range(header.after + 1, until + 1), now_ms + header.invisible_time
-    )
+    ends_ms = now_ms + header.invisible_time, now_ms + header.held_time
+    renewal = Renewal(header.holder, range(header.after + 1, until + 1), *ends_ms)
     for queue in queues_of(broker.metadata.topics, header.consumer_group, header.topic):
         await popped.ready()
         await popped.renew_leases(queue, renewal)
         await budget.pause()
     await broker.node.confirm()
-    reply = RenewLeasesResponse(until=until, held=renewal.held)
+    reply = RenewLeasesResponse(until=until, leased=renewal.leased, held=renewal.held)
     return response(ResponseCode.SUCCESS, ext=reply.to_ext())

@@ -3,6 +3,7 @@
 Normally it needs no task: the pop is written to the leader at once, and its response ends the call.
 """
 
+import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -45,6 +46,8 @@ _LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
 _CROWDED_POLL_MS = 500
+# The delay of `_report_arrival`, so that quick handlers cost no request.
+_REPORT_S: Final = 0.2
 _FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).SerializeToString()
 _NOT_FOUND: Final = pb.ReceiveMessageResponse(
     status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message")
@@ -167,19 +170,25 @@ class _Receive(Struct, eq=False):
                 await receipt.acknowledge(calls, caller.left_ms)
             elif attempt > self._wanted.attempts:
                 if not await self._dead_letter(received):
+                    await self._give_back(receipt, failed=False)
                     blocked.add(lease)
             else:
                 # It stays invisible, is retried, and ends in the dead letters with its body intact.
                 problem = message.unpack_error
                 log.error("cannot deliver %s of %s: %s", message.msg_id, header.topic, problem)
                 # An ordered one fails only at the head of its lease: that ends all renewals.
-                if receipt.is_renewable and (not header.order or is_first):
-                    await receipt.change_invisible(calls, header.invisible_time, caller.left_ms)
+                await self._give_back(receipt, failed=not header.order or is_first)
                 if header.order:
                     if receipt.handle.retry != "0" and not by_key:
                         break  # a retry queue comes before all other queues
                     blocked.add(lease)
         self._deliver(self._encode(wanted))
+
+    async def _give_back(self, receipt: Receipt, *, failed: bool) -> None:
+        """Tell the leader that a push consumer does not get a message, so that no one renews it."""
+        if receipt.is_renewable:
+            calls, invisible_ms = self._client.calls, self._header.invisible_time
+            await receipt.change_invisible(calls, invisible_ms, self._caller.left_ms, failed=failed)
 
     async def _dead_letter(self, received: Received) -> bool:
         """Move a message to the dead letters; False: that was refused, and only its key waits."""
@@ -208,17 +217,33 @@ class _Receive(Struct, eq=False):
 
         A client cannot settle the messages of a lost response, so renewals would keep them hidden.
         """
-        add, messages = self._client.renewals.add, []
+        add, messages = self._client.renewals.add, {}
         for text, receipt in zip(encoded.handles, encoded.receipts, strict=True):
             held = add(text, receipt, receipt.handle.broker_name, receipt.handle.invisible_time)
             held.has_arrived = False
-            messages.append(held)
-        self._responder.call.confirm(partial(_set_arrived, messages))
+            messages[text] = held
+        self._responder.call.confirm(partial(_set_arrived, self._client, messages))
 
 
-def _set_arrived(messages: list[Held[Receipt]]) -> None:
-    for held in messages:
+def _set_arrived(client: Consumer, messages: dict[str, Held[Receipt]]) -> None:
+    for held in messages.values():
         held.has_arrived = True
+    if client.is_ordered:
+        asyncio.get_running_loop().call_later(_REPORT_S, _report_arrival, client, messages)
+
+
+def _report_arrival(client: Consumer, messages: dict[str, Held[Receipt]]) -> None:
+    """Renew one message of each queue, so that the leader knows that the consumer has the leases.
+
+    The next mqproxy needs that to tell a slow handler from a lost response.
+    """
+    last_of_queue = {
+        (held.message.handle.retry, held.message.handle.queue_id): text
+        for text, held in messages.items()
+        if held.is_handled and held.message.is_renewable
+    }
+    for text in last_of_queue.values():
+        client.renewals.renew_now(text)
 
 
 def _choose_keys(

@@ -69,7 +69,7 @@ class Consumer(Client):
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
-        self.inherited = InheritedLeases(self, config.default_invisible_time_mills)
+        self.inherited = InheritedLeases(self, config, self.is_alive)
         self._last_renewal_ms = longest_renewal_ms(config)
         self.on_close: set[Callable[[], None]] = set()
         self.is_closed = False

@@ -4,14 +4,19 @@ The consumer handles its prefetched messages even after their leases have ended,
 holder of their key or queue. This mqproxy does not know these messages, so it has the leaders renew
 all leases of the consumer at once; the attempt id of a lease begins with the name of its holder.
 
-The consumer never settles a message whose response or ack was lost. So the messages that it holds
-when it connects, an *inheritance*, are renewed only as long as their number keeps falling. Each
-belongs to one inheritance only, because behind an L7 balancer a consumer connects again and again.
+The leases that a consumer has when it connects are an *inheritance*. Each belongs to one only,
+because behind an L7 balancer a consumer connects again and again. There are two kinds:
+
+- The last mqproxy has reported that the response has arrived. Such a lease is *held*. Clients
+  repeat an ack until it succeeds, so it is renewed as the last mqproxy would have renewed it.
+- The response may have been lost, and then the consumer never settles its messages. Such a lease is
+  renewed only as long as the inheritance keeps shrinking.
 """
 
 import math
 import os
 from asyncio import gather, sleep
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from typing import Final
@@ -19,8 +24,9 @@ from typing import Final
 from ledgermq.base.clock import mono_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.tasks import Tasks, cancel_all
-from ledgermq.client.errors import BrokerRefused, ClientError
+from ledgermq.client.errors import BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.result import MessageQueue
+from ledgermq.proxy.config import ProxyConfig
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.pop import RenewLeasesRequest, RenewLeasesResponse
 
@@ -44,15 +50,18 @@ class _Inheritance:
 
 
 class InheritedLeases:
-    """The leases of one push consumer in a FIFO group; it must settle one within `lease_ms`."""
+    """The leases of one push consumer in a FIFO group."""
 
-    def __init__(self, client: Client, lease_ms: int) -> None:
+    def __init__(self, client: Client, config: ProxyConfig, is_alive: Callable[[], bool]) -> None:
         # With the account in it, no other user can name this holder.
         name = repr((client.keys and client.keys.access_key, client.id))
         self._holder = blake2b(name.encode(), digest_size=_HOLDER_BYTES).hexdigest()
         self._group = client.group
         self._upstream = client.shared.upstream
-        self._lease_ms, self._round_ms = lease_ms, lease_ms // _ROUNDS
+        self._lease_ms = config.default_invisible_time_mills
+        self._round_ms = self._lease_ms // _ROUNDS
+        self._max_ms = config.renew_max_time_millis
+        self._is_alive = is_alive
         self._remote = ""
         self._inheritance = _Inheritance()
         # By topic and broker group: the last pop time of the latest inheritance.
@@ -94,8 +103,9 @@ class InheritedLeases:
             await gather(*(self._renew(inheritance, queue) for queue in queues))
 
     async def _renew(self, inheritance: _Inheritance, queue: MessageQueue) -> None:
-        """Renew an inheritance at a queue's broker group, until it is empty or stops shrinking."""
-        known, held = self._until[queue.topic], math.inf
+        """Renew an inheritance at a queue's broker group, until no lease is left to renew."""
+        known, began_ms = self._until[queue.topic], mono_ms()
+        leased, held = math.inf, 0
         header = RenewLeasesRequest(
             consumer_group=self._group,
             topic=queue.topic,
@@ -105,22 +115,29 @@ class InheritedLeases:
         )
         # It takes one round to notice a settlement, and another to renew the other leases.
         patience_ms = self._lease_ms + 2 * self._round_ms
-        while (left_ms := inheritance.shrank_ms + patience_ms - mono_ms()) > 0:
-            header.invisible_time = left_ms
+        while (age_ms := mono_ms() - began_ms) < self._max_ms:
+            header.invisible_time = max(inheritance.shrank_ms + patience_ms - mono_ms(), 0)
+            if not (header.invisible_time or held):
+                return
+            header.held_time = self._lease_ms if self._is_alive() else 0
+            if header.until is not None:
+                header.after = max(header.after, header.until + age_ms - self._max_ms)
             try:
                 reply = await self._upstream.calls.ask(
-                    "renew leases", queue, RequestCode.RENEW_LEASES, header, left_ms
+                    "renew leases", queue, RequestCode.RENEW_LEASES, header, self._lease_ms
                 )
                 found = RenewLeasesResponse.of(reply)
             except ClientError as e:
                 log.info("inherited leases at %s were not renewed: %s", queue.broker_name, e)
-                if isinstance(e, BrokerRefused) and e.code == _UNKNOWN_REQUEST:
+                is_unknown = isinstance(e, BrokerRefused) and e.code == _UNKNOWN_REQUEST
+                if is_unknown or isinstance(e, TopicNotFound):
                     return
             else:
                 if header.until is None:
                     header.until = known[queue.broker_name] = found.until
-                elif found.held < held:
+                elif found.leased < leased:
                     inheritance.shrank_ms = mono_ms()
-                if not (held := found.held):
+                leased, held = found.leased, found.held
+                if not leased:
                     return
             await sleep(self._round_ms / 1000)

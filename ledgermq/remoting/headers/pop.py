@@ -193,6 +193,8 @@ class RenewLeasesRequest(Header):
     Attributes:
         holder: the beginning of the pops' attempt ids.
         invisible_time: ms from now.
+        held_time: the same, for the leases that the consumer is known to hold: a message of their
+            pop has had an `lmq_renewal`.
         after, until: the range of their pop times, ms since 1970; None: until now.
     """
 
@@ -200,12 +202,19 @@ class RenewLeasesRequest(Header):
     topic: str
     holder: str
     invisible_time: Int64
+    held_time: Int64 = 0
     after: Int64 = 0
     until: Int64 | None = None
 
 
 class RenewLeasesResponse(Header):
-    """Reply of 77052: the end of the range, and the unacknowledged messages of its leases."""
+    """Reply of 77052.
+
+    Attributes:
+        until: the end of the range.
+        leased, held: the unacknowledged messages of its leases, and of the held ones among them.
+    """
 
     until: Int64
+    leased: Int64
     held: Int64

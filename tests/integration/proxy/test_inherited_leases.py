@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from ledgermq.broker.delivery.invisible import GroupQueue
+from ledgermq.broker.delivery.ordered_leases import OrderedLease
 from ledgermq.proxy.clients import inherited_leases
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
@@ -15,28 +16,36 @@ from ledgermq.remoting.command import request
 from ledgermq.remoting.headers.pop import RenewLeasesRequest
 from ledgermq.remoting.message import PropertyName, join_properties
 from tests.integration.proxy.test_keys import FIFO, fill, received
-from tests.integration.proxy.test_settling import OK, popped, renewals
+from tests.integration.proxy.test_settling import OK, popped, renew, renewals
 from tests.integration.proxy.test_users import OPEN_BROKERS, PROXY, change, set_up
 from tests.support import until
 from tests.support.requests import group_request, send_request
 from tests.support.users import SHOP, create_user, put_rules
-from tests.unit.proxy.endpoint import Endpoint
+from tests.unit.proxy.endpoint import Endpoint, FakeCall
 from tests.unit.proxy.test_accounts import headers
 
 QUEUE = GroupQueue("GT", "T", 0)
 KEYED = join_properties({PropertyName.SHARDING_KEY: "a"})
 PUSH = {"auto_renew": True, "wait_ms": 0}
+SHORT = {"default_invisible_time_mills": 1000, "renew_ahead_time_millis": 100}
 
 
 @asynccontextmanager
-async def after_a_kill(tmp_path, text, *, by_key=True, **config):
-    """Yield a new mqproxy, and the messages that client c1 has received from a killed one."""
+async def after_a_kill(tmp_path, text, *, by_key=True, is_reported=False, **config):
+    """Yield a new mqproxy, and the messages that client c1 has received from a killed one.
+
+    `is_reported`: it has lived to tell the leader that they have arrived.
+    """
     async with Endpoint(tmp_path, config=config) as one, one.other_proxy() as other:
         await (fill(one, "") if by_key else one.create("T", "FIFO", ordered=True))
         await renewed_by(one, assignment(one))
         for word in text.split():
             await one.send("T", word.encode(), kind=FIFO, message_group=word[0])
         held = await one.receive("T", **PUSH)
+        if is_reported:
+            service = await popped(one)
+            await until(lambda: all(lease.is_held for lease in leases(service).values()))
+            await until(lambda: not any(each.is_queued for each in renewals(one)))
         renewals(one).remove_all()
         yield other, held
 
@@ -45,13 +54,16 @@ def inherited(endpoint):
     return [client.inherited for client in endpoint.app._clients.all() if client.group]
 
 
-async def ends(endpoint) -> dict[str, int]:
-    """Return when the lease of each key ends; that of a whole queue has the key "*"."""
-    service = await popped(endpoint)
+def leases(service) -> dict[str, OrderedLease]:
+    """Return the lease of each key; that of a whole queue has the key "*"."""
     table = service.keys.table(QUEUE)
-    leases = {k: row.lease for k, row in table.rows.items()} if table else {}
-    leases["*"] = service._leases.get(QUEUE)
-    return {key: lease.visible_ms for key, lease in leases.items() if lease}
+    found = {k: row.lease for k, row in table.rows.items()} if table else {}
+    found["*"] = service._leases.get(QUEUE)
+    return {key: lease for key, lease in found.items() if lease}
+
+
+async def ends(endpoint) -> dict[str, int]:
+    return {key: lease.visible_ms for key, lease in leases(await popped(endpoint)).items()}
 
 
 async def renewed_by(endpoint, call) -> str:
@@ -108,7 +120,7 @@ async def test_the_work_of_several_leases_gets_no_second_holder(tmp_path, by_key
     text, lease = "a1 b1 c1 d1 e1 f1 g1 h1 i1 j1 k1 l1", {"default_invisible_time_mills": 2000}
     async with after_a_kill(tmp_path, text, by_key=by_key, **lease) as (other, held):
         await assignment(other)
-        for got in held[:0:-1]:  # in any order; the ack of the first one is lost
+        for got in held[:0:-1]:  # in any order; the first one has not arrived
             await asyncio.sleep(0.4)
             assert await received(other, client="c2", **PUSH) == ""
             assert (await other.about("AckMessage", "T", got)).status.code == OK
@@ -116,16 +128,61 @@ async def test_the_work_of_several_leases_gets_no_second_holder(tmp_path, by_key
         assert lost.startswith("a1")
 
 
+@pytest.mark.parametrize("by_key", [True, pytest.param(False, marks=pytest.mark.thorough)])
+async def test_a_slow_handler_keeps_its_lease_as_long_as_its_consumer_lives(tmp_path, by_key):
+    async with after_a_kill(tmp_path, "a1 b1", by_key=by_key, is_reported=True, **SHORT) as found:
+        other, _ = found
+        await assignment(other)
+        assert await received(other, client="c2", auto_renew=True, wait_ms=2500) == ""
+        inherited(other)[0]._is_alive = lambda: False
+        assert await received(other, client="c2", auto_renew=True, wait_ms=5000) == "a1 b1"
+
+
+@pytest.mark.thorough
+async def test_an_inherited_lease_ends_after_the_longest_time(tmp_path):
+    config = SHORT | {"renew_max_time_millis": 3000}
+    async with after_a_kill(tmp_path, "a1", is_reported=True, **config) as (other, _):
+        await assignment(other)
+        assert await received(other, client="c2", auto_renew=True, wait_ms=2000) == ""
+        assert await received(other, client="c2", auto_renew=True, wait_ms=5000) == "a1"
+
+
+@pytest.mark.parametrize("by_key", [True, False])
+async def test_a_suspended_message_is_never_held_again(tmp_path, by_key):
+    """Its consumer has given it back through another mqproxy; the first one still renews it."""
+    async with Endpoint(tmp_path) as one, one.other_proxy() as other:
+        await (fill(one, "") if by_key else one.create("T", "FIFO", ordered=True))
+        await one.send("T", b"a1", kind=FIFO, message_group="a")
+        (got,) = await one.receive("T", **PUSH)
+        fields = {"invisible_duration": {"seconds": 1}, "suspend": True}
+        await other.about("ChangeInvisibleDuration", "T", got, **fields)
+        await renew(one)
+        assert [lease.is_held for lease in leases(await popped(one)).values()] == [False]
+
+
+async def test_a_lost_response_is_not_reported(tmp_path, monkeypatch):
+    async with Endpoint(tmp_path) as endpoint:
+        await fill(endpoint, "a1")
+        monkeypatch.setattr(FakeCall, "confirms", False)
+        assert await received(endpoint, **PUSH) == "a1"
+        monkeypatch.setattr(FakeCall, "confirms", True)
+        await endpoint.send("T", b"b1", kind=FIFO, message_group="b")
+        assert await received(endpoint, **PUSH) == "b1"
+        service = await popped(endpoint)
+        await until(lambda: leases(service)["b"].is_held)
+        assert leases(service)["a"].is_held is None
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("by_key", [True, False])
 async def test_holders_and_renewals_survive_a_restart_of_the_broker(tmp_path, by_key):
-    async with after_a_kill(tmp_path, "a1", by_key=by_key) as (other, _):
+    async with after_a_kill(tmp_path, "a1", by_key=by_key, is_reported=True) as (other, _):
         for _ in range(2):
-            before = await ends(other)
+            before = leases(await popped(other))
             await other.group.crash()
             await other.group.start()
             await (await popped(other)).ready()
-            assert await ends(other) == before
+            assert leases(await popped(other)) == before
             async with other.other_proxy() as third:
                 assert await renewed_by(third, assignment(third))
 

@@ -151,11 +151,11 @@ class KeyTraffic:
                 self._group.marks[Mark.KEYS_LEASED] += len(found)
                 pop_ms = PopMessageResponse.of(reply).pop_time
                 if is_push and not self._is_calm and self._rng.random() < 0.5:
-                    await self._renew(holder, found, pop_ms)
+                    await self._renew(holder, found, pop_ms, invisible_ms)
                 await asyncio.gather(*(self._process(lease, pop_ms) for lease in found))
 
-    async def _renew(self, holder: str, held: list[Lease], pop_ms: int) -> None:
-        """Renew the leases of a pop, and keep them for a while."""
+    async def _renew(self, holder: str, held: list[Lease], pop_ms: int, first_ms: int) -> None:
+        """Renew the leases of a pop, or those that a report has made held; keep them a while."""
         invisible_ms, world = self._rng.choice(_INVISIBLE_MS), self._group.world
         header = RenewLeasesRequest(
             consumer_group=GROUP,
@@ -165,6 +165,14 @@ class KeyTraffic:
             until=pop_ms,
             invisible_time=invisible_ms,
         )
+        if self._rng.random() < 0.5:
+            header.invisible_time, header.held_time = 0, invisible_ms
+            fields = _ack_fields(held[0], held[0].offsets[0], pop_ms)
+            fields |= {"invisibleTime": str(first_ms), "suspend": "true", "lmqRenewal": "true"}
+            reply = await self._client.call(RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)
+            if reply.code != ResponseCode.SUCCESS:
+                return
+            held = [lease for lease in held if lease.queue_id == held[0].queue_id]
         until_us = world.now_us + (invisible_ms - _DRIFT_MS) * MS
         reply = await self._client.call(RequestCode.RENEW_LEASES, header.to_ext())
         if reply.code == ResponseCode.SUCCESS:
