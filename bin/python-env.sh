@@ -232,7 +232,7 @@ print(*project["dependencies"], *project["optional-dependencies"].get(sys.argv[1
 '
 
 # pip_install EXTRA BUILD: installs the other packages during the build, which begins on one core.
-# Only one pip at a time changes the environment.
+# Only one pip at a time changes the environment. BUILD is empty if only these packages are missing.
 pip_install() (
     cd "$root" || exit 1
     # The user's settings for installations outside a virtual environment must not apply here.
@@ -256,9 +256,10 @@ pip_install() (
     trap 'kill "$others_pid" 2>/dev/null; rm -rf "$venv/wheel"' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
-    "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || exit
+    [ -z "$2" ] || "$python" -m pip wheel --no-deps --wheel-dir "$venv/wheel" . || exit
     wait "$others_pid" || exit
     others_pid=
+    [ -n "$2" ] || exit 0
     "$python" -m pip install --no-compile --no-deps --force-reinstall "$venv"/wheel/*.whl || exit
     # On all cores; pip would use one.
     [ -n "$pinned" ] || "$python" -I -m compileall -q -j 0 "$venv"/lib/*/site-packages/ledgermq || :
@@ -289,10 +290,11 @@ install_locked() (
     *) build=compiled ;;
     esac
     "$python" -m pip --version >/dev/null 2>&1 || make_venv
+    if is_installed ""; then due_build=; else due_build=$build; fi
     # Record the requested options first, so that they survive a failed installation.
     printf 'unfinished\n%s\n%s\n' "$extra" "$build" >"$stamp"
     warn "Installing ledgermq${extra:+ with its $extra packages} into $venv (about a minute) ..."
-    pip_install "$extra" "$build" || fail "$EXIT_NO_PYTHON" "pip could not install the project: see above." \
+    pip_install "$extra" "$due_build" || fail "$EXIT_NO_PYTHON" "pip could not install the project: see above." \
         "Behind a proxy or with an index of your own, pip's settings apply:" \
         "HTTPS_PROXY, PIP_INDEX_URL, PIP_CERT, or pip.conf."
     if [ "$build" = compiled ] && ! has_compiled_functions; then

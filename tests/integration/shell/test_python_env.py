@@ -119,7 +119,8 @@ def installs(venv: Path) -> list[str]:
 
 PLAIN = ["dependencies.txt", "*.whl"]
 NEW_PIP = "pip>=25.1"
-WITH_TEST_TOOLS = [NEW_PIP, "constraints.txt", "*.whl"]
+ONLY_TEST_TOOLS = [NEW_PIP, "constraints.txt"]
+WITH_TEST_TOOLS = [*ONLY_TEST_TOOLS, "*.whl"]
 
 
 def test_does_not_reinstall_unchanged_sources(checkout: Path, fake_venv: Path) -> None:
@@ -159,14 +160,15 @@ def test_pins_only_the_test_packages_and_follows_their_lock_file(checkout, fake_
     sh.call("ensure_venv; ensure_venv test", root=checkout)
     (checkout / "tests" / "constraints.txt").write_text("pytest==8.3.0\n")
     sh.call("ensure_venv test", root=checkout)
-    assert installs(fake_venv) == [*PLAIN, *WITH_TEST_TOOLS * 2]
+    assert installs(fake_venv) == [*PLAIN, *ONLY_TEST_TOOLS, *WITH_TEST_TOOLS]
 
 
 def test_adds_test_packages_and_never_drops_them(checkout: Path, fake_venv: Path) -> None:
     sh.call("ensure_venv test-unit; ensure_venv test; ensure_venv test-unit", root=checkout)
     (checkout / "broker" / "b.py").touch()
     sh.call("ensure_venv test-unit", root=checkout)
-    assert installs(fake_venv) == [NEW_PIP, "constraints-unit.txt", "*.whl", *WITH_TEST_TOOLS * 2]
+    first = [NEW_PIP, "constraints-unit.txt", "*.whl"]
+    assert installs(fake_venv) == [*first, *ONLY_TEST_TOOLS, *WITH_TEST_TOOLS]
 
 
 @pytest.mark.parametrize(
