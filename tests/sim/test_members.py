@@ -43,9 +43,8 @@ def test_stopped_group_starts_with_another_list_of_members(
         assert all(n.store.standing is Standing.MEMBER for n in cluster.nodes.values())
 
 
-@pytest.mark.parametrize(
-    "first", [0, *(pytest.param(n, marks=pytest.mark.thorough) for n in range(20, 200, 20))]
-)
+@pytest.mark.thorough
+@pytest.mark.parametrize("first", range(0, 200, 20))
 def test_members_change_while_the_group_runs(first: int) -> None:
     """Groups start with one to three nodes, and each node keeps its first dLegerPeers if it may.
 

@@ -21,6 +21,7 @@ async def handle(message: MessageExt) -> None:
 """
 
 
+@pytest.mark.thorough
 def test_pyright_accepts_the_examples(tmp_path: Path) -> None:
     for page in PAGES:
         for block in blocks_of(page):

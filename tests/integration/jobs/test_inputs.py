@@ -68,7 +68,7 @@ def test_a_change_repeats_the_jobs_that_depend_on_it(inputs, changed, repeated):
     [
         pytest.param([SMALL_CASES, "--only", "1 voters, none, 1 fault"], id="small cases"),
         pytest.param([MODEL, "--help"], id="model"),
-        pytest.param([SIMULATION, "--seed", "1"], id="simulation"),
+        pytest.param([SIMULATION, "--seed", "1"], id="simulation", marks=pytest.mark.thorough),
     ],
 )
 def test_a_real_run_reads_only_its_inputs(inputs, words, tmp_path):

@@ -15,7 +15,12 @@ thorough = pytest.mark.thorough
         pytest.param(History(3, "remove", 0, (0, 3)), 1, id="the leaving member has more"),
         pytest.param(History(2, "add", 1, (0, 1)), 1, id="the new voter has more, but no list"),
         pytest.param(History(1, "add", 1, (3,)), 1, id="a group grows from one"),
-        pytest.param(History(3, "replace", 1, (0, 0, 3)), 1, id="a running member is replaced"),
+        pytest.param(
+            History(3, "replace", 1, (0, 0, 3)),
+            1,
+            id="a running member is replaced",
+            marks=thorough,
+        ),
         pytest.param(History(3, "same id", 20, (2,)), 1, id="a former machine returns"),
         pytest.param(History(3, "stores move", 20, (1, 2)), 1, id="an original returns"),
         pytest.param(History(3, "bootstrap", 0, (1, 2)), 1, id="a former majority returns"),
