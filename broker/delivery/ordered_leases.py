@@ -21,8 +21,8 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
             failed message do not count, because the consumer may not have processed them.
         attempt: the client's id of the request; a request that repeats it gets the messages again.
         has_failed: its last change reported a failure.
-        is_held: True: a renewal has shown that the consumer has received the messages. False: the
-            consumer has given one back. None: the response may have been lost.
+        is_in_progress: True: a renewal has shown that the consumer has received the messages.
+            False: the consumer has given one back. None: the response may have been lost.
 
     Older nodes skip the last two fields, and drop them.
     """
@@ -33,7 +33,7 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
     times: int = 0
     attempt: str = ""
     has_failed: bool = False
-    is_held: bool | None = None
+    is_in_progress: bool | None = None
 
     @property
     def first(self) -> int:
@@ -71,8 +71,10 @@ class OrderedLease(msgspec.Struct, array_like=True, frozen=True):
     ) -> "OrderedLease":
         """Return the lease with a new expiry for one of its messages."""
         waiting = self.waiting | {offset: visible_ms}
-        is_held = is_renewal and self.is_held is not False
-        return msgspec.structs.replace(self, waiting=waiting, has_failed=failed, is_held=is_held)
+        is_in_progress = is_renewal and self.is_in_progress is not False
+        return msgspec.structs.replace(
+            self, waiting=waiting, has_failed=failed, is_in_progress=is_in_progress
+        )
 
 
 class Renewal(msgspec.Struct):
@@ -80,17 +82,17 @@ class Renewal(msgspec.Struct):
 
     Attributes:
         visible_ms: their new end, ms since 1970.
-        held_visible_ms: the same for those that the consumer is known to hold, if that is later.
-        leased, held: the unacknowledged messages of the leases that `apply` has got, and of the
-            held ones among them.
+        in_progress_ms: the new end of the leases in progress, unless `visible_ms` is later.
+        leased: `apply` counts the unacknowledged messages of the consumer's leases here.
+        in_progress: those of them whose leases are in progress.
     """
 
     holder: str
     pop_times: range
     visible_ms: int
-    held_visible_ms: int
+    in_progress_ms: int
     leased: int = 0
-    held: int = 0
+    in_progress: int = 0
 
     def apply(self, lease: OrderedLease) -> OrderedLease | None:
         """Return a lease after the renewal; None: it stays as it is."""
@@ -98,9 +100,9 @@ class Renewal(msgspec.Struct):
             return None
         visible_ms = self.visible_ms
         self.leased += len(lease.waiting)
-        if lease.is_held:
-            visible_ms = max(visible_ms, self.held_visible_ms)
-            self.held += len(lease.waiting)
+        if lease.is_in_progress:
+            visible_ms = max(visible_ms, self.in_progress_ms)
+            self.in_progress += len(lease.waiting)
         if lease.visible_ms >= visible_ms:
             return None
         return msgspec.structs.replace(lease, waiting=dict.fromkeys(lease.waiting, visible_ms))

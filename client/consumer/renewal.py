@@ -51,7 +51,7 @@ class Held(Struct, Generic[M]):
         broker_name: the broker group that stores it.
         received_ms: when it was popped.
         visible_ms: when its invisible time ends.
-        renewals: the number of successful renewals on schedule.
+        renewals: the number of successful renewals.
         is_queued: its renewal is waiting or running.
         has_arrived: the program is known to have it; else it is not renewed.
         is_done: the program has finished with it, so no further renewal starts.
@@ -230,13 +230,6 @@ class Renewals(Generic[M]):
                 held.is_queued = True
                 self._queue.submit(held.broker_name, partial(self._renew, key, held))
 
-    def renew_now(self, key: str) -> None:
-        """Queue an additional renewal of a message, if it is held; it uses up no step."""
-        held = self._held.get(key)
-        if held is not None and not held.is_queued:
-            held.is_queued = True
-            self._queue.submit(held.broker_name, partial(self._renew, key, held, steps=0))
-
     def _check_later(self) -> None:
         delay_s = self._schedule.check_ms / 1000
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._check)
@@ -254,7 +247,7 @@ class Renewals(Generic[M]):
         except ClientError as e:
             self._on_error(e)
 
-    async def _renew(self, key: str, held: Held[M], steps: int = 1) -> None:
+    async def _renew(self, key: str, held: Held[M]) -> None:
         steps_ms, start_ms = self._schedule.steps_ms, mono_ms()
         invisible_ms = steps_ms[min(held.renewals, len(steps_ms) - 1)]
         try:
@@ -262,7 +255,7 @@ class Renewals(Generic[M]):
                 return
             async with held.lock:
                 held.message = await self._renew_message(held.message, invisible_ms)
-            held.renewals += steps
+            held.renewals += 1
             held.visible_ms = start_ms + invisible_ms
         except ClientError as e:
             if not (isinstance(e, BrokerRefused) and e.code == ResponseCode.NO_MESSAGE):

@@ -187,7 +187,8 @@ class KeyTable:
     ) -> None:
         """Set the expiry of a message that has a `holder`.
 
-        A renewal shows that the consumer has received the response, so it holds all its keys.
+        A renewal shows that the consumer has received the response, so all its leases are in
+        progress.
         """
         held = self.holder(offset, pop_ms)
         assert held is not None
@@ -199,8 +200,8 @@ class KeyTable:
         self.put(key, row if is_renewal else replace(row, unsettled=0))
         for other in list(self.of_attempt(lease.attempt) if is_renewal else ()):
             row = self.rows[other]
-            if row.lease and row.lease.pop_ms == pop_ms and row.lease.is_held is None:
-                self.put(other, replace(row, lease=replace(row.lease, is_held=True)))
+            if row.lease and row.lease.pop_ms == pop_ms and row.lease.is_in_progress is None:
+                self.put(other, replace(row, lease=replace(row.lease, is_in_progress=True)))
 
     def renew(self, keys: Iterable[str], renewal: Renewal) -> bool:
         """Renew the leases of keys, unless their end is a failure; return whether any changed."""

@@ -20,17 +20,17 @@ async def renew_leases(
     """Renew the leases of a holder in all queues of a topic."""
     header, popped = RenewLeasesRequest.of(command), broker.popped
     check_invisible_time(header.invisible_time)
-    check_invisible_time(header.held_time)
+    check_invisible_time(header.in_progress_time)
     if not header.holder:
         raise PeerError(ResponseCode.INVALID_PARAMETER, "the request names no holder of leases")
     now_ms = popped.now_ms()
     until = now_ms if header.until is None else header.until
-    ends_ms = now_ms + header.invisible_time, now_ms + header.held_time
+    ends_ms = now_ms + header.invisible_time, now_ms + header.in_progress_time
     renewal = Renewal(header.holder, range(header.after + 1, until + 1), *ends_ms)
     for queue in queues_of(broker.metadata.topics, header.consumer_group, header.topic):
         await popped.ready()
         await popped.renew_leases(queue, renewal)
         await budget.pause()
     await broker.node.confirm()
-    reply = RenewLeasesResponse(until=until, leased=renewal.leased, held=renewal.held)
+    reply = RenewLeasesResponse(until=until, leased=renewal.leased, in_progress=renewal.in_progress)
     return response(ResponseCode.SUCCESS, ext=reply.to_ext())

@@ -3,7 +3,6 @@
 Normally it needs no task: the pop is written to the leader at once, and its response ends the call.
 """
 
-import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -12,10 +11,10 @@ from msgspec import Struct
 
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
-from ledgermq.client.consumer.renewal import Held
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
+from ledgermq.proxy.clients.arrivals import set_arrived
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.http2.call import Call
@@ -46,8 +45,6 @@ _LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
 _CROWDED_POLL_MS = 500
-# The delay of `_report_arrival`, so that quick handlers cost no request.
-_REPORT_S: Final = 0.2
 _FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).SerializeToString()
 _NOT_FOUND: Final = pb.ReceiveMessageResponse(
     status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message")
@@ -213,37 +210,14 @@ class _Receive(Struct, eq=False):
         self._responder.finish((first, *messages, end), code, len(messages))
 
     def _renew_after_arrival(self, encoded: Encoded) -> None:
-        """Start to renew messages when the client confirms their response.
-
-        A client cannot settle the messages of a lost response, so renewals would keep them hidden.
-        """
-        add, messages = self._client.renewals.add, {}
+        """Start to renew messages when the client confirms their response."""
+        add, messages = self._client.renewals.add, []
         for text, receipt in zip(encoded.handles, encoded.receipts, strict=True):
             held = add(text, receipt, receipt.handle.broker_name, receipt.handle.invisible_time)
             held.has_arrived = False
-            messages[text] = held
-        self._responder.call.confirm(partial(_set_arrived, self._client, messages))
-
-
-def _set_arrived(client: Consumer, messages: dict[str, Held[Receipt]]) -> None:
-    for held in messages.values():
-        held.has_arrived = True
-    if client.is_ordered:
-        asyncio.get_running_loop().call_later(_REPORT_S, _report_arrival, client, messages)
-
-
-def _report_arrival(client: Consumer, messages: dict[str, Held[Receipt]]) -> None:
-    """Renew one message of each queue, so that the leader knows that the consumer has the leases.
-
-    The next mqproxy needs that to tell a slow handler from a lost response.
-    """
-    last_of_queue = {
-        (held.message.handle.retry, held.message.handle.queue_id): text
-        for text, held in messages.items()
-        if held.is_handled and held.message.is_renewable
-    }
-    for text in last_of_queue.values():
-        client.renewals.renew_now(text)
+            messages.append(held)
+        deadline_ms = self._caller.deadline_ms
+        self._responder.call.confirm(partial(set_arrived, self._client, messages, deadline_ms))
 
 
 def _choose_keys(

@@ -47,6 +47,7 @@ class Consumer(Client):
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
         on_close: ends each of its pops that waits for a response.
         is_closed: it has been dropped, and must take no further message.
+        renewal_queue: runs the renewals of all consumers.
         renewals: the messages that a push consumer is handling.
         inherited: the leases that it has received through another mqproxy.
     """
@@ -68,6 +69,7 @@ class Consumer(Client):
         self._names: SubscribedNames | None = None
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
+        self.renewal_queue = renewal_queue
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
         self.inherited = InheritedLeases(self, config, self.is_alive)
         self._last_renewal_ms = longest_renewal_ms(config)

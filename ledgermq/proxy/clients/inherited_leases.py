@@ -7,15 +7,15 @@ all leases of the consumer at once; the attempt id of a lease begins with the na
 The leases that a consumer has when it connects are an *inheritance*. Each belongs to one only,
 because behind an L7 balancer a consumer connects again and again. There are two kinds:
 
-- The last mqproxy has reported that the response has arrived. Such a lease is *held*. Clients
-  repeat an ack until it succeeds, so it is renewed as the last mqproxy would have renewed it.
+- The last mqproxy has reported that the response has arrived: the lease is *in progress*. Clients
+  repeat an ack until it succeeds, so it is renewed as long as the consumer lives.
 - The response may have been lost, and then the consumer never settles its messages. Such a lease is
   renewed only as long as the inheritance keeps shrinking.
 """
 
 import math
 import os
-from asyncio import gather, sleep
+from asyncio import sleep
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -27,6 +27,7 @@ from ledgermq.base.tasks import Tasks, cancel_all
 from ledgermq.client.errors import BrokerRefused, ClientError, TopicNotFound
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.config import ProxyConfig
+from ledgermq.proxy.receipts import longest_renewal_ms
 from ledgermq.remoting.codes import RequestCode, ResponseCode
 from ledgermq.remoting.headers.pop import RenewLeasesRequest, RenewLeasesResponse
 
@@ -60,6 +61,7 @@ class InheritedLeases:
         self._upstream = client.shared.upstream
         self._lease_ms = config.default_invisible_time_mills
         self._round_ms = self._lease_ms // _ROUNDS
+        self._longest_ms = longest_renewal_ms(config)
         self._max_ms = config.renew_max_time_millis
         self._is_alive = is_alive
         self._remote = ""
@@ -93,19 +95,25 @@ class InheritedLeases:
         await cancel_all(*self._tasks)
 
     async def _renew_topic(self, inheritance: _Inheritance, topic: str) -> None:
-        try:
-            await self._upstream.open(self._lease_ms)
-            route = await self._upstream.instance.routes.get(topic, self._lease_ms)
-        except ClientError as e:
-            log.info("inherited leases in %s are not renewed: %s", topic, e)
-        else:
-            queues = (MessageQueue(topic, broker_name, 0) for broker_name in route.brokers)
-            await gather(*(self._renew(inheritance, queue) for queue in queues))
+        """Renew an inheritance at each broker group, also at one that returns to the route soon."""
+        routes, started = self._upstream.instance.routes, set[str]()
+        end_ms = mono_ms() + self._longest_ms
+        while inheritance is self._inheritance and mono_ms() < end_ms:
+            try:
+                await self._upstream.open(self._lease_ms)
+                route = await (routes.fetch if started else routes.get)(topic, self._round_ms)
+            except ClientError as e:
+                log.info("inherited leases in %s were not renewed: %s", topic, e)
+            else:
+                for broker_name in {*route.brokers} - started:
+                    started.add(broker_name)
+                    self._tasks.start(self._renew(inheritance, MessageQueue(topic, broker_name, 0)))
+            await sleep(self._round_ms / 1000)
 
     async def _renew(self, inheritance: _Inheritance, queue: MessageQueue) -> None:
         """Renew an inheritance at a queue's broker group, until no lease is left to renew."""
         known, began_ms = self._until[queue.topic], mono_ms()
-        leased, held = math.inf, 0
+        leased, in_progress = math.inf, 0
         header = RenewLeasesRequest(
             consumer_group=self._group,
             topic=queue.topic,
@@ -117,9 +125,11 @@ class InheritedLeases:
         patience_ms = self._lease_ms + 2 * self._round_ms
         while (age_ms := mono_ms() - began_ms) < self._max_ms:
             header.invisible_time = max(inheritance.shrank_ms + patience_ms - mono_ms(), 0)
-            if not (header.invisible_time or held):
+            is_unknown = header.until is None and age_ms < self._longest_ms
+            if not (header.invisible_time or in_progress or is_unknown):
                 return
-            header.held_time = self._lease_ms if self._is_alive() else 0
+            # So long that the next mqproxy has time even if this one stops.
+            header.in_progress_time = self._longest_ms if self._is_alive() else 0
             if header.until is not None:
                 header.after = max(header.after, header.until + age_ms - self._max_ms)
             try:
@@ -129,15 +139,15 @@ class InheritedLeases:
                 found = RenewLeasesResponse.of(reply)
             except ClientError as e:
                 log.info("inherited leases at %s were not renewed: %s", queue.broker_name, e)
-                is_unknown = isinstance(e, BrokerRefused) and e.code == _UNKNOWN_REQUEST
-                if is_unknown or isinstance(e, TopicNotFound):
+                is_unsupported = isinstance(e, BrokerRefused) and e.code == _UNKNOWN_REQUEST
+                if is_unsupported or isinstance(e, TopicNotFound):
                     return
             else:
                 if header.until is None:
                     header.until = known[queue.broker_name] = found.until
                 elif found.leased < leased:
                     inheritance.shrank_ms = mono_ms()
-                leased, held = found.leased, found.held
+                leased, in_progress = found.leased, found.in_progress
                 if not leased:
                     return
             await sleep(self._round_ms / 1000)

@@ -193,8 +193,8 @@ class RenewLeasesRequest(Header):
     Attributes:
         holder: the beginning of the pops' attempt ids.
         invisible_time: ms from now.
-        held_time: the same, for the leases that the consumer is known to hold: a message of their
-            pop has had an `lmq_renewal`.
+        in_progress_time: ms from now for the leases in progress: a message of their pop has had an
+            `lmq_renewal`, so the consumer has received them.
         after, until: the range of their pop times, ms since 1970; None: until now.
     """
 
@@ -202,7 +202,7 @@ class RenewLeasesRequest(Header):
     topic: str
     holder: str
     invisible_time: Int64
-    held_time: Int64 = 0
+    in_progress_time: Int64 = 0
     after: Int64 = 0
     until: Int64 | None = None
 
@@ -212,9 +212,10 @@ class RenewLeasesResponse(Header):
 
     Attributes:
         until: the end of the range.
-        leased, held: the unacknowledged messages of its leases, and of the held ones among them.
+        leased: the unacknowledged messages of its leases.
+        in_progress: those of them whose leases are in progress.
     """
 
     until: Int64
     leased: Int64
-    held: Int64
+    in_progress: Int64

@@ -2,13 +2,13 @@
 
 import asyncio
 from contextlib import asynccontextmanager
-from unittest.mock import patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
 from ledgermq.broker.delivery.invisible import GroupQueue
 from ledgermq.broker.delivery.ordered_leases import OrderedLease
-from ledgermq.proxy.clients import inherited_leases
+from ledgermq.proxy.clients import arrivals, inherited_leases
 from ledgermq.remoting.acl.credentials import Credentials
 from ledgermq.remoting.acl.rules import Rule
 from ledgermq.remoting.codes import RequestCode
@@ -44,8 +44,8 @@ async def after_a_kill(tmp_path, text, *, by_key=True, is_reported=False, **conf
         held = await one.receive("T", **PUSH)
         if is_reported:
             service = await popped(one)
-            await until(lambda: all(lease.is_held for lease in leases(service).values()))
-            await until(lambda: not any(each.is_queued for each in renewals(one)))
+            await until(lambda: all(lease.is_in_progress for lease in leases(service).values()))
+            await until(lambda: not any(each.lock.locked() for each in renewals(one)))
         renewals(one).remove_all()
         yield other, held
 
@@ -148,7 +148,7 @@ async def test_an_inherited_lease_ends_after_the_longest_time(tmp_path):
 
 
 @pytest.mark.parametrize("by_key", [True, False])
-async def test_a_suspended_message_is_never_held_again(tmp_path, by_key):
+async def test_a_suspended_message_is_never_in_progress_again(tmp_path, by_key):
     """Its consumer has given it back through another mqproxy; the first one still renews it."""
     async with Endpoint(tmp_path) as one, one.other_proxy() as other:
         await (fill(one, "") if by_key else one.create("T", "FIFO", ordered=True))
@@ -157,20 +157,49 @@ async def test_a_suspended_message_is_never_held_again(tmp_path, by_key):
         fields = {"invisible_duration": {"seconds": 1}, "suspend": True}
         await other.about("ChangeInvisibleDuration", "T", got, **fields)
         await renew(one)
-        assert [lease.is_held for lease in leases(await popped(one)).values()] == [False]
+        assert [lease.is_in_progress for lease in leases(await popped(one)).values()] == [False]
 
 
-async def test_a_lost_response_is_not_reported(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "fault",
+    [patch.object(FakeCall, "confirms", False), patch.object(arrivals, "mono_ms", lambda: 1 << 62)],
+    ids=["lost", "confirmed after its deadline"],
+)
+async def test_a_response_that_may_not_have_arrived_is_not_reported(tmp_path, fault):
     async with Endpoint(tmp_path) as endpoint:
         await fill(endpoint, "a1")
-        monkeypatch.setattr(FakeCall, "confirms", False)
-        assert await received(endpoint, **PUSH) == "a1"
-        monkeypatch.setattr(FakeCall, "confirms", True)
+        with fault:
+            assert await received(endpoint, **PUSH) == "a1"
         await endpoint.send("T", b"b1", kind=FIFO, message_group="b")
         assert await received(endpoint, **PUSH) == "b1"
         service = await popped(endpoint)
-        await until(lambda: leases(service)["b"].is_held)
-        assert leases(service)["a"].is_held is None
+        await until(lambda: leases(service)["b"].is_in_progress)
+        assert leases(service)["a"].is_in_progress is None
+        assert [held.is_handled for held in renewals(endpoint)] == [False, True]
+
+
+async def test_the_report_passes_a_message_that_another_proxy_has_settled(tmp_path):
+    async with Endpoint(tmp_path) as one, one.other_proxy() as other:
+        await fill(one, "a1 b1")
+        with patch.object(arrivals, "_REPORT_S", 1):
+            _, last = await one.receive("T", **PUSH)
+        await other.about("AckMessage", "T", last)
+        service = await popped(one)
+        await until(lambda: leases(service)["a"].is_in_progress)
+
+
+async def test_a_broker_group_that_returns_to_the_route_renews_too(tmp_path):
+    config = {"default_invisible_time_mills": 3000, "renew_ahead_time_millis": 100}
+    async with after_a_kill(tmp_path, "a1", **config) as (other, _):
+        service = await popped(other)
+        before = leases(service)
+        await renewed_by(other, assignment(other, client="c2"))
+        routes = inherited(other)[0]._upstream.instance.routes
+        with patch.object(routes, "get", AsyncMock(return_value=Mock(brokers={}))) as without:
+            await assignment(other)
+            await until(lambda: without.called)
+            assert leases(service) == before
+        await until(lambda: leases(service)["a"].visible_ms > before["a"].visible_ms)
 
 
 @pytest.mark.thorough

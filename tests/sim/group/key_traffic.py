@@ -155,7 +155,7 @@ class KeyTraffic:
                 await asyncio.gather(*(self._process(lease, pop_ms) for lease in found))
 
     async def _renew(self, holder: str, held: list[Lease], pop_ms: int, first_ms: int) -> None:
-        """Renew the leases of a pop, or those that a report has made held; keep them a while."""
+        """Renew the leases of a pop, or only those in progress, and keep them for a while."""
         invisible_ms, world = self._rng.choice(_INVISIBLE_MS), self._group.world
         header = RenewLeasesRequest(
             consumer_group=GROUP,
@@ -166,7 +166,7 @@ class KeyTraffic:
             invisible_time=invisible_ms,
         )
         if self._rng.random() < 0.5:
-            header.invisible_time, header.held_time = 0, invisible_ms
+            header.invisible_time, header.in_progress_time = 0, invisible_ms
             fields = _ack_fields(held[0], held[0].offsets[0], pop_ms)
             fields |= {"invisibleTime": str(first_ms), "suspend": "true", "lmqRenewal": "true"}
             reply = await self._client.call(RequestCode.CHANGE_MESSAGE_INVISIBLETIME, fields)
