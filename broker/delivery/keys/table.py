@@ -187,15 +187,12 @@ class KeyTable:
     ) -> None:
         """Set the expiry of a message that has a `holder`.
 
-        A renewal shows that the consumer has received the response, so all its leases are in
-        progress.
+        A renewal shows that the response has arrived, so all leases of that pop are in progress.
         """
         held = self.holder(offset, pop_ms)
         assert held is not None
-        key, lease = (
-            held[0],
-            held[1].prolonged(offset, visible_ms, failed=failed, is_renewal=is_renewal),
-        )
+        key, before = held
+        lease = before.prolonged(offset, visible_ms, failed=failed, is_renewal=is_renewal)
         row = replace(self.rows[key], lease=lease, failed=failed)
         self.put(key, row if is_renewal else replace(row, unsettled=0))
         for other in list(self.of_attempt(lease.attempt) if is_renewal else ()):
