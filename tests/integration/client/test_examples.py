@@ -12,6 +12,8 @@ import pytest
 from ledgermq.remoting.message import decode_record
 from tests.support import free_ports, until
 
+pytestmark = pytest.mark.thorough
+
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
 
@@ -127,7 +129,6 @@ async def test_load_loop_ends_with_sigterm_and_prints_totals(cluster):
     assert lines[-1].startswith("all: success ")
 
 
-@pytest.mark.thorough
 async def test_load_loop_continues_after_a_leader_change(trio):
     trio.topics["TopicTest"] = 4
     process = await begin(trio.nameserver, "load_loop.py", "--seconds", "4")
@@ -143,8 +144,8 @@ async def test_load_loop_continues_after_a_leader_change(trio):
     "name",
     [
         "quickstart_producer.py",
-        pytest.param("quickstart_consumer.py", marks=pytest.mark.thorough),
-        pytest.param("load_loop.py", marks=pytest.mark.thorough),
+        "quickstart_consumer.py",
+        "load_loop.py",
     ],
 )
 async def test_examples_without_a_name_server_print_the_next_step(name):

@@ -11,6 +11,8 @@ import pytest
 
 from ledgermq.process.daemon import apply_java_opt, set_output_encoding, tune_malloc
 
+pytestmark = pytest.mark.thorough
+
 ROOT = Path(__file__).resolve().parents[3]
 _PAGES_OF_BUFFERS = """
 import resource, sys

@@ -35,6 +35,8 @@ from tests.support import until
 from tests.support.brokers import Brokers
 from tests.support.requests import send_request
 
+pytestmark = pytest.mark.thorough
+
 HOUR_MS = 3_600_000
 Queues = dict[tuple[str, int], list[MessageExt]]
 

@@ -26,6 +26,8 @@ from tests.golden.captured import messages, rebuild
 from tests.support import until
 from tests.support.brokers import Brokers, pull_all
 
+pytestmark = pytest.mark.thorough
+
 SIZE = {"mapped_file_size_commit_log": 65536}
 CLEAN, KILLED = "dledger-4.9.5/clean", "dledger-4.9.5/kill9"
 
