@@ -94,4 +94,5 @@ FOUND = [
     *BEFORE_KEYS,
     Found(0x2A9, "simulation: the `finally` block of a killed process found no event loop"),
     Found(0x3CA, "simulation: a restored machine lost its address to one that no longer ran"),
+    Found(0x6F7F6AE41478, "simulation: the operator emptied a left-out store only with a leader"),
 ]

@@ -65,16 +65,17 @@ class Operator:
     def _ask(self) -> None:
         leader = self._group.leader()
         if leader is not None:
-            self._empty_left_out_store(leader)
+            self._empty_left_out_store([leader])
             leader.call(self._advance, leader)
         else:
+            self._empty_left_out_store([m for m in self._group.all if m.running and m.replica])
             self._bootstrap_if_asked()
         self._later()
 
-    def _empty_left_out_store(self, leader: "Member") -> None:
+    def _empty_left_out_store(self, others: list["Member"]) -> None:
         """Follow the advice for a removed node whose group has replaced all other stores since."""
         for member in self._removed:
-            if member.running and _is_left_out(member, leader):
+            if member.running and any(_is_left_out(member, other) for other in others):
                 give_empty_disk(self._group, member)
 
     def _advance(self, leader: "Member") -> None:
@@ -146,10 +147,10 @@ def asks_for_bootstrap(member: "Member") -> bool:
     return member.replica.log.core.needs_operator and not member.replica.log.members.is_outdated
 
 
-def _is_left_out(member: "Member", leader: "Member") -> bool:
-    own, leaders = member.replica.log.core.greeting, leader.replica.log.core.greeting
-    is_listed = member.id in leader.replica.log.members.now
-    return is_listed and own.is_named and own.stores.isdisjoint(leaders.stores)
+def _is_left_out(member: "Member", other: "Member") -> bool:
+    own, others = member.replica.log.core.greeting, other.replica.log.core.greeting
+    is_listed = member.id in other.replica.log.members.now and own.version < others.version
+    return is_listed and own.is_named and own.stores.isdisjoint(others.stores)
 
 
 def _is_learner(member: "Member") -> bool:
