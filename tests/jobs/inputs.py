@@ -23,7 +23,7 @@ _PAGE = re.compile(r"(docs|upstream)/.*|[^/]*\.md")
 # A string in a test that is a part of a page's path.
 _NAMES_PAGE = re.compile(r"(\S*/)?(docs|upstream)(/\S*)?|\S*\.md")
 # Only a job that runs or imports such a file reads it.
-_ONLY_BY_IMPORT = re.compile(r"tests/(jobs/.*|(.*/)?test_\w+\.py)")
+_ONLY_BY_IMPORT = re.compile(r"tests/((jobs|sim)/.*|(.*/)?test_\w+\.py)")
 
 
 class Sources:

@@ -54,6 +54,7 @@ def inputs(sources):
         ("dledger/raft/quorum.py", {SMALL_CASES, MODEL, SIMULATION, DRILL, ORDERS}),
         ("tests/constraints.txt", {SMALL_CASES, MODEL, SIMULATION, DRILL, ORDERS}),
         ("tests/model/members.pml", {MODEL, DRILL, ORDERS}),
+        ("tests/sim/group/found.py", {SIMULATION}),
         (DRILL, {DRILL}),
         ("tests/jobs/results.tsv", set()),
     ],
