@@ -115,6 +115,11 @@ async def test_the_retries_of_an_earlier_leader_are_no_new_failures(
     await site.run("mail", lambda m: Retry(delay=600) if m.body == b"later" else None)
     watch = (await site.brokers.leader()).requests.consumer_watch
     await until(lambda: watch.backlogs.delayed.count("%RETRY%mail") == 150)
+
+    async def has_committed() -> bool:  # until then, a message counts beside its retry
+        return sum(queue.lag for queue in await site.admin.lag("mail")) == 150
+
+    await until(has_committed)
     await site.all_show("mail", 150)
     watch.lead(ready=True)
     await watch.reports()
