@@ -25,13 +25,13 @@ SYMPTOMS = {
 }
 
 
-def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict[str, Any]]:
-    """Run the page's command line; odd seeds have toxiproxy on the PATH."""
+def run_service(folder: Path, start: str, seed: int) -> tuple[int, dict[str, Any]]:
+    """Run the page's command line from its `start`; odd seeds have toxiproxy on the PATH."""
     shop = make_shop(folder)
     if seed % 2:
         (shop / "bin" / "toxiproxy-server").symlink_to(toxiproxy())
     [options] = re.findall(r"ledgermq chaos (--worker .*?orders.py load)", PAGE, re.DOTALL)
-    done = run(shop, f"env BUG={bug} ledgermq chaos --seed {seed} {options}")
+    done = run(shop, f"env {start} --seed {seed} {options}")
     print(done.stdout, done.stderr)
     return done.returncode, report(shop)
 
@@ -39,7 +39,7 @@ def run_service(folder: Path, bug: str, seed: int) -> tuple[int, dict[str, Any]]
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("bug", SYMPTOMS)
 def test_the_bug_is_found(tmp_path: Path, bug: str, seed: int) -> None:
-    code, found = run_service(tmp_path, bug, seed)
+    code, found = run_service(tmp_path, f"BUG={bug} ledgermq chaos", seed)
     assert (code, found["violations"]) == (1, ["the check ended with exit code 1"])
     failure = found["program"]["failure"]
     assert SYMPTOMS[bug] in failure["output"][0]
@@ -50,7 +50,9 @@ def test_the_bug_is_found(tmp_path: Path, bug: str, seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_correct_service_passes(tmp_path: Path, seed: int) -> None:
-    code, found = run_service(tmp_path, "", seed)
+    # An offset reset covers one topic, and finds nothing to repeat just after the consumer has
+    # returned to a backlog. The default load can end before the second topic has had its reset.
+    code, found = run_service(tmp_path, "ORDERS=240 ledgermq chaos --time-limit 240", seed)
     program = found["program"]
     assert (code, program["verdict"], program["warnings"]) == (0, "passed", [])
     states = [each["state"] for each in program["situations"]]
