@@ -227,6 +227,7 @@ async def test_another_user_with_the_same_client_id_renews_nothing(tmp_path):
         await renewed_by(one, assignment(one, headers=headers(SHOP)))
         await one.group.ask(await one.group.leader(), send_request("T", b"x", properties=KEYED))
         assert await one.receive("T", headers=headers(SHOP), **PUSH)
+        renewals(one).remove_all()  # else its own report of the arrival renews the lease
         assert await renewed_by(other, assignment(other, headers=headers(stranger))) == ""
         assert await renewed_by(other, assignment(other, headers=headers(SHOP)))
 

@@ -329,7 +329,8 @@ class TestNameServers:
         await gone(producer, await trio.kill_leader(GROUP))
         await trio.name_servers[0].stop()
         with pytest.raises(NoLeader, match=r"no name server answered|no response from a name"):
-            await producer.send("T", b"x", timeout=0.3)
+            # The time must suffice for a poll of the route after the failed attempt.
+            await producer.send("T", b"x", timeout=2)
 
 
 async def test_close_fails_sends_in_flight(trio):

@@ -38,7 +38,9 @@ async def served(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[Served]:
     monkeypatch.setattr("ledgermq.base.budget._ITERATION_MS", 60_000)
-    async with running(request.param, tmp_path) as found:
+    # A periodic write of offsets would count as a pending append, and take lingering acks along.
+    rarely = {"offset_flush_interval_ms": 60_000, "flush_consumer_offset_interval_ms": 60_000}
+    async with running(request.param, tmp_path, **rarely) as found:
         await found.app.node.put_group(SubscriptionGroupConfig(group_name="CG"))
         await found.app.delivery.popped.ready()
         if (
