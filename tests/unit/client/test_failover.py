@@ -325,11 +325,14 @@ class TestNameServers:
         await trio.name_servers[0].stop()
         assert (await producer.send("T", b"x")).status is SendStatus.SEND_OK
 
-    async def test_error_names_both_missing_leader_and_name_server(self, producer, trio):
+    async def test_error_names_both_missing_leader_and_name_server(
+        self, producer, trio, monkeypatch
+    ):
+        # The error describes the step that the deadline ends: here, the poll of the route.
+        monkeypatch.setattr("ledgermq.client.routing.routes._SUSPECT_MS", 60_000)
         await gone(producer, await trio.kill_leader(GROUP))
         await trio.name_servers[0].stop()
         with pytest.raises(NoLeader, match=r"no name server answered|no response from a name"):
-            # The time must suffice for a poll of the route after the failed attempt.
             await producer.send("T", b"x", timeout=2)
 
 

@@ -34,7 +34,8 @@ async def test_messages_offsets_and_settings(site: Site) -> None:
 
     async def lag_at(offset: int) -> int:
         await node.put_offsets({("stock", "Orders", 0): offset})
-        await watch._visit("stock")
+        async with watch._surveying:  # a running survey would store its older report afterwards
+            await watch._visit("stock")
         return (await site.admin.health("stock")).lag
 
     await node.put_offsets({("stock", "Orders", 0): 0})
