@@ -12,8 +12,6 @@ from ledgermq.remoting.names import MAX_LITE_NAME_CHARS
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
-# The language that the Node.js client reports.
-NODE: Final = "HTTP"
 # The client types of lite consumers.
 LITE_PUSH, LITE_SIMPLE = 5, 6
 # Defaults of the two retry policies. Source: CustomizedRetryPolicy and ExponentialRetryPolicy of
@@ -39,7 +37,11 @@ def producer_settings(requested: pb.Settings, config: ProxyConfig) -> pb.Setting
 
 
 def consumer_settings(
-    requested: pb.Settings, config: ProxyConfig, group: SubscriptionGroupConfig, language: str
+    requested: pb.Settings,
+    config: ProxyConfig,
+    group: SubscriptionGroupConfig,
+    *,
+    misreads_backoff: bool,
 ) -> pb.Settings:
     """Return a consumer's settings, completed with the settings of mqproxy and of its group."""
     result = _copy(requested)
@@ -56,9 +58,7 @@ def consumer_settings(
     pauses, multiplier = _pauses_ms(group.group_retry_policy or GroupRetryPolicy())
     # A longer pause would be rejected as an invisible duration.
     pauses = [min(max(pause, 0), config.max_invisible_time_mills) for pause in pauses]
-    if language == NODE:
-        # The Node.js client needs exponential backoff, or it never retries FIFO messages.
-        # It reads the seconds as milliseconds.
+    if misreads_backoff:  # see `Traits`
         backoff = policy.exponential_backoff
         backoff.initial.seconds, backoff.max.seconds = pauses[0], max(pauses)
         backoff.multiplier = multiplier

@@ -6,7 +6,6 @@ from typing import Final
 from msgspec import Struct
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.routing.instance import Identity
 from ledgermq.remoting.acl.credentials import Credentials
 
 from .clients.consumer import Consumer
@@ -14,14 +13,13 @@ from .clients.producer import Producer
 from .clients.send_history import RetryFields, SendHistory
 from .clients.shared import MAX_SHARED_REQUEST_BYTES
 from .clients.table import Clients
+from .clients.traits import Traits
 from .config import ProxyConfig
 from .metadata import Metadata
 from .upstream import Upstream
 
 # mqproxy stops waiting this long before the client, so that the client gets the error text.
 MARGIN_MS: Final = 100
-# The languages that brokers know; Java's brokers reject a heartbeat with any other name.
-_LANGUAGES: Final = frozenset({"JAVA", "CPP", "DOTNET", "PYTHON", "HTTP", "GO", "PHP", "RUST"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +42,8 @@ class Caller(Struct, gc=False):
 
     Attributes:
         endpoint: the mqproxy that serves it.
-        client_id, language: what the client reports; see `identity`.
+        client_id: the id that the client reports.
+        traits: how its library behaves.
         keys: the keys of its account.
         deadline_ms: when the response is due, on the clock of `mono_ms`.
         remote: "host:port" of its connection.
@@ -52,15 +51,10 @@ class Caller(Struct, gc=False):
 
     endpoint: Endpoint
     client_id: str
-    language: str
+    traits: Traits
     keys: Credentials | None
     deadline_ms: int
     remote: str
-
-    @property
-    def identity(self) -> Identity:
-        """The client's id and language, as brokers accept them."""
-        return Identity(self.client_id, self.language if self.language in _LANGUAGES else "OTHER")
 
     @property
     def left_ms(self) -> int:
@@ -77,7 +71,7 @@ class Caller(Struct, gc=False):
         known = clients.get(self.client_id, "", self.keys)
         if isinstance(known, Producer):
             return known
-        return clients.add_producer(self.identity, self.keys)
+        return clients.add_producer(self.client_id, self.traits, self.keys)
 
     def upstream(self, request_bytes: int) -> Upstream:
         """Return the connections for a producer's request of this size; they may not be open."""
@@ -96,7 +90,7 @@ class Caller(Struct, gc=False):
         known = clients.get(self.client_id, group, self.keys)
         if isinstance(known, Consumer):
             return known
-        return clients.add_consumer(self.identity, group, self.keys)
+        return clients.add_consumer(self.client_id, self.traits, group, self.keys)
 
     async def connected_consumer(self, group: str) -> Consumer:
         """Like `consumer`, but connected to the cluster.

@@ -12,6 +12,7 @@ from .calls.batch_responder import BatchResponder
 from .calls.responder import Responder
 from .calls.table import METHODS, TELEMETRY_PATH, Method, StartBatch
 from .calls.telemetry import telemetry
+from .clients.traits import traits_of
 from .context import MARGIN_MS, Caller, Endpoint
 from .http2.call import Batch, BatchHandlers, Call, GrpcError, GrpcStatus
 from .metrics import CallCounts
@@ -109,10 +110,9 @@ class Service:
     def _identify(self, call: Call | Batch) -> Caller:
         headers = call.headers
         keys = self._accounts.identify(headers, call.remote)
-        client_id, language = headers.get("x-mq-client-id"), headers.get("x-mq-language", "")
+        client_id = headers.get("x-mq-client-id")
         if not client_id:
             raise Rejection(Code.CLIENT_ID_REQUIRED, "the header x-mq-client-id is missing")
         deadline_ms = call.deadline_ms or mono_ms() + _DEFAULT_TIMEOUT_MS
-        return Caller(
-            self._endpoint, client_id, language, keys, deadline_ms - MARGIN_MS, call.remote
-        )
+        traits = traits_of(headers.get("x-mq-language", ""), headers.get("x-mq-client-version", ""))
+        return Caller(self._endpoint, client_id, traits, keys, deadline_ms - MARGIN_MS, call.remote)

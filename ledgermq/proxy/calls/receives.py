@@ -39,7 +39,6 @@ log = get_logger(__name__)
 _OK: Final = int(Code.OK)
 _ANY_QUEUE = -1
 _FROM_END = 1
-_GO: Final = "GO"
 _LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 # A long poll ends this long before the client's deadline, to leave time for the response.
 _RESPONSE_MS = 500
@@ -230,8 +229,8 @@ def _choose_keys(
         reason = f"consumer group {settings.group_name} takes only lite consumers; use another"
         raise Rejection(Code.ILLEGAL_CONSUMER_GROUP, reason)
     header.lmq_per_key = header.max_msg_nums
-    if settings.lite_topic and client.language == _GO:
-        # Its lite push consumer asks as a simple one does, and passes a message that has failed.
+    if settings.lite_topic and not client.traits.waits_for_retries:
+        # Go's lite push consumer asks as a simple one does, and passes a message that has failed.
         header.lmq_keys = header.lmq_per_key = 1
     elif settings.lite_topic and is_push:
         header.lmq_keys = 1  # it handles a response in sequence

@@ -9,7 +9,7 @@ from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import ClientError
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.accounts import Accounts
-from ledgermq.proxy.client_settings import NODE, consumer_settings, producer_settings
+from ledgermq.proxy.client_settings import consumer_settings, producer_settings
 from ledgermq.proxy.clients.client import Client, End
 from ledgermq.proxy.clients.consumer import Consumer
 from ledgermq.proxy.context import Caller
@@ -26,8 +26,8 @@ from .responder import Responder
 
 log = get_logger(__name__)
 
-# The Node.js client loses settings that arrive before it has all its routes.
-_NODE_PAUSES_S: Final = (0.3, 0.7, 2.0)
+# See `Traits.loses_early_settings`.
+_RESEND_PAUSES_S: Final = (0.3, 0.7, 2.0)
 # While the settings of a consumer group are unknown: the time for an attempt, and the next pause.
 _TIMEOUT_MS: Final = 10_000
 _RETRY_S: Final = 1.0
@@ -50,7 +50,7 @@ async def telemetry(caller: Caller, call: Call, accounts: Accounts) -> None:
                     before.remove_stream(call)
                 client.add_stream(call)
                 call.send(settings)
-                if caller.language == NODE:
+                if caller.traits.loses_early_settings:
                     if resending is not None:
                         resending.cancel()
                     resending = asyncio.create_task(_resend(settings, call))
@@ -112,14 +112,16 @@ async def _settings(caller: Caller, requested: pb.Settings) -> pb.TelemetryComma
     config = caller.endpoint.config
     if requested.HasField("subscription"):
         group = await _group(caller, requested.subscription)
-        settings = consumer_settings(requested, config, group, caller.language)
+        settings = consumer_settings(
+            requested, config, group, misreads_backoff=caller.traits.misreads_backoff
+        )
     else:
         settings = producer_settings(requested, config)
     return pb.TelemetryCommand(status=pb.Status(code=Code.OK), settings=settings)
 
 
 async def _resend(settings: bytes, call: Call) -> None:
-    for pause_s in _NODE_PAUSES_S:
+    for pause_s in _RESEND_PAUSES_S:
         await asyncio.sleep(pause_s)
         call.send(settings)
 

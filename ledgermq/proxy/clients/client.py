@@ -5,11 +5,11 @@ from enum import Enum
 from typing import Final
 
 from ledgermq.base.clock import mono_ms
-from ledgermq.client.routing.instance import Identity
 from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.status import Code, Rejection
 
 from .shared import Shared
+from .traits import Traits
 
 # Clients send a heartbeat every 10 to 30 s, and have a Telemetry stream unless they reconnect.
 _SILENT_MS: Final = 90_000
@@ -31,6 +31,7 @@ class Client(ABC):
 
     Attributes:
         id: the id that the client reports.
+        traits: how its library behaves.
         language: its programming language.
         group: its consumer group; "" for a producer.
         shared: the connections of its account; after their failure, new clients get others.
@@ -39,8 +40,8 @@ class Client(ABC):
         has_failed: a background job of its own connections has failed, so it must be replaced.
     """
 
-    def __init__(self, identity: Identity, group: str, shared: Shared) -> None:
-        self.id, self.language = identity
+    def __init__(self, client_id: str, traits: Traits, group: str, shared: Shared) -> None:
+        self.id, self.traits, self.language = client_id, traits, traits.language
         self.group = group
         self.shared = shared
         self.keys = shared.keys

@@ -11,7 +11,6 @@ from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 from ledgermq.client.consumer.renewal import RenewalQueue
 from ledgermq.client.consumer.subscribed_names import SubscribedNames
-from ledgermq.client.routing.instance import Identity
 from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.receipts import RELEASE_MS, longest_renewal_ms, new_renewals, renew_last
@@ -22,6 +21,7 @@ from ledgermq.remoting.connection import Connection, HandlerResult
 from .client import Client, End, check_topic_count
 from .inherited_leases import InheritedLeases
 from .shared import Shared
+from .traits import Traits
 
 log = get_logger(__name__)
 
@@ -54,14 +54,15 @@ class Consumer(Client):
 
     def __init__(
         self,
-        identity: Identity,
+        client_id: str,
+        traits: Traits,
         group: str,
         config: ProxyConfig,
         shared: Shared,
         renewal_queue: RenewalQueue,
         handlers: ConsumerHandlers,
     ) -> None:
-        super().__init__(identity, group, shared)
+        super().__init__(client_id, traits, group, shared)
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = self.is_bulky = False

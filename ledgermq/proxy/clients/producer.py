@@ -23,6 +23,7 @@ from ledgermq.remoting.registry import ProcessorRegistry
 from .client import Client, End, check_topic_count
 from .send_history import SendHistory
 from .shared import Shared
+from .traits import Traits
 
 log = get_logger(__name__)
 
@@ -49,15 +50,16 @@ class Producer(Client):
 
     def __init__(
         self,
-        identity: Identity,
+        client_id: str,
+        traits: Traits,
         config: ProxyConfig,
         tls: ClientTls | None,
         shared: Shared,
         handlers: ProducerHandlers,
     ) -> None:
-        super().__init__(identity, "", shared)
+        super().__init__(client_id, traits, "", shared)
         self.topics: set[str] = set()
-        self.history = SendHistory(self.language)
+        self.history = SendHistory(traits)
         self._published: set[str] = set()
         # Runs while a transaction check is not confirmed.
         self._check_timer: asyncio.TimerHandle | None = None
@@ -76,7 +78,7 @@ class Producer(Client):
             producer_groups=lambda: self.topics,
             registry=registry,
             on_failure=self._fail,
-            identity=identity,
+            identity=Identity(client_id, traits.language),
         )
         self.upstream = Upstream(self._instance, keeps_routes=True)
         self._jobs = Tasks()

@@ -7,9 +7,8 @@ from typing import Final, NamedTuple
 from ledgermq.base.last_entries import LastEntries
 from ledgermq.client.result import MessageQueue
 
-# These clients make a message id for each call; Node.js reports HTTP. Those for C++ and Rust make
-# it with the message, which a program may send many times.
-_OWN_ID_LANGUAGES: Final = frozenset({"JAVA", "GO", "DOTNET", "HTTP", "PYTHON"})
+from .traits import Traits
+
 # The first sends of a connection may be retries of calls to an mqproxy that has died.
 _FIRST_MS, _FIRST_SENDS = 5000, 4096
 _MAX_CONNECTIONS: Final = 64
@@ -41,12 +40,9 @@ class SendHistory:
         unsure: by message id, the queue in which a failed call may have stored its message.
     """
 
-    def __init__(self, language: str) -> None:
+    def __init__(self, traits: Traits) -> None:
         self.unsure = LastEntries[str, MessageQueue](_MAX_IDS)
-        self._has_own_ids = language in _OWN_ID_LANGUAGES
-        # Python's client keeps the id in the message, so concurrent calls with one message object
-        # can share an id.
-        self._may_share_ids = language == "PYTHON"
+        self._has_own_ids, self._may_share_ids = traits.has_own_ids, traits.may_share_ids
         self._connections = LastEntries[str, _FirstSends](_MAX_CONNECTIONS)
         # By connection and message id: until when a further call cannot be a retry.
         self._deadlines = LastEntries[tuple[str, str], float](_MAX_IDS)

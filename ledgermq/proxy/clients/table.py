@@ -9,7 +9,6 @@ from ledgermq.base.logger import get_logger
 from ledgermq.base.net.tls.contexts import ClientTls
 from ledgermq.base.tasks import Tasks
 from ledgermq.client.consumer.renewal import RenewalQueue
-from ledgermq.client.routing.instance import Identity
 from ledgermq.client.routing.route_table import TopicRoute
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.status import Code, Rejection
@@ -19,6 +18,7 @@ from .client import Client, End
 from .consumer import Consumer, ConsumerHandlers
 from .producer import Producer, ProducerHandlers
 from .shared import Shared
+from .traits import Traits
 
 log = get_logger(__name__)
 
@@ -71,18 +71,20 @@ class Clients:
         client.touch()
         return client
 
-    def add_producer(self, identity: Identity, keys: Credentials | None) -> Producer:
+    def add_producer(self, client_id: str, traits: Traits, keys: Credentials | None) -> Producer:
         """Create a producer that `get` has not found; raise `Rejection` if there are too many."""
         shared = self._admit(keys)
-        new = Producer(identity, self._config, self._tls, shared, self._producer_handlers)
+        new = Producer(client_id, traits, self._config, self._tls, shared, self._producer_handlers)
         self._producers.add(new)
         return self._add(new)
 
-    def add_consumer(self, identity: Identity, group: str, keys: Credentials | None) -> Consumer:
+    def add_consumer(
+        self, client_id: str, traits: Traits, group: str, keys: Credentials | None
+    ) -> Consumer:
         """Like `add_producer`, for a member of a consumer group."""
         shared, queue = self._admit(keys), self._renewal_queue
         return self._add(
-            Consumer(identity, group, self._config, shared, queue, self._consumer_handlers)
+            Consumer(client_id, traits, group, self._config, shared, queue, self._consumer_handlers)
         )
 
     def _admit(self, keys: Credentials | None) -> Shared:

@@ -5,7 +5,14 @@ from enum import IntEnum
 from typing import Final, Protocol
 
 # The request headers that handlers get; at most 8.
-KEPT_HEADERS: Final = ":path", "authorization", "x-mq-date-time", "x-mq-client-id", "x-mq-language"
+KEPT_HEADERS: Final = (
+    ":path",
+    "authorization",
+    "x-mq-date-time",
+    "x-mq-client-id",
+    "x-mq-language",
+    "x-mq-client-version",
+)
 
 
 class GrpcStatus(IntEnum):

@@ -4,16 +4,18 @@ import json
 
 import pytest
 
-from ledgermq.proxy.client_settings import NODE, consumer_settings
+from ledgermq.proxy.client_settings import consumer_settings
 from ledgermq.proxy.config import ProxyConfig
 from ledgermq.proxy.schema import pb, to_ms
 from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 
 
-def backoff(policy, language="JAVA", retries=16):
+def backoff(policy, retries=16, *, misreads=False):
     fields = {"groupRetryPolicy": policy, "retryMaxTimes": retries}
     group = SubscriptionGroupConfig.decode(json.dumps(fields).encode())
-    return consumer_settings(pb.Settings(), ProxyConfig(), group, language).backoff_policy
+    return consumer_settings(
+        pb.Settings(), ProxyConfig(), group, misreads_backoff=misreads
+    ).backoff_policy
 
 
 def exponential(**fields):
@@ -50,7 +52,7 @@ def test_an_empty_list_means_the_default_pauses():
     ],
 )
 def test_node_gets_an_exponential_policy_in_milliseconds(policy, expected):
-    got = backoff(policy, NODE).exponential_backoff
+    got = backoff(policy, misreads=True).exponential_backoff
     assert (got.initial.seconds, got.max.seconds, got.multiplier) == expected
 
 

@@ -4,13 +4,14 @@ import pytest
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.proxy.clients.send_history import SendHistory
+from ledgermq.proxy.clients.traits import traits_of
 
 NEW, RETRY, SHARED = (True, False), (True, True), (False, False)
 QUEUE = MessageQueue("T", "a", 0)
 
 
 def test_first_seconds_of_each_connection_may_have_retries():
-    history = SendHistory("JAVA")
+    history = SendHistory(traits_of("JAVA"))
     assert [history.start("c", "id", ms, 0) for ms in (0, 4999, 5000)] == [RETRY, RETRY, NEW]
     assert (history.common_fields("c"), history.common_fields("d")) == (NEW, None)
     fields = [history.start("d", str(n), 6000, 0) for n in range(5000)]
@@ -23,14 +24,14 @@ def test_first_seconds_of_each_connection_may_have_retries():
     ("language", "msg_id"), [("CPP", "id"), ("RUST", "id"), ("", "id"), ("GO", "x" * 129)]
 )
 def test_ids_that_may_name_several_calls(language, msg_id):
-    history = SendHistory(language)
+    history = SendHistory(traits_of(language))
     assert history.start("c", msg_id, 0, 3000) == SHARED
     history.failed("c", msg_id, QUEUE)
     assert not history.unsure
 
 
 def test_python_retries_only_after_a_failure_a_timeout_or_a_reconnection():
-    history = SendHistory("PYTHON")
+    history = SendHistory(traits_of("PYTHON"))
     assert history.start("c", "id", 0, 100).once
     history.failed("c", "id", None)
     assert history.start("c", "id", 1, 100).once
