@@ -1,5 +1,6 @@
 """The health of a consumer group as programs and operators read it. No I/O."""
 
+import re
 import shlex
 from dataclasses import dataclass
 from typing import Final
@@ -246,14 +247,23 @@ def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupH
     )
 
 
+def _shell_word(text: str) -> str:
+    """Quote text for a shell, in characters that a terminal or a page shows unchanged."""
+    if text.isprintable() and "  " not in text:
+        return shlex.quote(text)
+    data = text.encode(errors="replace")
+    escaped = re.sub(rb"[^\w.-]", lambda byte: b"\\%03o" % ord(byte[0]), data)
+    return f"$'{escaped.decode()}'"
+
+
 def _finding(group: str, cause: Cause, stack: str) -> GroupFinding:
     problem, why, repair = _TEXTS.get(cause.kind, _NEWER)
     cause = replace(cause, clients=list(map(short_name, cause.clients)))
     # A client chooses its id, and an operator may paste the command into a shell.
-    client = shlex.quote(cause.clients[0]) if cause.clients else "<client id>"
+    client = _shell_word(cause.clients[0]) if cause.clients else "<client id>"
     names = {"group": group, "topic": cause.topic, "client": client, "kind": cause.kind}
     if cause.stuck_keys:
-        names["key"], repair = shlex.quote(cause.stuck_keys[0]), _SKIP_KEY
+        names["key"], repair = _shell_word(cause.stuck_keys[0]), _SKIP_KEY
     subject = "the consumers of the" if cause.kind == Kind.DIFFERENT_SUBSCRIPTIONS else "the"
     return GroupFinding(
         kind=str(cause.kind),

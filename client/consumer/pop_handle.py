@@ -1,7 +1,7 @@
 """How brokers know a popped message: the property POP_CK, and the replies that it comes from."""
 
 from binascii import b2a_base64
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Self
 
 import msgspec
@@ -136,7 +136,10 @@ def start_offsets(header: PopMessageResponse) -> dict[tuple[str, int], str]:
 
 
 def decode_popped(
-    reply: RemotingCommand, broker_name: str, topic: str
+    reply: RemotingCommand,
+    broker_name: str,
+    topic: str,
+    decode: Callable[[bytes], list[MessageExt]] = decode_records,
 ) -> list[tuple[MessageExt, PopHandle]]:
     """Return the messages in the reply to a pop of `topic`, with their handles.
 
@@ -146,7 +149,7 @@ def decode_popped(
     header = PopMessageResponse.of(reply)
     starts = start_offsets(header)
     found: list[tuple[MessageExt, PopHandle]] = []
-    for message in decode_records(reply.body):
+    for message in decode(reply.body):
         retry = str(int(message.topic.startswith(RETRY_PREFIX)))
         # Java's brokers give the handles of messages that are delivered again.
         if text := message.properties.get(PropertyName.POP_CK):

@@ -1,6 +1,7 @@
 """Decodes the response to a pop, and encodes its messages for a gRPC client. No I/O."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -16,8 +17,10 @@ from ledgermq.client.consumer.pop_handle import (
 from ledgermq.compiled import twin_in
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.headers.pop import PopMessageRequest, PopMessageResponse
-from ledgermq.remoting.message import MessageExt, host_text
+from ledgermq.remoting.message import MessageExt, SysFlag, host_text
+from ledgermq.remoting.message.compression import decompress_body, unpack_body
 from ledgermq.remoting.message.properties import order_key
+from ledgermq.remoting.message.record import decode_as_stored
 
 from .messages import LITE, RESERVED, delivered
 from .receipts import Receipt
@@ -31,6 +34,24 @@ class Received(NamedTuple):
     message: MessageExt
     receipt: Receipt
     attempt: int
+
+    @property
+    def is_compressed(self) -> bool:
+        """Whether the body is still compressed."""
+        return bool(self.message.sys_flag & SysFlag.COMPRESSED)
+
+    def decompress(self, max_bytes: int) -> int:
+        """Decompress the body or set `unpack_error`; return the bytes that the result takes.
+
+        A body of over `max_bytes` is only checked, and stays compressed until `encode`.
+        """
+        message = self.message
+        body, message.unpack_error = unpack_body(message.body, message.sys_flag)
+        if message.unpack_error or len(body) > max_bytes:
+            return 0
+        message.body = body
+        message.sys_flag &= ~SysFlag.COMPRESSED
+        return len(body)
 
 
 class Wanted(Struct, gc=False):
@@ -53,6 +74,10 @@ class Wanted(Struct, gc=False):
         is_due = received.attempt <= self.attempts
         return is_due and self.has_tag(received) and not received.message.unpack_error
 
+    def includes_as_stored(self, received: Received) -> bool:
+        """Whether the client gets a message, and its body needs no decompression."""
+        return not received.is_compressed and self.includes(received)
+
 
 class Encoded(Struct):
     """Messages for a client: of each its `ReceiveMessageResponse`, receipt handle and receipt."""
@@ -70,10 +95,10 @@ class Popped(Struct):
     broker_name: str
 
     def decode(self) -> list[Received]:
-        """Return the messages; raise `Rejection` if the response is malformed."""
+        """Return the messages as stored; raise `Rejection` if the response is malformed."""
         topic, group = self.header.topic, self.header.consumer_group
         try:
-            found = decode_popped(self.reply, self.broker_name, topic)
+            found = decode_popped(self.reply, self.broker_name, topic, decode_as_stored)
             if self.header.order:
                 count_deliveries(self.reply, found)
         except (PeerError, ValueError, KeyError) as e:
@@ -105,7 +130,9 @@ def encode(messages: Sequence[Received], invisible_ms: int, *, is_lite: bool = F
     encoded = Encoded([], [], [])
     for message, receipt, attempt in messages:
         handle = receipt.text()
-        converted = delivered(message, handle=handle, attempt=attempt)
+        body = decompress_body(message.body, message.sys_flag)
+        plain = message if body is message.body else replace(message, body=body)
+        converted = delivered(plain, handle=handle, attempt=attempt)
         system = converted.system_properties
         set_ms(system.invisible_duration, invisible_ms)
         if is_lite:  # Python's client runs only different message groups in parallel

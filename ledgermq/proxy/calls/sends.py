@@ -79,6 +79,8 @@ def send_message(caller: Caller, request: SendRequest, responder: Responder) -> 
         check_entries(request.messages)
         # A slice is faster to iterate over than protobuf's container.
         outs, types, size = _convert(request.messages[:], caller.endpoint.config)
+        if any(out.sys_flag & _HALF for out in outs):
+            caller.producer().await_checks(outs[0].topic)
     upstream = caller.upstream(size)
     if route_if_ready(caller, upstream, outs[0].topic, types):
         _Send(caller, responder, upstream, outs).send_next()

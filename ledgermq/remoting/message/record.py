@@ -231,9 +231,10 @@ def decode_record(buf: Buffer, at: int = 0, *, check_crc: bool = True) -> Messag
     Raises:
         RecordError: not a record, truncated, or (with `check_crc`) a damaged body.
     """
-    message = _decode_v4(buf, at, check_crc=check_crc)
-    if message is not None:
-        return message
+    return _decode_v4(buf, at, check_crc=check_crc) or _decode_any(buf, at, check_crc=check_crc)
+
+
+def _decode_any(buf: Buffer, at: int, *, check_crc: bool, unpack: bool = True) -> MessageExt:
     where = _layout(buf, at)
     if check_crc:
         _check_crc(buf, where)
@@ -248,6 +249,7 @@ def decode_record(buf: Buffer, at: int = 0, *, check_crc: bool = True) -> Messag
         _LONG.unpack_from(buf, where.store_timestamp_at)[0],
         bytes(buf[where.store_timestamp_at + 8 : where.tail_at]), reconsume_times, prepared_offset,
         bytes(buf[where.body_at : where.body_end]), bytes(buf[where.properties_at : where.end]),
+        unpack=unpack,
     )  # fmt: skip
 
 
@@ -314,11 +316,13 @@ def _message(
     prepared_offset: int,
     stored_body: bytes,
     properties_text: bytes,
+    *,
+    unpack: bool = True,
 ) -> MessageExt:
     properties = decode_properties(properties_text)
     by_offset = host_offset_msg_id(store_host, physical_offset)
     value = properties.get
-    body, unpack_error = unpack_body(stored_body, sys_flag)
+    body, unpack_error = unpack_body(stored_body, sys_flag) if unpack else (stored_body, "")
     # Positional arguments are faster, and this runs for every message that is read.
     return MessageExt(
         _topic_text(topic),
@@ -368,6 +372,20 @@ def decode_records(body: Buffer) -> list[MessageExt]:
         plain_bytes += plain
         messages.append(message)
         at += message.store_size
+    return messages
+
+
+def decode_as_stored(body: Buffer) -> list[MessageExt]:
+    """Decode consecutive records as `decode_records` does, but decompress no body."""
+    messages: list[MessageExt] = []
+    at = 0
+    while at < len(body):
+        has_head = len(body) - at >= _HEAD.size
+        if has_head and _HEAD.unpack_from(body, at)[7] & SysFlag.COMPRESSED:
+            messages.append(_decode_any(body, at, check_crc=True, unpack=False))
+        else:
+            messages.append(decode_record(body, at))
+        at += messages[-1].store_size
     return messages
 
 

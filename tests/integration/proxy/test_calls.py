@@ -16,7 +16,7 @@ from ledgermq.remoting.bodies.consumer import ConsumerRunningInfo
 from ledgermq.remoting.bodies.group import GroupRetryPolicy
 from ledgermq.remoting.codes import RequestCode
 from ledgermq.remoting.command import request
-from ledgermq.remoting.message import SysFlag
+from ledgermq.remoting.message import SysFlag, compress_body
 from tests.support import until
 from tests.support.requests import send_request
 from tests.unit.proxy.endpoint import Endpoint, FakeCall, message
@@ -401,6 +401,29 @@ async def test_a_body_that_cannot_be_decompressed_is_not_delivered(
         await endpoint.send("T", b"next")
         assert bodies(await endpoint.receive("T", invisible_ms=100)) == delivered
         assert "compressed message body is damaged" in caplog.text
+
+
+async def test_large_bodies_are_decompressed_as_the_client_reads(tmp_path, monkeypatch):
+    sent = [b"small", *(bytes([n]) * (2 << 20) for n in range(7)), b"last"]
+    unread = [0]
+
+    def send(call, data, original=FakeCall.send):
+        unread[-1] += len(data)
+        original(call, data)
+
+    async def drain(_call):
+        unread.append(0)
+
+    monkeypatch.setattr(FakeCall, "send", send)
+    monkeypatch.setattr(FakeCall, "drain", drain)
+    async with Endpoint(tmp_path) as endpoint:
+        await endpoint.create("T")
+        leader = await endpoint.group.leader()
+        for body, kind in zip(sent, ["zlib", "lz4", "zstd"] * 3, strict=True):
+            data, flag = compress_body(body, kind=kind)
+            await endpoint.group.ask(leader, send_request("T", data, sys_flag=flag))
+        assert bodies(await endpoint.receive("T")) == sent
+    assert 2 << 20 < max(unread) < 3 << 20
 
 
 async def test_a_consumer_gets_the_retry_policy_of_its_group(tmp_path):

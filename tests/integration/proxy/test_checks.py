@@ -36,6 +36,17 @@ async def test_a_producer_without_a_working_stream_is_unregistered(tmp_path, mon
         assert len(endpoint.app._clients.all()) == 1
 
 
+async def test_a_transactional_send_registers_for_the_checks_of_its_topic(tmp_path):
+    async with Endpoint(tmp_path, transaction_timeout_ms=0) as endpoint:
+        await endpoint.create("T")
+        await endpoint.create("Payments", "TRANSACTION")
+        with endpoint.telemetry(PRODUCER) as stream:
+            await stream.command()
+            await endpoint.send("Payments", kind=TRANSACTION)
+            check = (await stream.command()).recover_orphaned_transaction_command
+    assert check.message.topic.name == "Payments"
+
+
 async def test_only_a_confirmed_check_counts(tmp_path):
     async with Endpoint(tmp_path, transaction_timeout_ms=0) as endpoint:
         await endpoint.create("T", "TRANSACTION")

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-import shlex
+import subprocess
 from unittest.mock import AsyncMock
 
 import pytest
@@ -223,18 +223,22 @@ async def test_a_wait_limit_and_muting(site: Site) -> None:
 
 
 @pytest.mark.thorough
-async def test_the_oldest_stuck_keys_are_named(site: Site) -> None:
+@pytest.mark.parametrize("key", ["it's 7", "it's \x1b7  订单\\\n"])
+async def test_the_oldest_stuck_keys_are_named(site: Site, key: str) -> None:
     await site.run("ledger", wait_for_database, kind=SimpleConsumer, ordered=True)
-    await site.producer.send("Orders", "x", key="it's 7")
+    await site.producer.send("Orders", "x", key=key)
     found = await finding(site.admin, "ledger", "blocking_message")
-    assert found.stuck_keys == ("it's 7",)
+    assert found.stuck_keys == (key,)
     figures = await (await site.brokers.leader())._metrics._collect()
     (named,) = (m.samples for m in figures.metrics if m.name == "ledgermq_consumer_stuck_key")
-    assert [labels["key"] for labels, _ in named] == ["it's 7"]
+    assert [labels["key"] for labels, _ in named] == [key]
     *_, command = found.repair.partition("mqadmin skipKey")
-    assert (await mqadmin("skipKey", *shlex.split(command), "-n", site.where)).code == 0
+    assert command.isprintable()
+    shell = ["bash", "-c", f"printf '%s\\0' {command}"]
+    words = await asyncio.to_thread(subprocess.check_output, shell, text=True)
+    assert (await mqadmin("skipKey", *words.split("\0")[:-1], "-n", site.where)).code == 0
     (letter,) = await until(lambda: site.admin.dead_letters("ledger"))
-    assert letter.message.key == "it's 7"
+    assert letter.message.key == key
 
 
 @pytest.mark.thorough
