@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from ledgermq.base import budget
 from ledgermq.base.clock import wall_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.client.errors import BrokerRefused, InvalidArgument
@@ -44,6 +45,8 @@ _LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
 _CROWDED_POLL_MS = 500
+# Decompressed bodies that a call keeps together. Further ones wait until the client reads.
+_MAX_PLAIN_BYTES: Final = 1 << 20
 _FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).SerializeToString()
 _NOT_FOUND: Final = pb.ReceiveMessageResponse(
     status=pb.Status(code=Code.MESSAGE_NOT_FOUND, message="no new message")
@@ -139,7 +142,7 @@ class _Receive(Struct, eq=False):
                 encoded := popped.encode_if_usual(self._wanted)
             ):
                 self._deliver(encoded)
-            elif all(map(self._wanted.includes, found := popped.decode())):
+            elif all(map(self._wanted.includes_as_stored, found := popped.decode())):
                 self._deliver(self._encode(found))
             else:
                 responder.run(partial(self._settle_and_deliver, found))
@@ -149,6 +152,7 @@ class _Receive(Struct, eq=False):
     async def _settle_and_deliver(self, found: Sequence[Received]) -> None:
         """Settle the popped messages that the client does not get, and deliver the others."""
         caller, calls, header = self._caller, self._client.calls, self._header
+        await _decompress(found)
         wanted: list[Received] = []
         # The leases that have a message in this response so far, and those that it has blocked.
         begun, blocked = set[object](), set[object]()
@@ -178,7 +182,21 @@ class _Receive(Struct, eq=False):
                     if receipt.handle.retry != "0" and not by_key:
                         break  # a retry queue comes before all other queues
                     blocked.add(lease)
-        self._deliver(self._encode(wanted))
+        if any(received.is_compressed for received in wanted):
+            await self._deliver_singly(wanted)
+        else:
+            self._deliver(self._encode(wanted))
+
+    async def _deliver_singly(self, messages: Sequence[Received]) -> None:
+        """Keep only one decompressed body in memory."""
+        call, receipts = self._responder.call, [received.receipt for received in messages]
+        call.send(_FOUND)
+        for received in messages:
+            await call.drain()
+            call.send(self._encode([received]).responses[0])
+        if self._header.lmq_renewable:
+            self._renew_after_arrival(Encoded([], list(map(Receipt.text, receipts)), receipts))
+        self._responder.finish((wire.delivered_at(wall_ms()),), _OK, len(messages))
 
     async def _give_back(self, receipt: Receipt, *, failed: bool) -> None:
         """Tell the leader that a push consumer does not get a message, so that no one renews it."""
@@ -236,6 +254,14 @@ def _choose_keys(
         header.lmq_keys = 1  # it handles a response in sequence
     elif is_push:  # it handles a response in parallel
         header.lmq_keys, header.lmq_per_key, header.max_msg_nums = header.max_msg_nums, 1, 1
+
+
+async def _decompress(messages: Sequence[Received]) -> None:
+    room = _MAX_PLAIN_BYTES
+    for received in messages:
+        if received.is_compressed:
+            room -= received.decompress(room)
+            await budget.pause()
 
 
 def subscription_of(topic: str, kind: str, expression: str) -> Subscription:

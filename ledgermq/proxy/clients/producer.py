@@ -97,6 +97,12 @@ class Producer(Client):
         check_topic_count(len(published))
         self._published = published
 
+    def await_checks(self, topic: str) -> None:
+        """Register for the checks of a topic; the client's settings may name it minutes later."""
+        if topic not in self._published:
+            self.publish([topic])
+            self.update_registration()
+
     @override
     def update_registration(self) -> None:
         """Register a producer for exactly the checks that can reach it; older brokers count all."""
