@@ -123,6 +123,8 @@ def body_bytes(body: Any) -> bytes:
         WrongType: any other type. (`bytes(5)` would silently give five zero bytes.)
         InvalidArgument: the str cannot be encoded in UTF-8.
     """
+    if type(body) is bytes:
+        return body
     if isinstance(body, str):
         try:
             return body.encode()
@@ -214,9 +216,9 @@ def with_delay(
     Raises:
         InvalidArgument: both are given, or the delay is below 0.
     """
-    delay = to_seconds("delay", delay or 0)
     if not delay and deliver_at is None:
         return properties
+    delay = to_seconds("delay", delay or 0)
     if delay < 0 or (delay and deliver_at is not None):
         raise InvalidArgument(
             f"delay={delay}, deliver_at={deliver_at}", "Give one of them; a delay is 0 or more"

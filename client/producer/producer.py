@@ -110,8 +110,7 @@ class Producer:
         _check_in_flight(in_flight)
         message_group_topics = _checked_topics(message_group_topics)
         self.group = group
-        self._timeout_s = to_seconds("timeout", timeout)
-        self._timeout_ms(None)  # checks it
+        self._default_timeout_ms = _checked_timeout_ms(timeout)
         self._compress = compress
         self._serializer = serializer
         self._hooks = checked_hooks(hooks)
@@ -476,10 +475,7 @@ class Producer:
             await wait_up_to(timeout_ms / 1000, connection.drain())
 
     def _timeout_ms(self, timeout: Seconds | None) -> int:
-        seconds = self._timeout_s if timeout is None else to_seconds("timeout", timeout)
-        if seconds <= 0:
-            raise InvalidArgument(f"timeout of {seconds} s", "Give seconds above 0")
-        return to_ms("timeout", seconds)
+        return self._default_timeout_ms if timeout is None else _checked_timeout_ms(timeout)
 
     def _message(
         self, topic: str | Message, body: Any, *, delay_level: int = 0, **more: Any
@@ -587,6 +583,13 @@ def _checked_topics(topics: Iterable[str]) -> frozenset[str]:
     for name in names:
         check_topic(name)
     return frozenset(names)
+
+
+def _checked_timeout_ms(timeout: Seconds) -> int:
+    seconds = to_seconds("timeout", timeout)
+    if seconds <= 0:
+        raise InvalidArgument(f"timeout of {seconds} s", "Give seconds above 0")
+    return to_ms("timeout", seconds)
 
 
 def _check_in_flight(in_flight: int) -> None:

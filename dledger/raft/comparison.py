@@ -42,6 +42,12 @@ class Vitals:
     rest_ms: int = 0
     is_active: bool = False
 
+    @property
+    def is_calm(self) -> bool:
+        """Whether no delay is long enough to make a member suspect."""
+        delays = self.stall_ms, self.read_ms, self.fsync_ms, *self.trips_ms.values()
+        return max(delays) <= _LOWEST_FLOOR_MS
+
 
 class Part(Enum):
     """What can be slow: the floor of the rule, and the words for a report."""
@@ -54,6 +60,9 @@ class Part(Enum):
     def __init__(self, floor_ms: int, words: str) -> None:
         self.floor_ms = floor_ms
         self.words = words
+
+
+_LOWEST_FLOOR_MS = min(part.floor_ms for part in Part)
 
 
 class Symptom(NamedTuple):

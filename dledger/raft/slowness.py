@@ -46,6 +46,8 @@ def on_measured(s: RaftState, e: Measured) -> None:
 
 def _update_suspicions(s: RaftState, vitals: Mapping[NodeId, Vitals]) -> None:
     elapsed_ms, s.compared_ms = min(s.now_ms - s.compared_ms, _MAX_ELAPSED_MS), s.now_ms
+    if not s.suspicions and all(found.is_calm for found in vitals.values()):
+        return
     for member in sorted({*vitals, *s.suspicions}):
         symptom = find_symptom(member, vitals, s.config.quorum)
         if symptom is not None and member not in s.suspicions:
