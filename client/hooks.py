@@ -2,7 +2,8 @@
 
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
 from types import TracebackType
 from typing import Any
 
@@ -51,6 +52,9 @@ class Hooks:
     def handling(self, group: str, message: MessageExt) -> Iterator[None]:
         """Wrap the handler of one message, called by `Consumer.run`.
 
+        A batch runs inside the calls for all its messages. If it has several, catching its
+        exception has no effect.
+
         Args:
             group: the consumer group.
             message: the message.
@@ -85,6 +89,29 @@ def observed(hooks: Sequence[Hooks], method: str, *args: Any) -> AbstractContext
     handler, but none of a send, which would have no result.
     """
     return _Observed(hooks, method, args) if hooks else _UNOBSERVED
+
+
+def observed_handler(
+    hooks: Sequence[Hooks], group: str, subject: MessageExt | list[MessageExt]
+) -> AbstractContextManager[object]:
+    """Return the context of a handler that gets a message or a batch."""
+    if not hooks:
+        return _UNOBSERVED
+    messages = subject if isinstance(subject, list) else [subject]
+    each = [_Observed(hooks, "handling", (group, message)) for message in messages]
+    return each[0] if len(each) == 1 else _observed_batch(each)
+
+
+@contextmanager
+def _observed_batch(contexts: list["_Observed"]) -> Iterator[None]:
+    def leave(context: _Observed, *outcome: Any) -> None:
+        context.__exit__(*outcome)  # a hook that catches an error speaks for one message only
+
+    with ExitStack() as stack:
+        for context in contexts:
+            context.__enter__()
+            stack.push(partial(leave, context))
+        yield
 
 
 class _Observed:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ledgermq.client.admin.findings import GroupFinding, GroupHealth
     from ledgermq.client.admin.stuck_keys import StuckKey
     from ledgermq.client.admin.users import UserSettings
+    from ledgermq.client.consumer.batch_handler import BatchHandler
     from ledgermq.client.consumer.pull_consumer import PullConsumer
     from ledgermq.client.consumer.pulls import Pulled
     from ledgermq.client.consumer.push_consumer import Consumer
@@ -66,6 +67,7 @@ __all__ = [
     "Admin",
     "AdminError",
     "BackgroundFailure",
+    "BatchHandler",
     "BrokerRefused",
     "ClientClosed",
     "ClientError",
@@ -132,6 +134,7 @@ _MODULES = {
     "Pulled": "client.consumer.pulls",
     "QueueLag": "client.admin.admin",
     "Reader": "client.consumer.reader",
+    "BatchHandler": "client.consumer.batch_handler",
     "Reject": "client.decisions",
     "Retry": "client.decisions",
     "Rule": "remoting.acl.rules",

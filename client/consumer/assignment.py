@@ -78,12 +78,14 @@ class Received(msgspec.Struct, eq=False):
     Attributes:
         process_queue: the one the message was added to; after an offset reset the assignment has
             a new one.
+        max_batch: see `Delivery`.
     """
 
     assignment: "Assignment"
     process_queue: ProcessQueue
     message: MessageExt
     offset: int
+    max_batch: int = 0
 
     def is_deliverable(self) -> bool:
         """Return whether the message is unacknowledged and its queue stays with this member."""

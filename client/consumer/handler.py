@@ -24,6 +24,8 @@ MAX_RETRIES = 16
 _MAX_INT32 = 2**31 - 1
 
 Handler = Callable[[MessageExt], Awaitable[object] | object]
+# The argument of a handler's function.
+Subject = MessageExt | list[MessageExt]
 
 
 def check_handler(handler: Any) -> None:
@@ -93,13 +95,16 @@ def handler_timeout_s(timeout: Seconds | None) -> float | None:
     return seconds
 
 
-def check_outcome(handler: object, outcome: object) -> None:
+def check_outcome(handler: object, outcome: object, subject: Subject | None = None) -> None:
     """Raise if what a handler has returned must not acknowledge its message.
 
     Raises:
-        Retry, Reject: the handler has returned it, or its class.
+        Retry, Reject: the handler has returned it or its class, or for a batch a list with one.
         WrongType: its own body has not run, because a decorator or a class hides its `yield`.
     """
+    if isinstance(subject, list) and isinstance(outcome, list | tuple):
+        for each in filter(None, outcome):
+            check_outcome(handler, each)
     if isinstance(outcome, Retry | Reject):
         raise outcome
     if isinstance(outcome, type) and issubclass(outcome, Retry | Reject):

@@ -1,12 +1,17 @@
 """The tasks that call the handler of a consumer's `run`."""
 
 import asyncio
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable
+from typing import Any, Protocol, TypeVar
 
 from ledgermq.client.errors import ClientClosed
 
+from .batch_handler import BatchHandler
+from .batches import Batches
 from .handler import Handler
 from .work import Work
+
+T = TypeVar("T")
 
 
 class Run(Protocol):
@@ -24,11 +29,12 @@ class Run(Protocol):
 
 
 class HandlerTasks:
-    """`concurrency` tasks; each calls the handler for one message at a time."""
+    """`concurrency` tasks; each calls the handler for one message or batch at a time."""
 
     def __init__(self, work: Work[Any], handler: Handler, concurrency: int) -> None:
         self._messages = work
         self.handler = handler
+        self._batches = Batches(work, handler) if isinstance(handler, BatchHandler) else None
         self._stopping = False
         self._idle: set[asyncio.Task[None]] = set()
         create = asyncio.get_running_loop().create_task
@@ -37,8 +43,9 @@ class HandlerTasks:
 
     async def finish(self, drain_timeout_s: float) -> None:
         """Wait for the workers; if this task is cancelled, let them finish their messages."""
+        batch_size = self._batches.handler.max_size if self._batches else 1
         try:
-            with self._messages.inbox.demand(len(self._workers)):
+            with self._messages.inbox.demand(len(self._workers), batch_size):
                 await asyncio.wait(self._workers, return_when=asyncio.FIRST_EXCEPTION)
         except asyncio.CancelledError:
             self._stopping = True
@@ -63,14 +70,25 @@ class HandlerTasks:
     async def _work(self) -> None:
         worker = asyncio.current_task()
         assert worker is not None
+        work, batches = self._messages, self._batches
         while not self._stopping:
-            received = self._messages.take_now(worker)
-            if received is None:
-                self._idle.add(worker)
-                try:
-                    received = await self._messages.take(worker)
-                except ClientClosed:
+            if batches is not None:
+                if (messages := await self._wait(worker, batches.take)) is None:
                     return
-                finally:
-                    self._idle.discard(worker)
-            await self._messages.handle(received, self.handler)
+                await batches.handle(worker, messages)
+            elif received := work.take_now(worker) or await self._wait(worker, work.take):
+                await work.handle(received, self.handler)
+            else:
+                return
+
+    async def _wait(
+        self, worker: asyncio.Task[None], take: Callable[[object], Awaitable[T]]
+    ) -> T | None:
+        """Return what an idle worker takes; None: the consumer is closing."""
+        self._idle.add(worker)
+        try:
+            return await take(worker)
+        except ClientClosed:
+            return None
+        finally:
+            self._idle.discard(worker)

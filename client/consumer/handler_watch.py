@@ -25,11 +25,12 @@ class _Seen(NamedTuple):
     """A message in progress.
 
     Attributes:
+        entry: its entry of `Inbox.in_progress`; each call of a handler has a new one.
         since_s: when it was seen first.
         held_up_since_s: since when its queue waits for it; otherwise the time of the last check.
     """
 
-    received: Delivery
+    entry: tuple[Delivery, object]
     since_s: float
     held_up_since_s: float
 
@@ -54,9 +55,9 @@ class HandlerWatch:
     def _handlers(self, with_stacks: bool) -> list[HandlerInfo]:
         """Describe the oldest messages in progress, and the oldest that wait for their delay."""
         found, now_s = [], monotonic()
-        for key, (received, owner) in islice(self._in_progress.copy().items(), MAX_HANDLERS):
-            seen = self._seen.get(key)
-            since_s = seen.since_s if seen and seen.received is received else now_s
+        for key, entry in islice(self._in_progress.copy().items(), MAX_HANDLERS):
+            (received, owner), seen = entry, self._seen.get(key)
+            since_s = seen.since_s if seen and seen.entry is entry else now_s
             found.append(self._work.report(received))
             found[-1].running_ms = int((now_s - since_s) * 1000)
             found[-1].timeout_ms = reported_ms(self._timeout_s)
@@ -71,16 +72,18 @@ class HandlerWatch:
             await asyncio.sleep(tick_s)
             last_s, now_s = now_s, monotonic()
             before, self._seen = self._seen, {}
-            for key, (received, owner) in self._in_progress.copy().items():
-                if self._in_progress.get(key) != (received, owner):
+            warned: set[object] = set()
+            for key, entry in self._in_progress.copy().items():
+                if self._in_progress.get(key) is not entry:
                     continue  # it has finished while another message was being sent back
-                seen = before.get(key)
-                if seen is None or seen.received is not received:
-                    seen = _Seen(received, now_s, now_s)
+                (received, owner), seen = entry, before.get(key)
+                if seen is None or seen.entry is not entry:
+                    seen = _Seen(entry, now_s, now_s)
                 if not self._work.holds_up_its_queue(received):
                     seen = seen._replace(held_up_since_s=now_s)
                 self._seen[key] = seen
-                if last_s - seen.since_s < SLOW_S <= now_s - seen.since_s:
+                if last_s - seen.since_s < SLOW_S <= now_s - seen.since_s and owner not in warned:
+                    warned.add(owner)
                     self._warn(received)
                 if (error := self._error(seen, now_s)) is not None:
                     await self._work.expire(received, owner, error)

@@ -34,10 +34,17 @@ class Inbox(Generic[D]):
         self.collect: Callable[[], None] = lambda: None
         self.handlers: Callable[[bool], list[HandlerInfo]] = lambda _with_stacks: []
 
-    def demand(self, concurrency: int) -> AbstractContextManager[None]:
-        """Return a block during which so many further workers take messages."""
-        del concurrency
+    def demand(self, concurrency: int, batch_size: int) -> AbstractContextManager[None]:
+        """Return a block during which further workers take up to `batch_size` messages each."""
+        del concurrency, batch_size
         return nullcontext()
+
+    def reserve(self, count: int) -> None:
+        """Lower the demand by the empty places of a running batch; a negative count undoes it."""
+
+    def put_back(self, batch: list[D]) -> None:
+        """Make the messages of a batch the next ones again."""
+        self.ready.put_back(batch)
 
     def stop_delivery(self) -> None:
         """Deliver no further message; those that were delivered can still be acknowledged."""

@@ -1,7 +1,7 @@
 """The leases of `SimpleConsumer.run`: each is renewed until one last request settles it."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 from msgspec import Struct
@@ -17,6 +17,10 @@ from .renewal import Held, RenewalQueue, Renewals, Schedule
 
 log = get_logger(__name__)
 
+_MAX_ACKS = 1024
+
+_Request = Callable[[], Awaitable[None]]
+
 
 class Leased(Struct, eq=False):
     """A popped message that this process holds.
@@ -25,6 +29,9 @@ class Leased(Struct, eq=False):
         name: unique among the leases, even if a message is popped again.
         expiries: how often in a row its earlier leases have expired without a report.
         margin_ms: a handler starts only if the lease lasts this much longer.
+        is_shared: its key's lease has further messages.
+        following: the next of them.
+        max_batch: see `Delivery`.
     """
 
     message: MessageExt
@@ -32,6 +39,9 @@ class Leased(Struct, eq=False):
     held: Held[MessageExt]
     expiries: int
     margin_ms: int
+    is_shared: bool = False
+    following: "Leased | None" = None
+    max_batch: int = 0
 
     def is_deliverable(self) -> bool:
         """Return whether a handler may start: there is time to renew the lease."""
@@ -45,14 +55,18 @@ class Leases:
 
     Args:
         stats: counts the settlements that brokers have confirmed.
-        on_settled: called after each settlement.
+        on_settled: gets the messages of each settlement that has ended.
 
     Attributes:
         settling: the settlements under way.
     """
 
     def __init__(
-        self, pops: Pops, lease_ms: int, stats: ConsumerStats, on_settled: Callable[[], None]
+        self,
+        pops: Pops,
+        lease_ms: int,
+        stats: ConsumerStats,
+        on_settled: Callable[[list[Leased]], None],
     ) -> None:
         self.lease_ms = lease_ms
         self.settling: dict[Leased, asyncio.Task[None]] = {}
@@ -60,6 +74,8 @@ class Leases:
         self._stats = stats
         self._on_settled = on_settled
         self._once = pops.instance.once
+        # By topic and broker group: the acks of this loop iteration, and the task that sends them.
+        self._acks: dict[tuple[str, str], tuple[list[Leased], asyncio.Task[None]]] = {}
         self._queue = RenewalQueue()
         self._renewals: Renewals[MessageExt] = Renewals(
             pops.renew,
@@ -96,13 +112,27 @@ class Leases:
         self._renewals.remove_all()
 
     def acknowledge(self, leased: Leased) -> None:
-        """Acknowledge a message."""
+        """Acknowledge a message, in one request with the others of this loop iteration."""
+        if leased.held.is_done:
+            return
+        leased.held.is_done = True
+        source = leased.message.topic, leased.message.broker_name
+        acks = self._acks.get(source)
+        if acks is None or len(acks[0]) == _MAX_ACKS:
+            batch: list[Leased] = []
+            task = self._pops.instance.spawn("acknowledge", self._send_acks(source, batch))
+            acks = self._acks[source] = batch, task
+        acks[0].append(leased)
+        self.settling[leased] = acks[1]
 
+    async def _send_acks(self, source: tuple[str, str], batch: list[Leased]) -> None:
         async def request() -> None:
-            await self._pops.acknowledge(leased.message, timeout_ms=self.lease_ms)
-            self._stats.acknowledged += 1
+            messages = [leased.message for leased in batch]
+            await self._pops.acknowledge_all(messages, timeout_ms=self.lease_ms)
+            self._stats.acknowledged += len(batch)
 
-        self._settle(leased, request)
+        self._acks.pop(source, None)
+        await self._send(batch, request)
 
     def retry(self, leased: Leased, delay_ms: int, error: str | None) -> None:
         """Report a failure; the broker delivers the message again after the delay."""
@@ -129,20 +159,41 @@ class Leases:
         hide = partial(self._pops.hide, timeout_ms=self.lease_ms, failed=False)
         self._settle(leased, partial(hide, leased.message, delay_ms))
 
-    def _settle(self, leased: Leased, request: Callable[[], Awaitable[None]]) -> None:
-        if not leased.held.is_done:
-            self._renewals.stop(leased.name)
-            self.settling[leased] = self._pops.instance.spawn("settle", self._send(leased, request))
+    def _release_following(self, leased: Leased) -> list[asyncio.Task[None]]:
+        """Return the later messages of a key's lease, which must not overtake this one."""
+        later = []
+        while (following := leased.following) is not None:
+            later.append(following)
+            leased.following, leased = None, following
+        for each in later:
+            self.release(each)
+        return [self.settling[each] for each in later if each in self.settling]
 
-    async def _send(self, leased: Leased, request: Callable[[], Awaitable[None]]) -> None:
+    def _settle(self, leased: Leased, request: _Request) -> None:
+        # The last report decides whether the broker counts the end of a key's lease as a failure.
+        earlier = self._release_following(leased)
+        if not leased.held.is_done:
+            leased.held.is_done = True
+            send = self._send([leased], request, earlier)
+            self.settling[leased] = self._pops.instance.spawn("settle", send)
+
+    async def _send(
+        self, batch: list[Leased], request: _Request, earlier: Collection[asyncio.Task[None]] = ()
+    ) -> None:
         try:
-            if leased.held.is_queued:
-                await leased.held.current()
+            if earlier:
+                await asyncio.wait(earlier)
+            for leased in batch:
+                if leased.held.is_queued:
+                    await leased.held.current()
             await request()
         except ClientError as e:
             text = "message %s was not settled, and comes again when its lease ends: %s"
-            self._once.warning(text, leased.message.msg_id, e, key="settle")
+            self._once.warning(text, batch[0].message.msg_id, e, key="settle")
+            for leased in batch:
+                self._release_following(leased)
         finally:
-            self._renewals.remove(leased.name)
-            del self.settling[leased]
-            self._on_settled()
+            for leased in batch:
+                self._renewals.remove(leased.name)
+                del self.settling[leased]
+            self._on_settled(batch)

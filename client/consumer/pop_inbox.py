@@ -1,4 +1,7 @@
-"""Pops a message for each free handler of `SimpleConsumer.run`, and runs suspects alone.
+"""Pops messages for the handlers of `SimpleConsumer.run`, and runs suspects alone.
+
+A pop asks for a message for each free handler. While handlers are quick, it also asks for messages
+*ahead*, so that the next pop overlaps them. If they stall, the waiting messages are returned.
 
 A *suspect* is a message whose leases keep expiring without a report, so it may be killing its
 workers. Brokers count a crash against every message that the worker has held. Unless suspects ran
@@ -7,8 +10,10 @@ alone, the messages that were popped with the guilty one would become dead lette
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from time import monotonic
 
+from ledgermq.base.clock import mono_ms
 from ledgermq.base.override import override
 from ledgermq.client.errors import ClientError
 from ledgermq.client.result import MessageQueue
@@ -16,8 +21,10 @@ from ledgermq.client.stats import ConsumerStats
 
 from .inbox import Inbox
 from .leases import Leased, Leases
-from .pops import MAX_BATCH, POLL_MS, Pops
+from .lookahead import MAX_AHEAD, Lookahead
+from .pops import MAX_BATCH, POLL_MS, Demand, Found, Pops
 from .ready_queue import ReadyQueue
+from .shared_leases import SharedLeases, link
 
 # The pause after a failed pop, and between two looks for new broker groups.
 _PAUSE_S = 1.0
@@ -28,21 +35,27 @@ _SUSPECT_EXPIRIES = 2
 _PATIENCE_S = 30.0
 # A suspect that this worker cannot take yet stays at the broker for this time.
 _DEFER_MS = 1000
+# A message that has found no free handler in this time is returned.
+_STALL_MS = 50
 
 
 class PopInbox(Inbox[Leased]):
-    """Each broker group has its own pop, so more messages than handlers may arrive; these wait.
+    """Has one pop under way for each topic and broker group.
 
     Attributes:
         unfinished: the messages that wait for a handler, or whose handler has not returned.
     """
 
     def __init__(self, pops: Pops, lease_ms: int, stats: ConsumerStats) -> None:
-        super().__init__(pops.group, pops.instance, ReadyQueue(on_skipped=self._skipped))
+        super().__init__(pops.group, pops.instance, ReadyQueue(SharedLeases(), self._skipped))
+        self.ready.is_ordered = False  # until a response is
         self.pops = pops
-        self.leases = Leases(pops, lease_ms, stats, self.settled.set)
+        self.leases = Leases(pops, lease_ms, stats, self._settled)
         self.unfinished: set[Leased] = set()
-        self._concurrency = 0
+        # The messages that all handlers can have at once, and the empty places of running batches.
+        self._capacity = self._reserved = 0
+        self._batch_size = 1
+        self._lookahead = Lookahead()
         self._has_room = asyncio.Event()
         self._finder: asyncio.Task[None] | None = None
         self._fetchers: dict[MessageQueue, asyncio.Task[None]] = {}
@@ -57,16 +70,27 @@ class PopInbox(Inbox[Leased]):
 
     @override
     @contextmanager
-    def demand(self, concurrency: int) -> Iterator[None]:
-        self._concurrency += concurrency
+    def demand(self, concurrency: int, batch_size: int) -> Iterator[None]:
+        self._capacity += concurrency * batch_size
+        self._batch_size = batch_size
         self._has_room.set()
         self._start_pops()
         try:
             yield
         finally:
-            self._concurrency -= concurrency
-            if not self._concurrency:
+            self._capacity -= concurrency * batch_size
+            if not self._capacity:
                 self._stop_pops()
+
+    @override
+    def reserve(self, count: int) -> None:
+        self._reserved += count
+        self._has_room.set()
+
+    @override
+    def put_back(self, batch: list[Leased]) -> None:
+        super().put_back(batch)
+        self._release_unwanted()
 
     @override
     def stop_delivery(self) -> None:
@@ -74,15 +98,40 @@ class PopInbox(Inbox[Leased]):
         self._stop_pops()
 
     def finish(self, leased: Leased) -> None:
-        """Record that a message no longer needs or occupies a handler."""
-        self.unfinished.discard(leased)
-        self._has_room.set()
-        self.settled.set()
+        """Record that the handler of a message has ended."""
+        self._lookahead.finished += 1
+        self._remove(leased)
 
     def release(self, leased: Leased) -> None:
         """Return a message that was not handled."""
         self.leases.release(leased)
-        self.finish(leased)
+        self._remove(leased)
+
+    def _remove(self, leased: Leased) -> None:
+        self.unfinished.discard(leased)
+        if not self.unfinished:
+            self._lookahead.update(monotonic(), is_busy=False)
+        if leased.is_shared and leased not in self.leases.settling:
+            self.ready.end_iteration(leased)
+        self._has_room.set()
+        self.settled.set()
+
+    def _settled(self, batch: list[Leased]) -> None:
+        """Let keys continue, now that their acks are committed."""
+        for leased in batch:
+            if leased.is_shared and leased not in self.unfinished:
+                self.ready.end_iteration(leased)
+        self._release_unwanted()
+        self.settled.set()
+
+    def _release_unwanted(self) -> None:
+        if self.ready.is_stopped or not self._capacity:
+            self._release_ready()
+
+    def _release_ready(self) -> None:
+        while taken := self.ready.take_all():
+            for leased in taken:
+                self.release(leased)
 
     def waiting(self) -> list[Leased]:
         """Return the messages whose handlers have not started."""
@@ -91,10 +140,10 @@ class PopInbox(Inbox[Leased]):
     def has_requests(self) -> bool:
         """Return whether a settlement, or a pop that may still lease messages, is under way."""
         is_fetching = any(task.cancelling() for task in self._fetchers.values() if not task.done())
-        return bool(self.leases.settling or self.pops.withdrawals or is_fetching)
+        return bool(self.leases.settling or self.pops.is_stopping or is_fetching)
 
     def _skipped(self, leased: Leased) -> None:
-        if not self.ready.is_stopped:
+        if not (self.ready.is_stopped or leased.held.is_done):
             text = "the lease of message %s ran out before its handler could start; raise lease="
             self.instance.once.warning(text, leased.message.msg_id, key=text)
         self.release(leased)
@@ -112,8 +161,7 @@ class PopInbox(Inbox[Leased]):
         if self._suspect is not None:
             self.release(self._suspect)
         self._finder = self._isolation = self._suspect = None
-        for leased in self.ready.take_all():
-            self.release(leased)
+        self._release_ready()
 
     async def _find_sources(self) -> None:
         while True:
@@ -131,22 +179,62 @@ class PopInbox(Inbox[Leased]):
         pops, leases, once = self.pops, self.leases, self.instance.once
         # The wait counts as a part of the lease; see `Leases.add`.
         wait_ms = min(POLL_MS, leases.lease_ms // 4)
+        # Whether the last pop has got messages ahead, so that the next one need not wait for room.
+        is_ahead = False
         while self._finder and source in pops.sources():
-            room = self._concurrency - len(self.unfinished)
-            if room <= 0:
+            while (demand := self._demand(is_ahead=is_ahead)) is None:
                 self._has_room.clear()
                 await self._has_room.wait()
-                continue
-            count = 1 if self._expects_suspects else min(room, MAX_BATCH)
+            count, poll_ms = min(demand.free, MAX_BATCH) or 1, wait_ms if demand.free else 0
             try:
-                found = await pops.pop(source, count, wait_ms, leases.lease_ms, for_handlers=True)
+                found = await pops.pop(source, count, poll_ms, leases.lease_ms, demand)
             except ClientError as e:
                 once.warning("no messages of %s: %s", source.topic, e, key=source)
                 await asyncio.sleep(_PAUSE_S)
                 continue
             once.forget(source)
-            self.ready.is_ordered |= found.is_ordered
-            self._admit([leases.add(*each, found.asked_ms) for each in found.messages])
+            is_ahead = len(found.messages) > (demand.free or 1)
+            self._receive(found, demand)
+
+    def _room(self) -> int:
+        """Return how many further messages could start at once; below 0 if so many wait."""
+        self.collect()
+        return self._capacity - self._reserved - len(self.unfinished)
+
+    def _demand(self, *, is_ahead: bool) -> Demand | None:
+        """Return what the next pop asks for; None: it must wait for the handlers."""
+        room = self._room()
+        if self._expects_suspects:
+            return Demand(1) if room > 0 else None
+        self._lookahead.update(monotonic(), is_busy=bool(self.unfinished))
+        ahead = self._lookahead.count()
+        if room > 0:
+            return Demand(room, min(ahead, MAX_AHEAD // 2), self._batch_size)
+        if is_ahead and ahead + room > ahead // 2:
+            return Demand(0, min(ahead + room, MAX_AHEAD // 2), self._batch_size)
+        return None
+
+    def _receive(self, found: Found, demand: Demand) -> None:
+        arrived = [self.leases.add(*each, found.asked_ms) for each in found.messages]
+        self.ready.is_ordered |= found.is_ordered
+        if found.is_ordered and demand.batch_size > 1:
+            link(arrived, demand.batch_size)
+        self._admit(arrived)
+        self._lookahead.update(monotonic(), is_busy=bool(self.unfinished))
+        # Several sources with backlogs all respond to one free handler. The slowest one would
+        # starve if its messages were returned each time.
+        has_raced = len(self._fetchers) > 1 and mono_ms() - found.asked_ms < _STALL_MS
+        if found.is_returnable and self._room() < 0 and (demand.ahead or not has_raced):
+            asyncio.get_running_loop().call_later(_STALL_MS / 1000, self._return_stalled, arrived)
+
+    def _return_stalled(self, arrived: list[Leased]) -> None:
+        for leased in filter(self.unfinished.__contains__, reversed(arrived)):
+            # Another worker would not know the size to which a failed batch was split.
+            if self._room() < 0 and leased.max_batch in (0, self._batch_size):
+                with suppress(ValueError):  # a handler has it
+                    self.ready.messages.remove(leased)
+                    self.release(leased)
+                    self._lookahead.finished = 0
 
     # --- suspects -----------------------------------------------------------------------------
 
@@ -168,7 +256,7 @@ class PopInbox(Inbox[Leased]):
         for other in arrived:
             if other is not suspect:
                 self.leases.release(other)
-        self._suspect = suspect
+        self._suspect, suspect.max_batch = suspect, 1
         self._isolation = self.instance.spawn("run a suspect", self._run_alone(suspect))
 
     async def _run_alone(self, suspect: Leased) -> None:

@@ -1,17 +1,17 @@
 """Settles the messages of `SimpleConsumer.run` by the outcomes of their handlers."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import copy_context
+from typing import Any
 
 from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
 from ledgermq.client.hooks import Hooks
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.bodies.consumer import HandlerInfo
-from ledgermq.remoting.message import MessageExt
 
-from .handler import Handler
+from .handler import Subject
 from .leases import Leased
 from .pacer import Pacer
 from .pop_inbox import PopInbox
@@ -43,12 +43,13 @@ class PopWork(Work[Leased]):
         self._pacer = Pacer(min(_MAX_BLOCKED_MS, lease_ms // 10), self._catch_up)
 
     @override
-    def call_in_thread(self, handler: Callable[[MessageExt], None], message: MessageExt) -> None:
-        copy_context().run(super().call_in_thread, handler, message)
+    def call_in_thread(self, handler: Callable[[Any], None], subject: Subject) -> None:
+        copy_context().run(super().call_in_thread, handler, subject)
 
     @override
-    async def call(self, handler: Handler, message: MessageExt) -> None:
-        await self._pacer.run(super().call(handler, message), message.msg_id)
+    def call(self, handler: Callable[[Any], object], subject: Subject) -> Awaitable[None]:
+        first = subject[0] if isinstance(subject, list) else subject
+        return self._pacer.run(self._call(handler, subject), first.msg_id)
 
     def _catch_up(self, msg_id: str, blocked_ms: int) -> asyncio.Task[None]:
         """Start no handler until the requests that a blocking call has delayed are done."""
@@ -138,7 +139,8 @@ class PopWork(Work[Leased]):
             self.inbox.collect()
             for leased in list(self.inbox.unfinished):
                 self.inbox.release(leased)
-            if self._leases.settling:
+            self._pops.stop()
+            if self._leases.settling or self._pops.is_stopping:
                 await self.flush()
         finally:
             self._leases.close()

@@ -1,7 +1,7 @@
 """The requests of a simple consumer: pops, acks, and changes of the invisible time."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -11,7 +11,14 @@ from uuid import uuid4
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.errors import PeerError
 from ledgermq.base.logger import get_logger
-from ledgermq.client.errors import BrokerRefused, ClientError, InvalidArgument, NoLeader, WrongType
+from ledgermq.client.errors import (
+    BrokerRefused,
+    ClientClosed,
+    ClientError,
+    InvalidArgument,
+    NoLeader,
+    WrongType,
+)
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.instance import Instance
 from ledgermq.client.routing.route_table import TopicRoute
@@ -26,6 +33,7 @@ from ledgermq.remoting.connection import Connection
 from ledgermq.remoting.headers.base import Header
 from ledgermq.remoting.headers.client import ConsumerRunningInfoRequest
 from ledgermq.remoting.headers.pop import (
+    RENEWABLE,
     ChangeInvisibleTimeResponse,
     PopMessageRequest,
     PopMessageResponse,
@@ -51,6 +59,8 @@ _ANY_QUEUE = -1
 # A pop waits this long at one broker, and a shorter time if there are several to ask.
 POLL_MS, SHORT_POLL_MS = 5000, 500
 _DEAD_LETTER_LEVEL = -1
+# The broker is too old for a batch ack, or the offsets are too far apart.
+_NO_BATCH_ACKS = frozenset({ResponseCode.REQUEST_CODE_NOT_SUPPORTED, ResponseCode.MESSAGE_ILLEGAL})
 _NOTHING = frozenset(
     {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
 )
@@ -63,11 +73,21 @@ class Found(NamedTuple):
         messages: each with the number of its leases that have expired in a row without a report.
         is_ordered: they were popped in order.
         asked_ms: their leases have started after this time of `mono_ms`.
+        is_returnable: their broker counts no return as a failure.
     """
 
     messages: list[tuple[MessageExt, int]]
     is_ordered: bool = False
     asked_ms: int = 0
+    is_returnable: bool = False
+
+
+class Demand(NamedTuple):
+    """What the handlers of `run` can take; see `lmq_free`, `lmq_ahead` and `lmq_batch` of a pop."""
+
+    free: int
+    ahead: int = 0
+    batch_size: int = 1
 
 
 class Pops:
@@ -132,6 +152,7 @@ class Pops:
         self._begun: set[MessageQueue] = set()
         # The pops in progress; each ends when its timeout is rescheduled.
         self._pops: dict[asyncio.Timeout, MessageQueue] = {}
+        self._is_stopped = False
 
     def _consumer_data(self) -> ConsumerData:
         return ConsumerData(
@@ -208,16 +229,33 @@ class Pops:
 
     # --- pops ---------------------------------------------------------------------------------
 
+    def stop(self) -> None:
+        """Withdraw the pops in progress; they and all further ones raise `ClientClosed`."""
+        self._is_stopped = True
+        for pop in self._pops:
+            if not pop.expired():
+                pop.reschedule(0)
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a pop that no caller awaits may still lease messages."""
+        return bool(self.withdrawals or (self._is_stopped and self._pops))
+
+    def _check_not_stopped(self) -> None:
+        if self._is_stopped:
+            raise ClientClosed("the consumer is closing", "Create a new one")
+
     async def pop(
         self,
         source: MessageQueue,
         max_messages: int,
         wait_ms: int,
         invisible_ms: int,
-        *,
-        for_handlers: bool = False,
+        demand: Demand | None = None,
     ) -> Found:
-        """Pop once; `for_handlers`: the messages are renewed, and handled in parallel."""
+        """Pop once; with `demand`, the messages are renewed, and handled in parallel."""
+        self._check_not_stopped()
+        for_handlers = demand is not None
         subscription = self._subscriptions[source.topic]
         header = PopMessageRequest(
             consumer_group=self.group,
@@ -231,6 +269,9 @@ class Pops:
             exp=subscription.expression,
             lmq_renewable=for_handlers or None,
         )
+        if demand is not None:
+            header.lmq_free, header.lmq_ahead = demand.free, demand.ahead or None
+            header.lmq_batch = demand.batch_size if demand.batch_size > 1 else None
         # By default `receive` follows the group's limit, even a higher one.
         if for_handlers or self._max_retries != MAX_RETRIES:
             header.lmq_max_retries = self._max_retries
@@ -242,21 +283,32 @@ class Pops:
         self._pops[pop] = source
         try:
             async with pop:
-                found = await self._pop_names(source, header)
+                found = await self._wanted(subscription, await self._pop_names(source, header))
         except TimeoutError:
             if not pop.expired():
                 raise
-            return Found([])
+            found = Found([])
         finally:
             del self._pops[pop]
+            if self._is_stopped:
+                self.on_withdrawn()
+        if self._is_stopped:
+            self._give_back(found)
+        self._check_not_stopped()
+        return found
+
+    def _give_back(self, found: Found) -> None:
+        for message, _ in found.messages:
+            self._withdraw(partial(self._release, message))
+
+    async def _wanted(self, subscription: Subscription, found: Found) -> Found:
         if not found.is_ordered:
             wanted = [each for each in found.messages if subscription.wants(each[0].tag)]
             return found._replace(messages=wanted)
         try:
             return found._replace(messages=await self._passing(subscription, found))
         except asyncio.CancelledError:
-            for message, _ in found.messages:
-                self._withdraw(partial(self._release, message))
+            self._give_back(found)
             raise
 
     async def _passing(
@@ -346,7 +398,8 @@ class Pops:
         try:
             found = decode_popped(reply, source.broker_name, source.topic)
             # A group that is ordered by key leases keys even to a pop that asks for no order.
-            if is_ordered := bool(PopMessageResponse.of(reply).order_count_info):
+            header = PopMessageResponse.of(reply)
+            if is_ordered := bool(header.order_count_info):
                 count_deliveries(reply, found)
         except (PeerError, ValueError, KeyError) as e:
             where = f"leader of {source.broker_name}"
@@ -357,7 +410,7 @@ class Pops:
             message.properties[PropertyName.POP_CK] = handle.text()
             if self._deserializer is not None:
                 message.deserializer = self._deserializer
-        return Found(messages, is_ordered)
+        return Found(messages, is_ordered, is_returnable=header.revive_qid == RENEWABLE)
 
     # --- received messages --------------------------------------------------------------------
 
@@ -366,18 +419,30 @@ class Pops:
         header = _handle(message).ack_request(self.group, message.topic)
         await self.calls.ask("ack", _queue(message), RequestCode.ACK_MESSAGE, header, timeout_ms)
 
-    async def acknowledge_all(self, messages: Iterable[MessageExt]) -> None:
+    async def acknowledge_all(self, messages: Sequence[MessageExt], *, timeout_ms: int) -> None:
         """Acknowledge messages with one request for each source."""
-        by_source: dict[MessageQueue, list[PopHandle]] = {}
+        if len(messages) == 1:
+            await self.acknowledge(messages[0], timeout_ms=timeout_ms)
+            return
+        by_source: dict[tuple[str, str], list[PopHandle]] = {}
         for message in messages:
-            by_source.setdefault(_source(_queue(message)), []).append(_handle(message))
-        await asyncio.gather(*(self._ack_many(*each) for each in by_source.items()))
+            handle = _handle(message)
+            by_source.setdefault((message.topic, message.broker_name), []).append(handle)
+        try:
+            await asyncio.gather(*(self._ack_many(*each, timeout_ms) for each in by_source.items()))
+        except BrokerRefused as e:
+            if e.code not in _NO_BATCH_ACKS:
+                raise
+            await asyncio.gather(*(self.acknowledge(m, timeout_ms=timeout_ms) for m in messages))
 
-    async def _ack_many(self, queue: MessageQueue, handles: list[PopHandle]) -> None:
+    async def _ack_many(
+        self, source: tuple[str, str], handles: list[PopHandle], timeout_ms: int
+    ) -> None:
+        queue = MessageQueue(*source, _ANY_QUEUE)
         acks = batch_acks(self.group, queue.topic, handles)
         body = BatchAckRequest(broker_name=queue.broker_name, acks=acks).encode()
         code = RequestCode.BATCH_ACK_MESSAGE
-        await self.calls.ask("ack", queue, code, Header(), self.timeout_ms, body)
+        await self.calls.ask("ack", queue, code, Header(), timeout_ms, body)
 
     async def dead_letter(self, message: MessageExt, error: str | None, *, timeout_ms: int) -> None:
         """Move a message to the dead letters; `error`: why it has failed."""

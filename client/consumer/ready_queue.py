@@ -11,9 +11,14 @@ Wake = Callable[[], object]
 
 
 class Delivery(Protocol):
-    """A pulled or popped message, with what its consumer needs to settle it."""
+    """A pulled or popped message, with what its consumer needs to settle it.
+
+    Attributes:
+        max_batch: unless 0, its batch has at most this size, and waits for no further messages.
+    """
 
     message: MessageExt
+    max_batch: int
 
     def is_deliverable(self) -> bool:
         """Return whether the application may still get the message; any thread may ask."""
@@ -31,6 +36,12 @@ class Order(Protocol[D]):
     def leave(self, received: D) -> D | None:
         """Record that a message is settled; return the one that has waited for it."""
 
+    def take_following(self, received: D, take: Callable[[D], bool]) -> None:
+        """Offer the messages that wait for this one to its batch, until `take` returns False."""
+
+    def put_back(self, received: D) -> bool:
+        """Like `enter`, for the last taken message of a key; it keeps its place."""
+
 
 class ReadyQueue(Generic[D]):
     """One queue for all loops and handlers of a consumer; each takes one message at a time.
@@ -42,7 +53,7 @@ class ReadyQueue(Generic[D]):
     waiter methods without a lock: each step is one atomic operation on a deque.
 
     Args:
-        order: None if there is no order, or if the brokers keep it.
+        order: None if there is no order.
         on_skipped: gets the messages that are no longer deliverable.
 
     Attributes:
@@ -66,17 +77,31 @@ class ReadyQueue(Generic[D]):
     def add(self, *arrived: D) -> None:
         """Queue messages; one that must wait for an earlier one with its key is queued later."""
         self.messages.extend(arrived if self._order is None else filter(self._order.enter, arrived))
-        if self.messages:
+        if arrived:  # a batch can also take those that wait
             self._wake(1)
 
     def take(self) -> D | None:
         """Return the next message if one is ready, else None."""
         while self.messages and not (self.is_stopped or self._is_paused):
-            received = self.messages.popleft()
+            try:
+                received = self.messages.popleft()
+            except IndexError:  # a thread has taken it
+                break
             if received.is_deliverable():
                 return received
             self.skip(received)
         return None
+
+    def take_following(self, received: D, take: Callable[[D], bool]) -> None:
+        """See `Order.take_following`."""
+        if self._order is not None:
+            self._order.take_following(received, take)
+
+    def put_back(self, batch: list[D]) -> None:
+        """Make taken messages the next ones again."""
+        order = self._order
+        self.messages.extendleft(filter(order.put_back, batch[::-1]) if order else batch[::-1])
+        self.wake_more()
 
     def take_all(self) -> list[D]:
         """Remove the ready messages, and return those that no thread has taken meanwhile."""

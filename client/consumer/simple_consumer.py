@@ -303,10 +303,7 @@ class SimpleConsumer:
             NoLeader, BrokerRefused, RequestFailed: see each.
         """
         self._instance.check()
-        if len(messages) == 1:
-            await self._pops.acknowledge(messages[0], timeout_ms=self._pops.timeout_ms)
-        else:
-            await self._pops.acknowledge_all(messages)
+        await self._pops.acknowledge_all(messages, timeout_ms=self._pops.timeout_ms)
 
     async def change_invisible(
         self, message: MessageExt, seconds: Seconds, *, failed: bool = True

@@ -3,18 +3,18 @@
 import asyncio
 import weakref
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import Any, Generic, NamedTuple
 
 from ledgermq.base.budget import Budget
 from ledgermq.client.arguments import result_of
-from ledgermq.client.hooks import Hooks, checked_hooks, observed
+from ledgermq.client.hooks import Hooks, checked_hooks, observed_handler
 from ledgermq.client.stats import ConsumerStats
 from ledgermq.remoting.bodies.consumer import HandlerInfo
 from ledgermq.remoting.message import MessageExt
 
-from .handler import Handler, check_outcome
+from .handler import Handler, Subject, check_outcome
 from .inbox import Inbox
 from .loop_exit import Outcome
 from .ready_queue import D
@@ -41,6 +41,7 @@ class Work(ABC, Generic[D]):
         threads: the ids of the threads that call handlers.
         closers: the tasks and threads that have called `close`, which must not wait for them.
         abandoned: the unfinished messages of loops that have ended.
+        on_expiry: for each worker that has a batch: takes it away after its timeout.
         max_keep_s: how long a handler may keep its message after `close`; None: until it ends.
     """
 
@@ -56,8 +57,9 @@ class Work(ABC, Generic[D]):
         self.threads: set[int] = set()
         self.closers: set[object] = set()
         self.abandoned: list[_Abandoned[D]] = []
-        # By id() of a message: the error of its handler, which is cancelled at its timeout.
-        self._expired: dict[int, TimeoutError] = {}
+        self.on_expiry: dict[object, Callable[[TimeoutError], Awaitable[None]]] = {}
+        # The errors of the tasks that are cancelled at their timeout.
+        self._expired: dict[object, TimeoutError] = {}
         self._acknowledger = self._acknowledge_by_hand
         # Handlers need not await anything. Heartbeats and the request to stop must come through.
         # Not the loop's budget: the handlers' time must not defer the responses to pulls.
@@ -134,30 +136,34 @@ class Work(ABC, Generic[D]):
 
         return self.inbox.instance.transport.run(acknowledge)
 
-    def call_in_thread(self, handler: Callable[[MessageExt], None], message: MessageExt) -> None:
-        """Call a blocking handler for a message, with the hooks."""
-        with observed(self._hooks, "handling", self.inbox.group, message):
-            handler(message)
+    def call_in_thread(self, handler: Callable[[Any], None], subject: Subject) -> None:
+        """Call a blocking handler for a message or a batch, with the hooks."""
+        with observed_handler(self._hooks, self.inbox.group, subject):
+            handler(subject)
 
-    async def call(self, handler: Handler, message: MessageExt) -> None:
-        """Call the handler for a message, with the hooks."""
-        with observed(self._hooks, "handling", self.inbox.group, message):
-            if (outcome := handler(message)) is not None:
-                check_outcome(handler, await result_of(outcome))
+    def call(self, handler: Callable[[Any], object], subject: Subject) -> Awaitable[None]:
+        """Call the handler for a message or a batch, with the hooks."""
+        return self._call(handler, subject)
+
+    async def _call(self, handler: Callable[[Any], object], subject: Subject) -> None:
+        with observed_handler(self._hooks, self.inbox.group, subject):
+            outcome = handler(subject)
+            if outcome is not None and (outcome := await result_of(outcome)) is not None:
+                check_outcome(handler, outcome, subject)
 
     async def handle(self, received: D, handler: Handler) -> None:
         """Call the handler for a message, and settle the message by the outcome."""
         try:
             await self.call(handler, received.message)
         except (Exception, asyncio.CancelledError) as e:
-            error = self._after_timeout(received, e)
-            if self._is_interrupted(e):
+            error = self.after_timeout(e)
+            if self.is_interrupted(e):
                 self.put_back(received)
                 raise
             await self.fail(received, error)
         else:
             if self._expired:
-                self._after_timeout(received, None)
+                self.after_timeout(None)
             self.acknowledge(received)
 
     async def fail(self, received: D, error: BaseException | None) -> None:
@@ -165,7 +171,7 @@ class Work(ABC, Generic[D]):
         self.release(received)
         await self._settle_failure(received, error)
 
-    def _is_interrupted(self, error: BaseException) -> bool:
+    def is_interrupted(self, error: BaseException) -> bool:
         """Return whether a handler has raised `error` because its worker must end."""
         task = asyncio.current_task()
         if task is None or not task.cancelling():
@@ -175,10 +181,10 @@ class Work(ABC, Generic[D]):
         task.uncancel()  # before Python 3.13, a failed TaskGroup may leave its task cancelling
         return False
 
-    def _after_timeout(self, received: D, error: BaseException | None) -> BaseException | None:
+    def after_timeout(self, error: BaseException | None) -> BaseException | None:
         """Return what a handler has raised; if `expire` has cancelled it, let its task go on."""
-        timeout = self._expired.pop(id(received.message), None)
         task = asyncio.current_task()
+        timeout = self._expired.pop(task, None)
         if timeout is None or task is None:
             return error
         task.uncancel()
@@ -190,13 +196,14 @@ class Work(ABC, Generic[D]):
         A loop or a thread cannot be cancelled: it goes on with its copy. So messages that are to be
         handled in order stay with it.
         """
-        key = id(received.message)
         can_cancel = owner in self.workers
-        if key in self._expired or (self.inbox.ready.is_ordered and not can_cancel):
+        if owner in self._expired or (self.inbox.ready.is_ordered and not can_cancel):
             return
         if isinstance(owner, asyncio.Task) and can_cancel:
-            self._expired[key] = error
+            self._expired[owner] = error
             owner.cancel()
+        elif owner in self.on_expiry:
+            await self.on_expiry[owner](error)
         else:
             self.release(received)
             await self._settle_failure(received, error)

@@ -9,6 +9,8 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from ledgermq.client.consumer.batch_handler import BatchHandler
+from ledgermq.client.consumer.batches import Batches
 from ledgermq.client.consumer.handler import check_handler, check_outcome
 from ledgermq.client.errors import ClientClosed, WrongType
 
@@ -24,7 +26,9 @@ def check_blocking_handler(handler: Callable[..., object]) -> None:
         WrongType: see `check_handler`; or it is a coroutine function.
     """
     check_handler(handler)
-    if inspect.iscoroutinefunction(handler):
+    if inspect.iscoroutinefunction(
+        handler.function if isinstance(handler, BatchHandler) else handler
+    ):
         raise WrongType(*_COROUTINE_REFUSED)
 
 
@@ -35,7 +39,7 @@ def call_blocking_handler(handler: Callable[[Any], object], message: Any) -> Non
     if inspect.iscoroutine(outcome):
         outcome.close()
         raise WrongType(*_COROUTINE_REFUSED)
-    check_outcome(handler, outcome)
+    check_outcome(handler, outcome, message)
 
 
 class HandlerThreads:
@@ -50,6 +54,9 @@ class HandlerThreads:
     ) -> None:
         self._handoff = handoff
         self._handler = partial(call_blocking_handler, handler)
+        self._batches = (
+            Batches(handoff.work, handler) if isinstance(handler, BatchHandler) else None
+        )
         self._name = name
         self._loops = [MessageLoop(handoff, self._consume.__code__) for _ in range(concurrency)]
         # A thread holds its lock while it calls the handler.
@@ -85,7 +92,8 @@ class HandlerThreads:
 
     async def finish(self, _drain_timeout_s: float) -> None:
         """Wait until a thread has ended."""
-        with self._handoff.inbox.demand(len(self._loops)):
+        batch_size = self._batches.handler.max_size if self._batches else 1
+        with self._handoff.inbox.demand(len(self._loops), batch_size):
             await self._ended.wait()
 
     def cancel(self) -> None:
@@ -95,6 +103,8 @@ class HandlerThreads:
     def _stop(self) -> None:
         for loop in self._loops:
             loop.is_cancelled = True
+        if self._batches is not None:
+            self._batches.is_cancelled = True
         self._handoff.inbox.ready.wake_all()
 
     def _join(self) -> None:
@@ -107,7 +117,10 @@ class HandlerThreads:
         self._handoff.work.threads.add(threading.get_ident())
         try:
             with suppress(ClientClosed):
-                self._consume(self._loops[number], self._locks[number])
+                if self._batches is None:
+                    self._consume(self._loops[number], self._locks[number])
+                else:
+                    self._consume_batches(self._batches, self._locks[number])
         except BaseException as e:  # noqa: BLE001 (`run` raises it)
             self._errors.append(e)
             self._stop()
@@ -126,6 +139,25 @@ class HandlerThreads:
                 with suppress(ClientClosed):
                     self._fail(loop, RuntimeError(f"the handler has raised {e!r}"))
                 raise
+
+    def _consume_batches(self, batches: Batches[Any], lock: threading.Lock) -> None:
+        handler = partial(call_blocking_handler, batches.handler.function)
+        in_loop, owner = self._handoff.thread().call, threading.get_ident()
+        while True:
+            messages = in_loop(partial(batches.take, owner))
+            error: BaseException | None = None
+            try:
+                with lock:
+                    self._handoff.work.call_in_thread(handler, messages)
+            except (Exception, asyncio.CancelledError) as e:  # noqa: BLE001 (the application's code)
+                error = e
+            except BaseException as e:
+                error = RuntimeError(f"the handler has raised {e!r}")
+                self._stop()  # no other thread may get the halves
+                raise
+            finally:
+                with suppress(ClientClosed):
+                    in_loop(partial(batches.settle, owner, error))
 
     def _fail(self, loop: MessageLoop, error: BaseException) -> None:
         received, loop.received = loop.received, None

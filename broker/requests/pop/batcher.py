@@ -161,7 +161,7 @@ class _Pop(Struct, eq=False):
         connection.reply(command, error_reply(command, connection.remote, error))
 
     def _search(self) -> Search:
-        return Search(self.connection, self.header, Inline(self))
+        return Search(self.connection, self.header, Inline(self), self.header.max_msg_nums)
 
     def run(self, *, is_new: bool = False) -> None:
         """Look for messages; respond with them, or wait for some."""
@@ -235,6 +235,7 @@ class _Pop(Struct, eq=False):
 
     def _hold(self, p: Search) -> None:
         header, self.codes = self.header, p.codes
+        header.lmq_ahead = None  # the next messages may be slow tasks, and other workers are idle
         is_plain = p.codes is None and p.sql is None and not (p.by_priority or p.by_key)
         self.staged_version = self.broker.metadata.settings_changes if is_plain else -1
         if not self.broker.waiting_pops.hold(

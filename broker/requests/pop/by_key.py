@@ -59,6 +59,8 @@ async def check_by_key(broker: RequestContext, p: Search, group: SubscriptionGro
     if group.has_subscribers:
         p.subscriber, header.init_mode = _subscriber(broker, header), _FROM_BEGIN
     p.by_key = header.order = True
+    p.max_count = min(max(header.max_msg_nums, header.lmq_keys or 0), MAX_MESSAGES)
+    p.max_keys = header.lmq_keys or MAX_MESSAGES
     if not Feature.KEYS.is_in_use(broker.metadata):  # the group is from an imported store
         await p.will_wait()
         await enable(broker)
@@ -82,6 +84,13 @@ def _ready(
     if table is None:
         return ()
     return table.ready if own is None else broker.lite.ready_for(own, queue, table)
+
+
+def is_redelivery_next(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
+    """Whether the next turn in a queue is that of a message which was leased before."""
+    table = broker.popped.keys.table(queue)
+    keys = islice(_ready(broker, p.subscriber, queue, table), 1)
+    return table is not None and any(table.rows[key].lease for key in keys)
 
 
 def may_find(broker: RequestContext, header: NotificationRequest, queue: GroupQueue) -> bool:
@@ -132,13 +141,8 @@ def _has_room(broker: RequestContext, p: Search) -> bool:
     return _keys_left(p) > 0 and p.size < max_bytes(broker)
 
 
-def _messages_left(p: Search) -> int:
-    return min(max(p.header.max_msg_nums, p.header.lmq_keys or 0), MAX_MESSAGES) - p.count
-
-
 def _keys_left(p: Search) -> int:
-    room = _messages_left(p)
-    return min(room, p.header.lmq_keys - p.keys) if p.header.lmq_keys else room
+    return min(p.max_count - p.count, p.max_keys - p.keys)
 
 
 def _cursor(broker: RequestContext, p: Search, queue: GroupQueue) -> int:
@@ -217,18 +221,21 @@ def _turns(
     """Choose the keys of a pop, and share its room among them."""
     repeated = [key for key in table.of_attempt(attempt) if _is_own(p, key)]
     keys = repeated or _ready(broker, p.subscriber, queue, table)
-    room, most = _messages_left(p), min(len(keys), _keys_left(p))
-    share = max(min(p.header.lmq_per_key or 1, room // max(most, 1)), 1)
+    room, most = p.max_count - p.count, min(len(keys), _keys_left(p))
+    share = max(min(p.header.lmq_batch or p.header.lmq_per_key or 1, room // max(most, 1)), 1)
     place, turns = place_of(broker, queue), list[_Turn]()
     allowed = range(table.cursor)
     for key in islice(keys, _MAX_VISITS):
         row = table.rows[key]
+        if row.lease and p.is_ahead and not repeated:
+            break
         if row.first not in allowed:
             continue
         offsets = range(row.first, min(row.last + 1, row.first + MAX_DISTANCE, allowed.stop))
         matches = Matches([], row.first, is_cut=True)
         if len(offsets) > 1:
-            matches = broker.popped.keys.hashes.find(place, key, offsets, share)
+            is_alone = p.header.lmq_batch and row.lease and (row.failed or row.lease.expiries)
+            matches = broker.popped.keys.hashes.find(place, key, offsets, 1 if is_alone else share)
         if matches.following == row.first:  # the read tells whether it has the key
             matches = Matches([row.first], row.first + 1, is_cut=len(offsets) > 1)
         turns.append(_Turn(key, row, matches))

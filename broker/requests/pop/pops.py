@@ -34,11 +34,21 @@ from ledgermq.remoting.message import decode_properties, peek_record
 from ledgermq.remoting.names import PERM_READ
 from ledgermq.remoting.shared_limits import SMALL_BYTES
 
-from .by_key import check_by_key, take_by_key
+from .by_key import check_by_key, is_redelivery_next, take_by_key
 from .key_settings import check_binding
 from .response import Taken
 from .rules import check_reader, waits_in_order
-from .search import MAX_MESSAGES, Search, find, max_bytes, position, read_records, without_handles
+from .search import (
+    MAX_MESSAGES,
+    MAX_WORKER_KEYS,
+    MAX_WORKER_MESSAGES,
+    Search,
+    find,
+    max_bytes,
+    position,
+    read_records,
+    without_handles,
+)
 from .waiting_pops import ANY_QUEUE
 
 # This share of the pops reads the retry topic first. Source: popFromRetryProbability of RocketMQ.
@@ -92,6 +102,8 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
     broker.inherited_retries.popping[header.consumer_group] = header.topic
     if p.by_key or broker.clients.has_pullers(header.consumer_group, header.topic):
         queues = [queue for queue in queues if not broker.modes.skips(queue)]
+    if header.lmq_free is not None and (p.by_key or not header.order):
+        _fit_to_worker(broker, p, queues, header.lmq_free)
     p.pop_ms = popped.now_ms() if queues else 0
     for queue in queues:
         if p.by_key:
@@ -99,6 +111,24 @@ async def take_unread(broker: RequestContext, p: Search) -> None:
         elif not await _take(broker, p, queue):
             end = broker.reader.max_offset(queue.topic, queue.queue_id)
             p.rest += max(end - position(broker, header, queue), 0)
+
+
+def _fit_to_worker(broker: RequestContext, p: Search, queues: list[GroupQueue], free: int) -> None:
+    """Set the limits of a pop by `lmq_free` and `lmq_ahead`.
+
+    While a redelivery is due, no worker gets messages ahead. Otherwise a backlog would keep all
+    handlers busy, and the redelivery would never find a free one.
+    """
+    header = p.header
+    free = max(free, 1 if header.poll_time > 0 else 0)  # a pop cannot wait for no message
+    ahead = 0 if p.by_priority else max(header.lmq_ahead or 0, 0)
+    if ahead and any(
+        queue.topic != header.topic or (p.by_key and is_redelivery_next(broker, p, queue))
+        for queue in queues
+    ):
+        ahead = 0
+    p.max_count, p.max_keys = min(free + ahead, MAX_WORKER_MESSAGES), MAX_WORKER_KEYS
+    p.is_ahead = p.max_count > free
 
 
 def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
@@ -129,7 +159,7 @@ def take_staged(broker: RequestContext, p: Search, topic: StagedTopic) -> bool:
             continue
         if header.order and (broker.layouts.limit(*queue) is not None or _waits(broker, p, queue)):
             continue
-        following = min(staged.stop, first + header.max_msg_nums - p.count)
+        following = min(staged.stop, first + p.max_count - p.count)
         p.rest += staged.stop - following
         if following > first:
             p.pop_ms, p.size = p.pop_ms or popped.now_ms(), topic.size
@@ -241,7 +271,7 @@ def _has_room(broker: RequestContext, p: Search) -> bool:
     """Whether the pop may take messages of a further queue."""
     if p.by_priority and p.count and p.rest:
         return False  # more urgent messages are left, which were too large for this response
-    return p.count < p.header.max_msg_nums and p.size < max_bytes(broker)
+    return p.count < p.max_count and p.size < max_bytes(broker)
 
 
 def _waits(broker: RequestContext, p: Search, queue: GroupQueue) -> bool:
@@ -276,7 +306,7 @@ async def _read(
     is_retry = queue.topic != p.header.topic
     codes, sql = (None, None) if is_retry else (p.codes, p.sql)
     sql = own_copies(queue.topic, queue.group, broker.metadata.groups, sql)
-    limits = (p.header.max_msg_nums - p.count, max_bytes(broker) - p.size)
+    limits = (p.max_count - p.count, max_bytes(broker) - p.size)
     count, size = sql_limits(sql.comparisons) if sql else limits
     if sql is not None:
         await p.will_wait()  # a filter may take long, so it must not delay a commit's responses

@@ -27,6 +27,8 @@ from .inline import Inline
 from .response import Taken
 
 MAX_MESSAGES: Final = 32
+# The limits of a pop with `lmq_free`. A key takes several times as long as a message.
+MAX_WORKER_MESSAGES, MAX_WORKER_KEYS = 512, 128
 _HANDLE: Final = f"{PropertyName.POP_CK}\x01".encode()
 
 
@@ -34,6 +36,8 @@ class Search(Struct, eq=False):
     """One attempt of a pop, and the messages that it has taken so far.
 
     Attributes:
+        max_count, max_keys: the most messages and keys that it may take.
+        is_ahead: its consumer cannot start that many at once, so it takes no redelivery.
         codes: tags codes that the consumer wants; None for all.
         sql: its filter, if it is not one by tags.
         pop_ms: ms since 1970; 0 while it has read no queue.
@@ -55,6 +59,9 @@ class Search(Struct, eq=False):
     connection: Connection
     header: PopMessageRequest
     inline: Inline
+    max_count: int
+    max_keys: int = MAX_MESSAGES
+    is_ahead: bool = False
     codes: Collection[int] | None = None
     sql: Filter | None = None
     pop_ms: int = 0

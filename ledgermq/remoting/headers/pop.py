@@ -32,6 +32,12 @@ class PopMessageRequest(Header):
         lmq_version: ledgermq; of the copy of its names. Code 25: the leader has another one.
         lmq_max_retries: ledgermq; the consumer's own limit, for an unordered pop. With
             `lmq_renewable`, repeated expiries of a message use up its retries too.
+        lmq_free: ledgermq; the number of messages that handlers can start at once. It replaces
+            `max_msg_nums` and `lmq_keys`, which other brokers follow, and may be 0 or over 32.
+        lmq_ahead: ledgermq; with `lmq_free`: so many further messages, unless the pop was held, the
+            topic has priorities, or a redelivery is due.
+        lmq_batch: ledgermq; replaces `lmq_per_key`, but a message comes without the later ones of
+            its key after a failure or a second crash.
     """
 
     consumer_group: str
@@ -52,6 +58,9 @@ class PopMessageRequest(Header):
     lmq_subscriber: str | None = None
     lmq_version: Int64 | None = None
     lmq_max_retries: Int32 | None = None
+    lmq_free: Int32 | None = None
+    lmq_ahead: Int32 | None = None
+    lmq_batch: Int32 | None = None
 
 
 class SkipKeyRequest(Header):

@@ -1,0 +1,52 @@
+"""A handler that gets several messages in one call."""
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from ledgermq.client.arguments import Seconds, pause_s
+from ledgermq.client.errors import InvalidArgument, WrongType
+from ledgermq.remoting.message import MessageExt
+
+from .handler import check_handler
+
+MAX_SIZE = 10_000
+MAX_WAIT_S = 3600
+
+M = TypeVar("M", bound=MessageExt)
+
+
+class BatchHandler(Generic[M]):
+    """Makes `run` and `serve` of any consumer call a function with lists of messages.
+
+    Example:
+        sync.Consumer("stock", "Orders").serve(BatchHandler(insert_all, max_size=500, max_wait=0.1))
+
+    If the function returns, all its messages are acknowledged. If it fails, it gets them again in
+    smaller batches, and only a message that fails alone uses up a retry. With `ordered`, a batch
+    has each key's messages in order, and a key is in one batch at a time. The consumer's
+    `concurrency` and `handler_timeout` apply to batches.
+
+    Args:
+        function: like any handler, but it gets a list, which is never empty.
+        max_size: messages in a batch, up to 10,000.
+        max_wait: seconds for which a batch may wait for further messages, up to an hour. With 0,
+            it has the messages that are ready.
+    """
+
+    def __init__(
+        self, function: Callable[[list[M]], object], *, max_size: int = 100, max_wait: Seconds = 0
+    ) -> None:
+        check_handler(function)
+        if not isinstance(max_size, int):
+            raise WrongType(f"max_size of type {type(max_size).__name__}", "Give a whole number")
+        if not 0 < max_size <= MAX_SIZE:
+            raise InvalidArgument(f"max_size={max_size}", f"Give 1 to {MAX_SIZE}")
+        self.function = function
+        self.max_size = max_size
+        self.max_wait = pause_s("max_wait", max_wait)
+        if not self.max_wait <= MAX_WAIT_S:
+            raise InvalidArgument(f"max_wait={max_wait}", f"Give seconds, 0 to {MAX_WAIT_S}")
+
+    def __call__(self, message: M) -> object:
+        """Call the function with a batch of one message."""
+        return self.function([message])

@@ -1,0 +1,35 @@
+"""Estimates how many messages a worker may lease ahead of its handlers. No I/O."""
+
+from typing import Final
+
+# A worker leases what its handlers will start within this time.
+LEAD_MS: Final = 10
+MAX_AHEAD: Final = 512
+# A measurement loses half its weight in this time.
+_HALF_LIFE_S: Final = 0.05
+
+
+class Lookahead:
+    """Measures the handlers' rate while they have messages, so a slow broker does not lower it.
+
+    Attributes:
+        finished: the recent messages; the owner adds 1 for each.
+    """
+
+    def __init__(self) -> None:
+        self.finished = 0.0
+        self._busy_s = 0.0
+        self._is_busy = False
+        self._updated_s = 0.0
+
+    def update(self, now_s: float, *, is_busy: bool) -> None:
+        """Record whether the handlers have messages from now on."""
+        passed_s, self._updated_s = now_s - self._updated_s, now_s
+        weight = 0.5 ** (passed_s / _HALF_LIFE_S)
+        self.finished *= weight
+        self._busy_s = (self._busy_s + passed_s * self._is_busy) * weight
+        self._is_busy = is_busy
+
+    def count(self) -> int:
+        """Return the estimate; it is at most the number of recent messages."""
+        return min(int(self.finished / max(self._busy_s * 1000 / LEAD_MS, 1)), MAX_AHEAD)

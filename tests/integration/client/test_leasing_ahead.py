@@ -1,0 +1,146 @@
+"""Quick handlers share pops and acks, and slow ones still share the messages fairly."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack
+
+import pytest
+
+from ledgermq.client.consumer.lookahead import MAX_AHEAD, Lookahead
+from ledgermq.client.consumer.pops import Demand
+from ledgermq.errors import BrokerRefused, ClientClosed
+from ledgermq.remoting.codes import RequestCode, ResponseCode
+from tests.support import until
+
+from .test_ordered_workers import Shop, opened, running
+
+both_orders = pytest.mark.parametrize(
+    "ordered", [True, pytest.param(False, marks=pytest.mark.thorough)]
+)
+
+
+async def flood(shop: Shop, count: int, body: str = "quick") -> None:
+    await asyncio.gather(*(shop.producer.send("T", body, key=f"{body}{n}") for n in range(count)))
+
+
+def count_requests(consumer, unknown: int = 0) -> Counter[int]:
+    async def counting(what, queue, code, *args, **options):
+        counts[code] += 1
+        if code == unknown:
+            raise BrokerRefused("leader", ResponseCode.REQUEST_CODE_NOT_SUPPORTED, "too old")
+        return await ask(what, queue, code, *args, **options)
+
+    counts, ask = Counter[int](), consumer._pops.calls.ask
+    consumer._pops.calls.ask = counting
+    return counts
+
+
+@pytest.mark.parametrize(
+    ("count", "took_s", "idle_s", "ahead"),
+    [
+        (5000, 0.01, 0, MAX_AHEAD),
+        (81, 0.02, 0, 40),
+        (20, 1, 0, 0),
+        (4, 0.0001, 0, 3),
+        (5000, 0.01, 1, 0),
+    ],
+)
+def test_the_estimate_follows_the_recent_rate(count, took_s, idle_s, ahead) -> None:
+    lookahead = Lookahead()
+    lookahead.update(100, is_busy=True)
+    lookahead.finished += count
+    lookahead.update(100 + took_s, is_busy=False)
+    lookahead.update(100 + took_s + idle_s, is_busy=False)
+    assert lookahead.count() == ahead
+
+
+@both_orders
+async def test_the_leader_leases_only_first_deliveries_of_a_backlog_ahead(tmp_path, ordered):
+    async def pop(free: int, ahead: int, wait_ms: int = 0) -> list:
+        found = await pops.pop(pops.sources()[0], 1, wait_ms, 600_000, Demand(free, ahead))
+        return [message for message, _ in found.messages]
+
+    async with opened(tmp_path) as shop, shop.consumer(ordered=ordered) as consumer:
+        await (pops := consumer._pops).begin()
+        await flood(shop, 60)
+        assert await pop(-5, -5) == []
+        assert len(await pop(2, 48)) == 50
+        rest = await pop(0, 50)
+        assert len(rest) == 10
+        for message in rest:
+            await consumer.change_invisible(message, 0, failed=False)
+        for _ in rest:
+            assert await pop(0, 50) == []
+            assert len(await pop(1, 50, 20_000)) == 1
+        held = asyncio.create_task(pop(1, 50, 20_000))
+        await asyncio.wait([held], timeout=0.05)
+        await pop(0, 0)  # follows it on the connection
+        await flood(shop, 10, "slow")
+        assert len(await held) == 1
+
+
+@pytest.mark.thorough
+@both_orders
+async def test_quick_handlers_share_requests(tmp_path, ordered) -> None:
+    async with opened(tmp_path) as shop:
+        await flood(shop, 1000)
+        counts = count_requests(consumer := shop.consumer(ordered=ordered, concurrency=2))
+        async with running(consumer, shop.see):
+            await until(lambda: consumer.stats.acknowledged == 1000)
+    assert len(shop.seen) == 1000
+    assert counts[RequestCode.POP_MESSAGE] < 400
+    assert counts[RequestCode.ACK_MESSAGE] + counts[RequestCode.BATCH_ACK_MESSAGE] < 400
+
+
+@pytest.mark.thorough
+async def test_a_broker_without_batch_acks_gets_single_ones(tmp_path) -> None:
+    async with opened(tmp_path) as shop:
+        await flood(shop, 10)
+        counts = count_requests(consumer := shop.consumer(), RequestCode.BATCH_ACK_MESSAGE)
+        async with running(consumer, shop.see):
+            await until(lambda: consumer.stats.acknowledged == 10)
+    assert counts[RequestCode.ACK_MESSAGE] == 10
+
+
+@pytest.mark.thorough
+@both_orders
+@pytest.mark.parametrize("is_backlog", [True, False])
+async def test_ten_workers_start_ten_long_tasks_after_a_flood(tmp_path, ordered, is_backlog):
+    async def handle(message) -> None:
+        if shop.see(message).startswith("long"):
+            await may_end.wait()
+
+    may_end = asyncio.Event()
+    async with opened(tmp_path) as shop, AsyncExitStack() as workers:
+        await flood(shop, 1000)
+        if is_backlog:
+            await flood(shop, 10, "long")
+        for _ in range(10):
+            consumer = shop.consumer(ordered=ordered, concurrency=1, lease=600, max_retries=0)
+            await workers.enter_async_context(running(consumer, handle))
+        if not is_backlog:
+            await until(lambda: len(shop.seen) == 1000)
+            await flood(shop, 10, "long")
+        await until(lambda: shop.seen.count("long#0") == 10)
+        may_end.set()
+        await until(lambda: shop.seen.count("quick#0") == 1000)
+
+
+@pytest.mark.thorough
+@both_orders
+async def test_a_close_during_a_receive_leaves_no_lease(tmp_path, ordered) -> None:
+    async with opened(tmp_path) as shop:
+        for iterations in range(12):
+            await shop.send("a")
+            async with shop.consumer(ordered=ordered) as consumer:
+                await consumer._pops.begin()
+                receiving = asyncio.create_task(consumer.receive(invisible=600))
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+            async with shop.consumer(ordered=ordered) as other:
+                try:
+                    (message,) = await receiving
+                except ClientClosed:
+                    (message,) = await other.receive()
+                assert message.reconsume_times == 0
+                await other.ack(message)
