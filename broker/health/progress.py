@@ -52,6 +52,7 @@ class Progress(NamedTuple):
         retried: a message that has failed many times, and waits for its next delivery.
         crashes: see `Restarts.causes`.
         crashing: see `crashing_message`.
+        upgrades: see `ClientTable.upgrades`; None if the group is not ordered.
     """
 
     now: Now
@@ -68,6 +69,13 @@ class Progress(NamedTuple):
     retried: Cause | None = None
     crashes: Sequence[Cause] = ()
     crashing: Cause | None = None
+    upgrades: dict[str, str] | None = None
+
+    def a_client_is_outdated(self) -> Iterator[Cause]:
+        """Yield a cause if the library of a member can reorder messages at its shutdown."""
+        if self.upgrades:
+            releases = ", ".join(sorted(set(self.upgrades.values()))[:_MAX_CLIENTS])
+            yield Cause(clients=sorted(self.upgrades), detail=f"use {releases} or later")
 
     def a_member_may_not_pull(self) -> Iterator[Cause]:
         """Yield a cause if a group by key rejects the pulls of a member."""

@@ -257,6 +257,8 @@ class ConsumerWatch(LeaderTask, BrokerService):
         if retried and crashing and retried.message_id == crashing.message_id:
             retried = None
         blocking = {cause.kind for cause in track.causes() if cause.blocks}
+        settings = self._engine.metadata.groups.get(group)
+        is_ordered = settings is not None and settings.consume_message_orderly
         return Progress(
             now,
             len(ids),
@@ -272,6 +274,7 @@ class ConsumerWatch(LeaderTask, BrokerService):
             rejected_pulls=self._obstacles.rejected_pulls(group),
             crashes=track.restarts.causes(ids, late, now, deaths.times_ms),
             crashing=crashing,
+            upgrades=self._clients.upgrades(group) if is_ordered else None,
         )
 
     async def _report(

@@ -10,6 +10,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
 
+from ledgermq.base.errors import short_name
 from ledgermq.remoting.bodies.heartbeat import ConsumerData, HeartbeatData, SubscriptionData
 from ledgermq.remoting.bodies.known_consumers import KnownConsumers, KnownGroup, KnownMember
 from ledgermq.remoting.bodies.route import OWN_LANGUAGE
@@ -42,6 +43,7 @@ class Member:
         pops: a consumer pops; else it pulls.
         broadcasts: a consumer keeps its own offsets.
         joined_ms: first heartbeat of a consumer; 0 for an inherited one.
+        upgrade: see `ConsumerData.lmq_upgrade`.
     """
 
     client_id: str
@@ -54,6 +56,7 @@ class Member:
     pops: bool = False
     broadcasts: bool = False
     joined_ms: int = 0
+    upgrade: str = ""
 
 
 @dataclass(slots=True)
@@ -172,6 +175,11 @@ class ClientTable(Generic[C]):
         known = self._consumers.get(group)
         return known.members.get(connection) if known else None
 
+    def upgrades(self, group: str) -> dict[str, str]:
+        """Return the releases that outdated members of a consumer group need, by client id."""
+        members = (m for part in self._parts(group) for m in part.members.values())
+        return {m.client_id: m.upgrade for m in members if m.upgrade}
+
     def pulling_members(self, group: str) -> Iterator[Member]:
         """Yield the connected and inherited members of a consumer group that do not pop."""
         return (m for part in self._parts(group) for m in part.members.values() if not m.pops)
@@ -201,7 +209,7 @@ class ClientTable(Generic[C]):
         found: list[object] = []
         for part in self._parts(group):
             found += part.consume_type, part.message_model, *part.members
-            found += [(member.client_id, member.topics) for member in part.members.values()]
+            found += [(m.client_id, m.topics, m.upgrade) for m in part.members.values()]
             found += [(topic, one.sub_string) for topic, one in part.subscriptions.items()]
         return hash(tuple(found))
 
@@ -378,6 +386,7 @@ class ClientTable(Generic[C]):
         topics = before.topics if omits_topics and before else topics
         member = replace(member, topics=topics, joined_ms=(before or member).joined_ms)
         member.pops = data.consume_type == _POP
+        member.upgrade = short_name(data.lmq_upgrade or "")
         member.broadcasts = data.message_model == "BROADCASTING"
         group.put(connection, member)
         if not (member.pops and group.pullers):

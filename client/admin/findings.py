@@ -140,6 +140,12 @@ _TEXTS: Final[dict[str, tuple[str, str, str]]] = {
         "Consume them, or keep them longer: raise the topic's reserve.time, or the brokers'"
         " fileReservedTime (with an archive: tieredStoreFileReservedTime)",
     ),
+    Kind.OUTDATED_CLIENT: (
+        "has a gRPC client that can reorder messages when it shuts down",
+        "It reports its end before it handles its prefetched messages, so mqproxy can only estimate"
+        " when another member may get them",
+        "Upgrade the client library as the evidence says",
+    ),
     Kind.IDLE_MEMBERS: (
         "has more members than queues",
         "One member reads each queue, so the others only stand by",
@@ -229,7 +235,9 @@ class GroupHealth:
 
 def is_problem(state: str, kind: str) -> bool:
     """Whether a cause needs a repair: members may stand by on purpose, unless they are needed."""
-    return kind != Kind.IDLE_MEMBERS or state in (State.FALLING_BEHIND, State.CATCHING_UP)
+    if kind == Kind.IDLE_MEMBERS:
+        return state in (State.FALLING_BEHIND, State.CATCHING_UP)
+    return kind != Kind.OUTDATED_CLIENT
 
 
 def health_of(group: str, report: GroupReport, stacks: dict[int, str]) -> GroupHealth:

@@ -12,8 +12,8 @@ from ledgermq.remoting.names import MAX_LITE_NAME_CHARS
 from .config import ProxyConfig
 from .schema import pb, set_ms
 
-# The client types of lite consumers.
-LITE_PUSH, LITE_SIMPLE = 5, 6
+# Client types of consumers.
+PUSH, LITE_PUSH, LITE_SIMPLE = 2, 5, 6
 # Defaults of the two retry policies. Source: CustomizedRetryPolicy and ExponentialRetryPolicy of
 # RocketMQ.
 _MINUTES: Final = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 60, 120)

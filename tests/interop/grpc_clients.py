@@ -72,11 +72,18 @@ def grpc_client(
             "LEDGERMQ_ACCESS_KEY": keys.access_key,
             "LEDGERMQ_SECRET_KEY": keys.secret_key,
         }
+    with running(argv, environment | dict(variables or {}), home) as session:
+        yield session
+
+
+@contextmanager
+def running(argv: list[str], environment: dict[str, str], home: Path) -> Iterator[Session]:
+    """A program that takes steps, and is killed after the block."""
     home.mkdir(exist_ok=True)
     process = subprocess.Popen(
         argv,
         # They write their logs below HOME.
-        env=jvm.environment() | {"HOME": str(home)} | environment | dict(variables or {}),
+        env=jvm.environment() | {"HOME": str(home)} | environment,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

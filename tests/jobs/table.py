@@ -33,6 +33,7 @@ _SPLIT = {
     "tests/chaos/test_payments.py": 3,
     "tests/chaos/test_grpc.py": 3,
     "tests/chaos/workers/test_promises.py": 2,
+    "tests/interop/workers/test_table.py": 3,
     "tests/chaos/test_orders.py": 3,
     "tests/drill/test_celery_control.py": 2,
     "tests/drill/test_released_programs.py": 2,

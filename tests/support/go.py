@@ -43,13 +43,14 @@ def install(module: str, version: str, program: str) -> Path:
     return built(f"{module.split('/')[2]}-{version}", program, build)
 
 
-def build(folder: Path, program: str, mod: str = "go.mod") -> Path:
+def build(folder: Path, program: str, mod: str = "go.mod", tags: str = "") -> Path:
     """Build a program of this repository, unless the cache has a build of the same sources.
 
     Args:
         folder: folder of the sources.
         program: name of the built file.
         mod: file in `folder` with the required modules and their versions.
+        tags: build tags.
 
     Returns:
         Path of the program.
@@ -64,8 +65,8 @@ def build(folder: Path, program: str, mod: str = "go.mod") -> Path:
         for p in sorted([folder / mod, *programs])
         for part in (p.name.encode(), p.read_bytes())
     ]
-    digest = hashlib.sha256(b"\0".join([version, *sources])).hexdigest()[:16]
-    arguments = ["build", f"-modfile={mod}", "-o"]
+    digest = hashlib.sha256(b"\0".join([version + tags.encode(), *sources])).hexdigest()[:16]
+    arguments = ["build", f"-modfile={mod}", f"-tags={tags}", "-o"]
     return built(f"{program}-{digest}", program, lambda out: go([*arguments, out], cwd=folder))
 
 

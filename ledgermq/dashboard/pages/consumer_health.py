@@ -65,7 +65,7 @@ def _name(ask: Ask, kind: str) -> str:
 
 
 def _tone(kind: str) -> Tone:
-    return "warn" if kind in (Kind.IDLE_MEMBERS, Kind.TOO_SLOW) else "bad"
+    return "warn" if kind in (Kind.IDLE_MEMBERS, Kind.OUTDATED_CLIENT, Kind.TOO_SLOW) else "bad"
 
 
 def _place(ask: Ask, found: GroupFinding) -> dict[str, object]:

@@ -71,6 +71,7 @@ async def running_info(
             "PROP_CONSUMER_START_TIMESTAMP": str(client.created_ms),
             "protocol": "gRPC",
             "language": client.language,
+            "version": ".".join(map(str, client.traits.version)),
             "messagesBeingRenewed": str(len(client.renewals)),
         },
         subscription_set=[s.to_data() for s in client.subscriptions.values()],

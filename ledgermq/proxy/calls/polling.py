@@ -71,7 +71,7 @@ async def _step(
 ) -> Popped | None:
     """Pop once; a broker group without a leader counts as empty."""
     routes = client.shared.upstream.instance.routes
-    if _leader(client, routes.cached(header.topic), broker_name) is None:
+    if reachable_leader(client, routes.cached(header.topic), broker_name) is None:
         await routes.wait_for_leader(header.topic, broker_name, max(header.poll_time, 1))
         return None
     try:
@@ -80,7 +80,8 @@ async def _step(
         return None
 
 
-def _leader(client: Consumer, route: TopicRoute | None, broker_name: str) -> str | None:
+def reachable_leader(client: Consumer, route: TopicRoute | None, broker_name: str) -> str | None:
+    """Return the address of a broker group's leader; None if it has none that responds."""
     address = route.master(broker_name) if route else None
     instance = client.shared.upstream.instance
     if address is None or instance.routes.is_silent(address):
@@ -97,7 +98,7 @@ async def _others_have_messages(client: Consumer, own: PopMessageRequest, broker
         for route in routes
         for name in route.brokers
         if (route.topic, name) != (own.topic, broker_name)
-        and (address := _leader(client, route, name))
+        and (address := reachable_leader(client, route, name))
     ]
 
     async def has_messages(topic: str, address: str) -> bool:

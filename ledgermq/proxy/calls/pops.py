@@ -25,6 +25,8 @@ log = get_logger(__name__)
 # Clients poll again at once, so an empty response of a broker that holds no more polls is delayed.
 _FULL_PAUSE_MS = 500
 _CANCEL_MS: Final = 3000
+# Later messages wait for an ordered one, so its release takes effect at once.
+_ORDERED_RELEASE_MS: Final = 10
 _POP: Final = int(RequestCode.POP_MESSAGE)
 _NOTHING = frozenset(
     {ResponseCode.POLLING_TIMEOUT, ResponseCode.POLLING_FULL, ResponseCode.PULL_NOT_FOUND}
@@ -96,7 +98,7 @@ class Pop(Struct, eq=False):
 
     def _on_late(self, reply: RemotingCommand) -> None:
         if reply.code == ResponseCode.SUCCESS:
-            _release(self.client, Popped(reply, self.header, self.broker_name))
+            release(self.client, Popped(reply, self.header, self.broker_name))
 
     def _on_outcome(self, outcome: Outcome) -> None:
         self._call = None  # it refers to this pop
@@ -128,18 +130,19 @@ async def pop(
     except asyncio.CancelledError:
         running.cancel()
         if not outcomes.empty() and isinstance(late := outcomes.get_nowait(), Popped):
-            _release(client, late)
+            release(client, late)
         raise
     if isinstance(outcome, Exception):
         raise outcome
     return outcome
 
 
-def _release(client: Consumer, popped: Popped) -> None:
+def release(client: Consumer, popped: Popped) -> None:
     """Have the messages of a cancelled receive redelivered soon: the client never got them."""
     try:
         receipts = [received.receipt for received in popped.decode()]
     except Rejection as e:
         log.debug("messages of a cancelled receive of %s were not released: %s", client.group, e)
     else:
-        client.shared.jobs.start(renew_last(client.calls, receipts, RELEASE_MS))
+        delay_ms = _ORDERED_RELEASE_MS if popped.header.order else RELEASE_MS
+        client.shared.jobs.start(renew_last(client.calls, receipts, delay_ms))

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from ledgermq.base import budget
 from ledgermq.base.clock import wall_ms
@@ -17,8 +18,8 @@ from ledgermq.client.subscription import Subscription
 from ledgermq.proxy.client_settings import LITE_PUSH, LITE_SIMPLE, max_attempts
 from ledgermq.proxy.clients.arrivals import set_arrived
 from ledgermq.proxy.clients.consumer import Consumer
+from ledgermq.proxy.clients.prefetch import limit_response, may_have_full_share
 from ledgermq.proxy.context import Caller
-from ledgermq.proxy.http2.call import Call
 from ledgermq.proxy.names import needs_to_consume
 from ledgermq.proxy.popped import Encoded, Popped, Received, Wanted, encode
 from ledgermq.proxy.receipts import Receipt
@@ -30,6 +31,7 @@ from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
 from ledgermq.remoting.headers.pop import PopMessageRequest
 from ledgermq.remoting.message.properties import order_key
 
+from .any_broker import pop_at_any
 from .lite import check_binding
 from .polling import has_one_source, poll
 from .pops import Pop, pop
@@ -45,6 +47,8 @@ _LITE_KINDS: Final = frozenset({LITE_PUSH, LITE_SIMPLE})
 _RESPONSE_MS = 500
 # Long polls must not take all streams of a connection: acks and further polls would wait for them.
 _CROWDED_POLL_MS = 500
+# The same holds for the threads of a client; see `Traits.polls_in_threads`.
+_MAX_POLLING_THREADS: Final = 4
 # Decompressed bodies that a call keeps together. Further ones wait until the client reads.
 _MAX_PLAIN_BYTES: Final = 1 << 20
 _FOUND: Final = pb.ReceiveMessageResponse(status=pb.Status(code=Code.OK)).SerializeToString()
@@ -75,22 +79,33 @@ def _start(
     caller: Caller, request: ReceiveRequest, responder: Responder, settings: SubscriptionGroupConfig
 ) -> None:
     """Register a new or changed subscription, and send the pop."""
-    client, is_push = caller.consumer(request.group), request.auto_renew
+    client, traits = caller.consumer(request.group), caller.traits
+    if traits.omits_lite_renewal and request.attempt_id and settings.lite_topic:
+        request = replace(request, auto_renew=True)
+    is_push, by_key = request.auto_renew, settings.is_ordered_by_key
     known = client.subscriptions.get(request.topic)
     if known is None or known.kind != request.filter_kind or known.expression != request.expression:
         known = subscription_of(request.topic, request.filter_kind, request.expression)
         client.subscribe([known])
     client.is_ordered = settings.consume_message_orderly
-    header = _pop_header(caller, responder.call, request, known, is_ordered=client.is_ordered)
+    header = _pop_header(caller, request, known, settings)
+    lacks_threads = traits.polls_in_threads and len(client.on_close) >= _MAX_POLLING_THREADS
+    if responder.call.is_crowded or lacks_threads:
+        header.poll_time = min(header.poll_time, _CROWDED_POLL_MS)
     if header.order and header.lmq_renewable:
         client.inherited.add_topic(header.topic)
         header.attempt_id = client.inherited.attempt_id(header.attempt_id)
-    if settings.is_ordered_by_key or client.kind in _LITE_KINDS:
-        _choose_keys(header, client, settings, is_push=is_push)
+    if by_key or client.kind in _LITE_KINDS:
+        _check_kind(client, settings, header.topic)
+        client.largest_batch = max(client.largest_batch, request.batch_size)
+        header.lmq_per_key = header.max_msg_nums
+    if is_push and (header.order or by_key):
+        limit_response(header, traits, settings)
     wanted = Wanted(max_attempts(settings), known.wants if known.tags else None)
     receive = _Receive(caller, responder, client, settings, header, request.broker_name, wanted)
-    if settings.has_subscribers:
-        responder.run(partial(receive.pop_names, is_push=is_push))
+    is_for_all = by_key and _covers_all_brokers(client, request, settings)
+    if is_for_all or settings.has_subscribers:
+        responder.run(partial(receive.pop_keys, is_for_all=is_for_all))
     elif is_push or has_one_source(client, header.topic):
         running = Pop(client, header, request.broker_name, receive.on_popped)
         responder.abandon = running.cancel
@@ -114,16 +129,23 @@ class _Receive(Struct, eq=False):
         left_ms = self._caller.left_ms
         self.on_popped(await poll(self._client, self._header, self._broker_name, left_ms))
 
-    async def pop_names(self, *, is_push: bool) -> None:
-        caller, client, header = self._caller, self._client, self._header
-        request = pop if is_push else poll
+    async def pop_keys(self, *, is_for_all: bool) -> None:
+        caller, client, header, own = self._caller, self._client, self._header, self._broker_name
+        await client.shared.upstream.open(caller.left_ms)
+        if is_for_all:
+            self.on_popped(await pop_at_any(client, header, own, self._pop_at, caller.left_ms))
+        else:
+            self.on_popped(await self._pop_at(own, header))
+
+    async def _pop_at(self, broker_name: str, header: PopMessageRequest) -> Popped | None:
+        caller, client = self._caller, self._client
 
         async def send(own: PopMessageRequest) -> Popped | None:
-            return await request(client, own, self._broker_name, caller.left_ms)
+            return await pop(client, own, broker_name, caller.left_ms)
 
-        await client.shared.upstream.open(caller.left_ms)
-        names = client.names_in(header.topic)
-        self.on_popped(await names.pop(self._broker_name, header, send, caller.left_ms))
+        if not self._settings.has_subscribers:
+            return await send(header)
+        return await client.names_in(header.topic).pop(broker_name, header, send, caller.left_ms)
 
     def _encode(self, messages: Sequence[Received]) -> Encoded:
         return encode(
@@ -237,23 +259,25 @@ class _Receive(Struct, eq=False):
         self._responder.call.confirm(partial(set_arrived, self._client, messages, deadline_ms))
 
 
-def _choose_keys(
-    header: PopMessageRequest, client: Consumer, settings: SubscriptionGroupConfig, *, is_push: bool
-) -> None:
-    """Shape the response of a group that is ordered by key, so that no key delays another."""
+def _check_kind(client: Consumer, settings: SubscriptionGroupConfig, topic: str) -> None:
+    """Reject a lite consumer in another consumer group, and the reverse."""
     if client.kind in _LITE_KINDS:
-        check_binding(settings, header.topic)
+        check_binding(settings, topic)
     elif client.kind and settings.lite_topic:
         reason = f"consumer group {settings.group_name} takes only lite consumers; use another"
         raise Rejection(Code.ILLEGAL_CONSUMER_GROUP, reason)
-    header.lmq_per_key = header.max_msg_nums
-    if settings.lite_topic and not client.traits.waits_for_retries:
-        # Go's lite push consumer asks as a simple one does, and passes a message that has failed.
-        header.lmq_keys = header.lmq_per_key = 1
-    elif settings.lite_topic and is_push:
-        header.lmq_keys = 1  # it handles a response in sequence
-    elif is_push:  # it handles a response in parallel
-        header.lmq_keys, header.lmq_per_key, header.max_msg_nums = header.max_msg_nums, 1, 1
+
+
+def _covers_all_brokers(
+    client: Consumer, request: ReceiveRequest, settings: SubscriptionGroupConfig
+) -> bool:
+    """Whether a receive by key must also serve the broker groups that it does not name."""
+    route = client.shared.upstream.ready_route(request.topic)
+    if route is not None and route.brokers.keys() == {request.broker_name}:
+        return False
+    if request.auto_renew:
+        return may_have_full_share(request.batch_size, len(client.renewals))
+    return bool(settings.lite_topic)  # a lite simple consumer always names the first one
 
 
 async def _decompress(messages: Sequence[Received]) -> None:
@@ -278,14 +302,12 @@ def subscription_of(topic: str, kind: str, expression: str) -> Subscription:
 
 def _pop_header(
     caller: Caller,
-    call: Call,
     request: ReceiveRequest,
     subscription: Subscription,
-    *,
-    is_ordered: bool,
+    settings: SubscriptionGroupConfig,
 ) -> PopMessageRequest:
-    """Return the header of the pop request; `is_ordered`: the consumer group is a FIFO group."""
-    config = caller.endpoint.config
+    """Return the header of the pop request."""
+    config, is_ordered = caller.endpoint.config, settings.consume_message_orderly
     invisible_ms = config.default_invisible_time_mills
     if not request.auto_renew:
         min_ms = config.min_invisible_time_mills_for_recv
@@ -293,11 +315,9 @@ def _pop_header(
     wait_ms = config.grpc_client_consumer_max_long_polling_timeout_millis
     if request.wait_ms is not None:
         wait_ms = min(wait_ms, request.wait_ms)
-    if call.is_crowded:
-        wait_ms = min(wait_ms, _CROWDED_POLL_MS)
     # A FIFO push consumer polls all its queues at once. A simple consumer names them in turn,
     # and would wait at an empty queue while another one has messages.
-    is_one_queue = is_ordered and request.auto_renew
+    is_one_queue = is_ordered and request.auto_renew and not settings.is_ordered_by_key
     return PopMessageRequest(
         consumer_group=request.group,
         topic=subscription.topic,

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from ledgermq.client.result import MessageQueue
 from ledgermq.client.routing.route_table import TopicRoute
+from ledgermq.proxy.clients.prefetch import assignment_count
 from ledgermq.proxy.context import Caller
 from ledgermq.proxy.metadata import ALL_TYPES
 from ledgermq.proxy.names import MAX_CACHED_NAMES, check_group_name, check_topic_name
@@ -88,7 +89,7 @@ def query_route(caller: Caller, query: Query, responder: Responder) -> None:
 
 
 def query_assignment(caller: Caller, query: Query, responder: Responder) -> None:
-    """Respond with one assignment per broker group; for a FIFO group, one per queue."""
+    """Respond with assignments of broker groups, or of the queues if a lease covers a queue."""
     metadata, (_, topic, group) = caller.endpoint.metadata, query
     for client in caller.endpoint.clients.find(caller.client_id, caller.keys):
         client.touch()
@@ -99,9 +100,12 @@ def query_assignment(caller: Caller, query: Query, responder: Responder) -> None
             inherited = caller.consumer(group).inherited
             inherited.calls_from(responder.call.remote)
             inherited.add_topic(topic)
-        is_small = _is_small(query, len(queues))
+        count = None if settings.consume_message_orderly else 1
+        if settings.is_ordered_by_key:
+            count = assignment_count(caller.traits, settings, caller.consumer(group).largest_batch)
+        is_small = _is_small(query, len(queues) * (count or 1))
         encode = _encode_assignments if is_small else _encode_assignments.__wrapped__
-        responder.finish((encode(query.data, queues, settings.consume_message_orderly),), _OK)
+        responder.finish((encode(query.data, queues, count),), _OK)
 
     async def look_up() -> None:
         queues = _read_queues(await metadata.route(topic, caller.left_ms))
@@ -137,11 +141,13 @@ def _encode_route(data: bytes, read: _Queues, write: _Queues, types: tuple[int, 
 
 
 @lru_cache(maxsize=MAX_CACHED_NAMES)
-def _encode_assignments(data: bytes, queues: _Queues, is_ordered: bool) -> bytes:
+def _encode_assignments(data: bytes, queues: _Queues, count: int | None) -> bytes:
+    """Assign each broker group `count` times, with negative queue ids; None: each queue once."""
     request = pb.QueryAssignmentRequest.FromString(data)
     response = pb.QueryAssignmentResponse(status=pb.Status(code=_OK))
-    assigned = queues if is_ordered else (q._replace(queue_id=_ANY_QUEUE) for q in queues)
-    for queue in _checked(request, assigned):
+    if count is not None:
+        queues = tuple(q._replace(queue_id=_ANY_QUEUE - n) for q in queues for n in range(count))
+    for queue in _checked(request, queues):
         entry = response.assignments.add().message_queue
         entry.permission = _BOTH
         _describe(entry, request, queue)

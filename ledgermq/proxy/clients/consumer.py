@@ -9,17 +9,25 @@ from typing import Final
 from ledgermq.base.clock import mono_ms, wall_ms
 from ledgermq.base.logger import get_logger
 from ledgermq.base.override import override
-from ledgermq.client.consumer.renewal import RenewalQueue
+from ledgermq.client.consumer.renewal import Held, RenewalQueue
 from ledgermq.client.consumer.subscribed_names import SubscribedNames
 from ledgermq.client.subscription import Subscription
+from ledgermq.proxy.client_settings import LITE_PUSH, PUSH
 from ledgermq.proxy.config import ProxyConfig
-from ledgermq.proxy.receipts import RELEASE_MS, longest_renewal_ms, new_renewals, renew_last
+from ledgermq.proxy.receipts import (
+    RELEASE_MS,
+    Receipt,
+    longest_renewal_ms,
+    new_renewals,
+    renew_last,
+)
 from ledgermq.proxy.schema import pb
 from ledgermq.remoting.command import RemotingCommand
 from ledgermq.remoting.connection import Connection, HandlerResult
 
 from .client import Client, End, check_topic_count
 from .inherited_leases import InheritedLeases
+from .prefetch import drain_ms
 from .shared import Shared
 from .traits import Traits
 
@@ -42,6 +50,7 @@ class Consumer(Client):
         subscriptions: by topic.
         is_ordered: its consumer group is a FIFO group.
         kind: its client type; 0 while this mqproxy has not seen its settings.
+        largest_batch: the most messages that it has asked for in a group by key.
         is_bulky: the last response to its pops was large, so the next one must delay nobody else.
         created_ms: the time of its first call, in ms since 1970.
         stack_traces: the requests for its thread stacks that wait for a response, by nonce.
@@ -66,17 +75,22 @@ class Consumer(Client):
         self.calls = shared.upstream.calls
         self.subscriptions: dict[str, Subscription] = {}
         self.is_ordered = self.is_bulky = False
-        self.kind = 0
+        self.kind = self.largest_batch = 0
         self._names: SubscribedNames | None = None
         self.created_ms = wall_ms()
         self.stack_traces: dict[str, asyncio.Future[str]] = {}
         self.renewal_queue = renewal_queue
         self.renewals = new_renewals(self.calls, config, renewal_queue, self.is_alive)
         self.inherited = InheritedLeases(self, config, self.is_alive)
-        self._last_renewal_ms = longest_renewal_ms(config)
+        self._config = config
         self.on_close: set[Callable[[], None]] = set()
         self.is_closed = False
         self._handlers = handlers
+
+    @property
+    def upgrade(self) -> str:
+        """See `Traits.upgrade`, which concerns only push consumers."""
+        return self.traits.upgrade if self.kind in (PUSH, LITE_PUSH) else ""
 
     def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
         """Handle a broker's request."""
@@ -106,6 +120,13 @@ class Consumer(Client):
             self._names = SubscribedNames(self.calls, self.group, topic, self.id, on_lost)
         return self._names
 
+    def _release_ms(self, unsettled: list[Held[Receipt]]) -> int:
+        """Return when other consumers may get the messages of one that has reported its end."""
+        if self.traits.drains_first or not (self.is_ordered and unsettled):
+            return RELEASE_MS
+        needed_ms = drain_ms([mono_ms() - held.received_ms for held in unsettled])
+        return self._config.default_invisible_time_mills + needed_ms
+
     @override
     async def close(self, end: End) -> None:
         self.is_closed = True
@@ -118,10 +139,12 @@ class Consumer(Client):
             await self.inherited.close(hands_over=False)
         receipts = [await held.current() for held in unsettled]
         if end is End.SHUTDOWN:
-            await renew_last(self.calls, receipts, RELEASE_MS)
+            await renew_last(self.calls, receipts, self._release_ms(unsettled))
         elif hands_over:
             lasting = [receipt for receipt in receipts if receipt.outlasts_renewals]
-            own = renew_last(self.calls, lasting, self._last_renewal_ms, is_released=False)
+            own = renew_last(
+                self.calls, lasting, longest_renewal_ms(self._config), is_released=False
+            )
             await asyncio.gather(own, self.inherited.close(hands_over=True))
         elif end is End.SILENT and receipts:
             # A message that crashes its consumer would otherwise return for ever, unnoticed.

@@ -49,6 +49,10 @@ class Member(Protocol):
     group: str
     subscriptions: dict[str, Subscription]
 
+    @property
+    def upgrade(self) -> str:
+        """See `ConsumerData.lmq_upgrade`."""
+
     def serve(self, connection: Connection, command: RemotingCommand) -> HandlerResult:
         """Handle a broker's request."""
 
@@ -217,6 +221,7 @@ class Roster:
             message_model="CLUSTERING",
             consume_from_where="CONSUME_FROM_LAST_OFFSET",
             subscription_data_set=[s.to_data() for s in consumer.subscriptions.values()],
+            lmq_upgrade=consumer.upgrade or None,
         )
         body = HeartbeatData(client_id=consumer.id, consumer_data_set=[data]).encode()
         command = request(RequestCode.HEART_BEAT, body=body)

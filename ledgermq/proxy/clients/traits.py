@@ -25,6 +25,15 @@ class Traits(Struct, frozen=True, gc=False):
             it reads as milliseconds.
         waits_for_retries: as a FIFO consumer, it starts no later message of a response while it
             retries one.
+        prefetches: its push consumer keeps receiving while handlers run, and handles a response in
+            parallel unless it is a FIFO consumer.
+        splits_fifo_responses: a FIFO consumer handles the keys of a response in parallel.
+        omits_lite_renewal: its lite push consumer asks for no renewals, and makes none. Only the
+            attempt id distinguishes its receives from those of a simple consumer.
+        polls_in_threads: each open receive takes a thread of a pool, which may have only five.
+        drains_first: at a shutdown, it finishes its prefetched messages before it reports its end.
+            Others handle them afterwards, and cannot acknowledge them.
+        upgrade: the first release with `drains_first`, which `mqadmin doctor` recommends.
     """
 
     language: str = "OTHER"
@@ -34,28 +43,35 @@ class Traits(Struct, frozen=True, gc=False):
     loses_early_settings: bool = False
     misreads_backoff: bool = False
     waits_for_retries: bool = False
+    prefetches: bool = False
+    splits_fifo_responses: bool = False
+    omits_lite_renewal: bool = False
+    polls_in_threads: bool = False
+    drains_first: bool = False
+    upgrade: str = ""
 
 
-_JAVA: Final = Traits("JAVA", has_own_ids=True, waits_for_retries=True)
-_GO: Final = Traits("GO", has_own_ids=True)
-_PYTHON: Final = Traits("PYTHON", has_own_ids=True, may_share_ids=True, waits_for_retries=True)
-_NODE: Final = Traits(
-    "HTTP",
-    has_own_ids=True,
-    loses_early_settings=True,
-    misreads_backoff=True,
-    waits_for_retries=True,
+_JAVA: Final = Traits(
+    "JAVA", has_own_ids=True, waits_for_retries=True, prefetches=True, drains_first=True
 )
+_PYTHON: Final = replace(_JAVA, language="PYTHON", may_share_ids=True, splits_fifo_responses=True)
 
 # A row holds from its version until the next row of its language. So a new release keeps the
 # workarounds of the last known one, and a client without a version gets those of the oldest.
 _TABLE: Final = (
-    _JAVA,
-    _GO,
-    _PYTHON,
-    _NODE,
-    Traits("DOTNET", has_own_ids=True),
-    Traits("CPP"),
+    replace(_JAVA, drains_first=False, upgrade="rocketmq-client-java 5.0.8"),
+    replace(_JAVA, version=(5, 0, 8)),
+    replace(
+        _PYTHON, polls_in_threads=True, drains_first=False, upgrade="rocketmq-python-client 5.1.2"
+    ),
+    replace(_PYTHON, version=(5, 1, 2)),
+    # Up to 5.1.3, Go's client reports 5.0.1.
+    replace(_JAVA, language="GO", waits_for_retries=False, omits_lite_renewal=True),
+    # Node.js
+    replace(_JAVA, language="HTTP", loses_early_settings=True, misreads_backoff=True),
+    Traits("DOTNET", has_own_ids=True, prefetches=True),
+    Traits("CPP", waits_for_retries=True, prefetches=True),
+    # It ignores `fifo` in its settings, and each of its workers handles a response in sequence.
     Traits("RUST"),
     Traits("PHP"),
 )

@@ -53,7 +53,11 @@ class ProducerData(Body):
 
 
 class ConsumerData(Body):
-    """A consumer group of the client."""
+    """A consumer group of the client.
+
+    Attributes:
+        lmq_upgrade: ledgermq; the release that this gRPC client needs to keep order at a shutdown.
+    """
 
     group_name: str = ""
     consume_type: str = "CONSUME_PASSIVELY"
@@ -61,6 +65,7 @@ class ConsumerData(Body):
     consume_from_where: str = "CONSUME_FROM_LAST_OFFSET"
     subscription_data_set: list[SubscriptionData] = []
     unit_mode: bool = False
+    lmq_upgrade: str | None = None
 
 
 class HeartbeatData(Body):

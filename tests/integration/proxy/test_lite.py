@@ -43,13 +43,13 @@ async def received(endpoint: Endpoint, **more) -> str:
     return " ".join(one.body.decode() for one in messages)
 
 
-async def test_a_push_consumer_gets_one_of_its_names_in_each_response(tmp_path):
+async def test_a_push_consumer_gets_one_message_of_each_of_its_names(tmp_path):
     async with opened(tmp_path) as endpoint:
         await send(endpoint, "a1 z1 b1 a2 b2")
         assert await sync(endpoint, ADD, "a") == OK
         assert await sync(endpoint, ADD, "b", offset_option={"tail_n": 1}) == OK
-        responses = [await received(endpoint, auto_renew=True) for _ in range(3)]
-        assert responses == ["a1 a2", "b2", ""]
+        responses = [await received(endpoint, auto_renew=True) for _ in range(2)]
+        assert responses == ["a1 b2", ""]
 
 
 @pytest.mark.thorough

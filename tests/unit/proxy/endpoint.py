@@ -26,6 +26,11 @@ from tests.support.requests import topic_request
 PREFIX = "/apache.rocketmq.v2.MessagingService/"
 
 
+def library(name: str) -> dict[str, str]:
+    """Return the headers of a client library such as "JAVA 5.0.7"."""
+    return dict(zip(("x-mq-language", "x-mq-client-version"), name.split(), strict=True))
+
+
 class FakeCall:
     """A call whose client sends `messages` and keeps the stream open if `stays`."""
 
@@ -33,7 +38,7 @@ class FakeCall:
 
     def __init__(self, name, *messages, client="c1", stays=False, headers=None, timeout_ms=10_000):
         self.path = PREFIX + name
-        self.headers = {"x-mq-client-id": client, "x-mq-language": "PYTHON", **(headers or {})}
+        self.headers = {"x-mq-client-id": client, **library("PYTHON 5.1.2"), **(headers or {})}
         self.remote = f"{HOST}:1"
         self.deadline_ms = mono_ms() + timeout_ms
         self.answers = asyncio.Queue()

@@ -1,0 +1,60 @@
+"""What a push consumer may prefetch, so that order holds and a stuck key takes one slot. No I/O.
+
+A client divides its prefetch into equal *shares*, one for each assignment. It keeps one receive
+open for each share that has room, and asks for that room or for a full batch, whichever is less.
+So in a group by key an assignment names no queue: a full share must not strand any key.
+"""
+
+from collections.abc import Sequence
+from statistics import median_low
+from typing import Final
+
+from ledgermq.remoting.bodies.group import SubscriptionGroupConfig
+from ledgermq.remoting.headers.pop import PopMessageRequest
+
+from .traits import Traits
+
+FULL_BATCH: Final = 32
+# The concurrent receives, for each broker group, of a client that gets single messages.
+_CONCURRENT_RECEIVES: Final = 4
+# The assumed time for a prefetched message: 1 s on one of the default 20 threads.
+_MESSAGE_MS: Final = 50
+_MAX_DRAIN_MS: Final = 300_000
+
+
+def _runs_keys_in_parallel(traits: Traits, group: SubscriptionGroupConfig) -> bool:
+    # Only lite consumers are FIFO consumers; see `consumer_settings`.
+    return traits.splits_fifo_responses if group.lite_topic else traits.prefetches
+
+
+def limit_response(
+    header: PopMessageRequest, traits: Traits, group: SubscriptionGroupConfig
+) -> None:
+    """Limit an ordered pop to the messages that a push consumer handles correctly together."""
+    if group.is_ordered_by_key:
+        header.lmq_keys = header.max_msg_nums if _runs_keys_in_parallel(traits, group) else 1
+        header.lmq_per_key = header.max_msg_nums = 1
+    elif not traits.waits_for_retries:
+        header.max_msg_nums = 1
+
+
+def assignment_count(traits: Traits, group: SubscriptionGroupConfig, largest_batch: int) -> int:
+    """Return the assignments for each broker group, in a group by key.
+
+    A client rounds its shares down, so a small prefetch is not divided further.
+    """
+    is_small = traits.prefetches and largest_batch < FULL_BATCH
+    return 1 if is_small or _runs_keys_in_parallel(traits, group) else _CONCURRENT_RECEIVES
+
+
+def may_have_full_share(batch_size: int, held: int) -> bool:
+    """Whether a client that holds so many messages may stop polling a broker group."""
+    return batch_size < FULL_BATCH or held >= FULL_BATCH
+
+
+def drain_ms(ages_ms: Sequence[int]) -> int:
+    """Estimate how long a client needs for the messages that it has held for these times.
+
+    At a steady rate, the median message has waited for half of that time.
+    """
+    return min(max(2 * median_low(ages_ms), len(ages_ms) * _MESSAGE_MS), _MAX_DRAIN_MS)
