@@ -19,7 +19,8 @@ from tests.interop.java_client import Session
 from tests.interop.old_clients import ClientMissingError
 from tests.support import go, wait_until
 from tests.support.certificates import Authority
-from tests.support.cluster import ROOT
+from tests.support.cluster import ROOT, Node, PythonLauncher
+from tests.support.releases import RELEASES, ReleaseLauncher, ReleaseMissingError
 from tests.support.users import SHOP
 
 from .combined.site import PATIENCE_S, Site
@@ -106,9 +107,11 @@ class Journal:
 
 
 @contextmanager
-def worker(site: Site, journal: Journal) -> Iterator[subprocess.Popen[bytes]]:
-    variables = os.environ | {"NAMESRV_ADDR": site.servers.name_server}
-    command = [sys.executable, "-c", WORKER, str(journal.path)]
+def worker(
+    site: Site, journal: Journal, import_path: str = str(ROOT)
+) -> Iterator[subprocess.Popen[bytes]]:
+    variables = os.environ | {"NAMESRV_ADDR": site.servers.name_server, "PYTHONPATH": import_path}
+    command = [sys.executable, "-P", "-c", WORKER, str(journal.path)]
     with subprocess.Popen(command, cwd=ROOT, env=variables) as process:
         try:
             yield process
@@ -210,6 +213,51 @@ def test_keys_stay_in_order_while_a_leader_a_proxy_and_a_worker_are_killed(
     asyncio.run(send(site, ["late"], range(STEPS)))
     journal.wait_for((len(keys) + 1) * STEPS)
     journal.check([*keys, "late"])
+
+
+@pytest.mark.timeout(600)
+def test_keys_stay_in_order_while_a_group_of_the_last_release_upgrades(site: Site) -> None:
+    """The proxies and a worker stay old, and that worker holds a lease all the time."""
+    try:
+        site.launcher = old = ReleaseLauncher(RELEASES[-1])
+    except ReleaseMissingError as e:
+        unavailable(str(e))
+    keys = ["stuck"]
+    site.servers.start()
+    load = asyncio.run(set_up(site, Setup("python", False, False, PROXY_KEYS), [], is_spread=False))
+    journal, group = Journal(site.folder / "journal", load.client), site.groups["G0"]
+    group.launcher = PythonLauncher()
+
+    async def lead(node: Node) -> None:
+        if site.leader("G0") is not node:
+            await site.mqadmin(f"transferLeader -b G0 -i {node.name}")
+            await site.registered()
+
+    async def upgrade(node: Node) -> None:
+        await asyncio.to_thread(group.terminate, node)
+        await site.start("G0")
+        await lead(node)
+        await lead(group.nodes[-1])
+
+    async def upgrade_under_load(node: Node) -> None:
+        upgrading = asyncio.create_task(upgrade(node))
+        while not upgrading.done():
+            keys.extend(new := [f"order-{len(keys) + n}" for n in range(20)])
+            await send(site, new, range(STEPS))
+        await upgrading
+
+    asyncio.run(send(site, keys, range(STEPS)))
+    with worker(site, journal, old.import_path) as holder:
+        wait_until(lambda: "stuck_0" in journal.path.read_text(), PATIENCE_S, "the first message")
+        load.client.run(f"consume,as=ledger,topic={TOPIC},group=ledger,pause=0.01")
+        with worker(site, journal):
+            for node in group.nodes:
+                asyncio.run(upgrade_under_load(node))
+                journal.wait_for((len(keys) - 1) * STEPS)
+        journal.will_end(holder)
+    journal.wait_for(len(keys) * STEPS)
+    journal.check(keys)
+    assert len({consumer for _, consumer, _ in journal.events("handled")}) == 3
 
 
 @pytest.mark.parametrize("language", LANGUAGES)

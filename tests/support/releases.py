@@ -13,7 +13,16 @@ from tests.interop.jvm import cache_folder, locked
 from tests.support.cluster import ROOT, Node, PythonLauncher
 
 # The commits of all releases, oldest first; CONTRIBUTING.md, "A release".
-RELEASES = ("8ef67c92", "c2f87615", "b96b76e8", "8981730f", "ea18987e", "dcebe815", "96e3491c")
+RELEASES = (
+    "8ef67c92",
+    "c2f87615",
+    "b96b76e8",
+    "8981730f",
+    "ea18987e",
+    "dcebe815",
+    "96e3491c",
+    "4488d0dd",
+)
 RELEASE_0_3_0 = RELEASES[5]
 
 
@@ -31,14 +40,14 @@ class ReleaseLauncher(PythonLauncher):
     def __init__(self, commit: str) -> None:
         self.commit = commit
         self._folder = cache_folder() / f"ledgermq-{commit}"
+        self.import_path = os.pathsep.join(map(str, (self._folder, self._folder / "dependencies")))
         with locked(self._folder):
             if not self._folder.exists():
                 _unpack(commit, self._folder)
 
     def env(self, node: Node) -> dict[str, str]:
         """Return the environment, with the release in the place of today's sources."""
-        path = os.pathsep.join(map(str, (self._folder, self._folder / "dependencies")))
-        return super().env(node) | {"PYTHONPATH": path}
+        return super().env(node) | {"PYTHONPATH": self.import_path}
 
 
 def extract(commit: str, folder: Path, *paths: str) -> None:

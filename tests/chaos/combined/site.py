@@ -54,7 +54,7 @@ class Site:
 
     Attributes:
         groups: the broker groups that are not retired, by name.
-        launcher: starts the nodes of new groups; None: from today's sources.
+        launcher: starts new groups, and the proxies of `add_grpc`; None: from today's sources.
     """
 
     def __init__(self, folder: Path, *, has_links: bool = False) -> None:
@@ -80,7 +80,9 @@ class Site:
         """Create the user and the topic of gRPC clients, and start the proxies and the client."""
         for line in (*CREATE_USER, CREATE_TOPIC):
             await self.mqadmin(line)
-        return await asyncio.to_thread(self.add_client, "grpc", setup, KeyedHistory())
+        return await asyncio.to_thread(
+            self.add_client, "grpc", setup, KeyedHistory(), self.launcher
+        )
 
     def add_client(
         self, name: str, setup: Setup, history: KeyedHistory, launcher: PythonLauncher | None = None
