@@ -52,7 +52,11 @@ _NAMESRV = _in_both("a broker registers all its topics in each period, uncompres
 _BUFFERS = _in_both("the operating system sizes socket buffers")
 _CLIENT = _in_both("the limits of connections to name servers are fixed")
 _COMMERCIAL = _in_both("there are no commercial statistics")
-_LMQ = _in_both("lite topics need no switch; other light queues are not supported")
+_LMQ = Inert(
+    group="lite topics need no switch; other light queues are not supported",
+    standalone="lite topics need a broker group, which may have one node: set"
+    " enableDLegerCommitLog=true, dLegerGroup, dLegerSelfId and dLegerPeers",
+)
 _RETRY_LEVELS = _in_both("a retry keeps its priority, and precedes the other messages of its level")
 _SCHEDULE = _in_both("delayed messages are always delivered many at a time")
 _STATS = _in_both("the statistics are fixed; those of a name end after a day without messages")
